@@ -21,7 +21,7 @@ from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, ma
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_replay_source
-from splitbrain.harness.failures.shrink_sim import check_reproduction_per_timing_seed
+from splitbrain.harness.failures.shrink_simulated_failure import check_reproduction_per_timing_seed
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 

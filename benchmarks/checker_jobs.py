@@ -67,7 +67,7 @@ def check_with_algorithms(history: History, model: Model, names: str) -> tuple[s
         for algorithm in list_algorithms(problem, meter, witness=False)
         if any(algorithm[0].startswith(name.strip()) for name in names.split(","))
     )
-    result = choose_linearizability_algorithm.run_algorithms(selected, meter)
+    result = choose_linearizability_algorithm.try_algorithms_until_verdict(selected, meter)
     return verdict_name(result.outcome), result.algorithm
 
 

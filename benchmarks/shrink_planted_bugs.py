@@ -39,7 +39,7 @@ from splitbrain.harness.failures.export_scenario import (
 )
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
-from splitbrain.harness.failures.shrink_sim import ShrinkResult, shrink_simulated_run
+from splitbrain.harness.failures.shrink_simulated_failure import ShrinkResult, shrink_simulated_run
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.run import simulate

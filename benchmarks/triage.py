@@ -17,10 +17,10 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.figures import ROOT, Figure, format_heading, format_table
-from splitbrain.harness.analysis.failure_signature import violation_signatures
-from splitbrain.harness.campaigns.aggregate_results import cluster_failures_by_cause
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
+from splitbrain.harness.campaigns.aggregate_results import group_failures_by_similar_symptoms
 from splitbrain.harness.campaigns.config import read_campaign
-from splitbrain.harness.campaigns.jobs import count_failures_across_timing_seeds
+from splitbrain.harness.campaigns.jobs import count_symptoms_under_varied_timing
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.outcome import Outcome
@@ -83,7 +83,7 @@ def collect_failure_signatures(build: str) -> list[SignatureCounts]:
         run = simulate(scenario)
         if run.outcome == Outcome.VIOLATION:
             signature_counts.append(
-                count_failures_across_timing_seeds(scenario, violation_signatures(run.analysis.findings)[0])
+                count_symptoms_under_varied_timing(scenario, compute_violation_signatures(run.analysis.findings)[0])
             )
     return signature_counts
 
@@ -92,7 +92,9 @@ def score_grouping(failures_by_build: dict[str, list[SignatureCounts]]) -> float
     """Returns how well the groups by cause agree with the builds that the failures came from."""
     return adjusted_rand_index(
         [build for build, failures in failures_by_build.items() for _ in failures],
-        cluster_failures_by_cause([failure for failures in failures_by_build.values() for failure in failures]),
+        group_failures_by_similar_symptoms(
+            [failure for failures in failures_by_build.values() for failure in failures]
+        ),
     )
 
 

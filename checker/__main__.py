@@ -20,14 +20,14 @@ from .check_history_file import (
     recheck_whole_file,
     resolve_model,
 )
-from .follow_growing_file import FollowOptions, follow_file
+from .follow_growing_file import FollowOptions, check_growing_history_file
 from .formats.history_loader import FORMATS
 from .history import HistoryError
 from .models.base import ModelError
 from .models.catalog import MODELS
 from .terminal_escaping import (
-    escape_controls,
-    escape_json_controls,
+    escape_control_characters,
+    escape_json_control_characters,
     escape_single_line,
     escape_unencodable_output,
     print_to_stderr,
@@ -151,7 +151,7 @@ def _follow_and_check(args: argparse.Namespace, init: Any, model_options: dict[s
         model = resolve_model(args.model, init, model_options)
     path = Path(args.file)
     options = FollowOptions(path, model, args.workload, args.idle, args.parent, args.allow_torn_tail)
-    verdict = follow_file(options, budget)
+    verdict = check_growing_history_file(options, budget)
     if args.parent is not None:
         # Only Splitbrain's test harness passes `--parent`, and it always names the model. Other callers may leave the
         # checker to guess the model from the first events. For them, `recheck_whole_file` checks the complete history
@@ -164,10 +164,10 @@ def _print_verdict(verdict: Verdict, args: argparse.Namespace) -> None:
     for warning in verdict.warnings:
         print_to_stderr(f"{args.file}: {warning}")
     if args.json:
-        _print_to_stdout(escape_json_controls(msgspec.json.encode(verdict.as_dict()).decode()))
+        _print_to_stdout(escape_json_control_characters(msgspec.json.encode(verdict.as_dict()).decode()))
         return
     if verdict.reason:
-        _print_to_stdout(f"{verdict.verdict}: {escape_controls(verdict.reason)}")
+        _print_to_stdout(f"{verdict.verdict}: {escape_control_characters(verdict.reason)}")
     else:
         _print_to_stdout(verdict.verdict)
     for ignored in verdict.ignored_lines():

@@ -94,7 +94,7 @@ class Budget(msgspec.Struct, frozen=True):
                 raise ValueError(f"the {name} of a budget must be a number, not below 0, or None: this is {limit!r}")
 
 
-def validate_budget_type(budget: object) -> None:
+def require_budget_instance_or_none(budget: object) -> None:
     """Raises `TypeError` unless the argument is a `Budget` or None."""
     if not isinstance(budget, Budget | None):
         raise TypeError(f"expected a Budget, such as Budget(seconds=10), or None, this is {budget!r}")

@@ -15,10 +15,10 @@ from typing import Any
 import msgspec
 
 from . import choose_linearizability_algorithm
-from .budget import Budget, BudgetMeter, OutOfBudgetError, validate_budget_type
+from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget_instance_or_none
 from .detect_unused_history_fields import find_unused_fields
 from .explain import explanation
-from .history import History, Op, validate_history_type
+from .history import History, Op, require_history_instance
 from .models import infer_meaning_of_update_results
 from .models.ambiguous_history_interpretation import Interpretation, MeaningChoice
 from .models.base import Model, ModelError, format_frozen_value, validate_operations
@@ -28,8 +28,8 @@ from .models.extract_keys_from_values import (
     require_keys_on_reads,
     split_keys_from_values,
 )
-from .models.function_aliases import normalize_history_functions
 from .models.history_warnings import collect_history_warnings, collect_type_mismatch_warnings
+from .models.operation_name_aliases import normalize_history_functions
 from .models.update_result_checker import ResultCheckingModel
 from .models.user_model_validation import is_builtin_model, validate_model_instance
 from .models.versioned_key_value import Versioned
@@ -37,7 +37,7 @@ from .scheduling.check_single_key import KeyCheck, KeyResult
 from .scheduling.scheduler import KeyScheduler, Progress
 from .split_history import find_keyless_operation_name, split_by_object
 from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, worst_verdict
-from .verify_witness import find_linearization_error
+from .verify_linearization_order import find_linearization_error
 from .watches import anomalies as watch_anomalies
 
 _EXPLAIN_SECONDS = 2.0
@@ -92,9 +92,9 @@ def check(
             history are ambiguous, and the user must say what they mean.
         Interrupted: The user pressed Ctrl-C.
     """
-    validate_history_type(history)
+    require_history_instance(history)
     validate_model_instance(model)
-    validate_budget_type(budget)
+    require_budget_instance_or_none(budget)
     meter = BudgetMeter(budget or Budget())
     keyed, normalized = _normalize_keys_and_functions(history, model)
     validate_operations(normalized, model)

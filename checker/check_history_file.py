@@ -22,8 +22,8 @@ from .history import History, HistoryError, Op
 from .models.base import Model, ModelError, Start
 from .models.catalog import infer_model_name, make_model
 from .models.extract_keys_from_values import split_keys_from_values
-from .models.function_aliases import normalize_function_name, resolve_function_alias
 from .models.infer_meaning_of_update_results import has_ambiguous_update_result
+from .models.operation_name_aliases import normalize_function_name, resolve_function_alias
 from .reject_verdict_based_on_guess import (
     reject_if_counter_results_are_ambiguous,
     reject_if_ignored_field_changes_verdict,
@@ -117,7 +117,7 @@ def check_file(
     return verdict
 
 
-def add_ignored_input_from_original_file(
+def record_input_dropped_by_conversion(
     verdict: Verdict, original: History, budget: Budget, init: Any, options: Mapping[str, Any] | None
 ) -> None:
     """Extends a verdict's list of ignored input with the parts of the user's file that conversion dropped.
@@ -282,10 +282,10 @@ def _write_witness_or_warn(path: str | Path, history: History, model: Model, bud
     if orders is None:
         verdict.warnings.append("no witness was written: no order was found within the budget")
         return
-    write_witness_file(path, orders)
+    write_linearizations_as_json_lines(path, orders)
 
 
-def write_witness_file(path: str | Path, orders: Mapping[Hashable, Sequence[Op]]) -> None:
+def write_linearizations_as_json_lines(path: str | Path, orders: Mapping[Hashable, Sequence[Op]]) -> None:
     """Writes the linearization of each key as JSON lines, one operation per line.
 
     The field `place` numbers the operations of each key from 1. Raises `OSError` with `filename` set to `path`.

@@ -176,7 +176,7 @@ def iter_fast_nonlinearizability_checks(problem: Problem, meter: BudgetMeter) ->
     yield "sweep", lambda: search.run_sweep(meter, 1 << 8)
 
 
-def run_algorithms(algorithms: Algorithms, meter: BudgetMeter) -> AlgorithmResult:
+def try_algorithms_until_verdict(algorithms: Algorithms, meter: BudgetMeter) -> AlgorithmResult:
     """Runs the algorithms in turn until one reaches a verdict. The outcome is `GaveUp` if none does.
 
     If an algorithm runs out of memory, the next one is tried, because that memory is then free again. If the time or
@@ -216,13 +216,15 @@ def _describe_budget_exhaustion(
     return reason
 
 
-def can_prove_invalid(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> bool:
+def can_quickly_prove_nonlinearizable(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> bool:
     """Checks whether a cheap algorithm proves one object invalid. False does not mean that the object is valid."""
     try:
         problem = build_linearizability_problem(model, operations, meter)
     except OutOfBudgetError:
         return False
-    return isinstance(run_algorithms(iter_fast_nonlinearizability_checks(problem, meter), meter).outcome, Invalid)
+    return isinstance(
+        try_algorithms_until_verdict(iter_fast_nonlinearizability_checks(problem, meter), meter).outcome, Invalid
+    )
 
 
 def check_object_linearizability(
@@ -237,9 +239,11 @@ def check_object_linearizability(
         problem = build_linearizability_problem(model, operations, meter)
     except OutOfBudgetError as error:
         return GaveUp(str(error))
-    outcome = run_algorithms(iter_fast_linearizability_checks(problem, meter, witness=witness), meter).outcome
+    outcome = try_algorithms_until_verdict(
+        iter_fast_linearizability_checks(problem, meter, witness=witness), meter
+    ).outcome
     if isinstance(outcome, GaveUp):
-        outcome = run_algorithms(
+        outcome = try_algorithms_until_verdict(
             iter_exhaustive_linearizability_searches(problem, meter, witness=witness), meter
         ).outcome
     return outcome

@@ -9,7 +9,7 @@ import numpy as np
 from .history import OK, ColumnarOperations, History, Op
 from .history_columns import OK_CODE
 from .models.base import Model
-from .models.user_model_validation import get_declared_fields
+from .models.user_model_validation import get_extra_op_fields_used_by_model
 from .report_ignored_input import Ignored, IgnoredKind, IgnoredTally
 
 
@@ -30,7 +30,7 @@ def count_unused_fields(tally: IgnoredTally, op: Op, model: Model, count: int = 
 
     Each field is counted `count` times, so that one call can cover many operations with the same fields.
     """
-    for name in set(_optional_fields(op)) - get_declared_fields(model):
+    for name in set(_optional_fields(op)) - get_extra_op_fields_used_by_model(model):
         # If a "fail" or "info" completion has a value, it is stored as a field named "value". The user thinks of that
         # value as the operation's result, so the report calls it a result.
         if name == "value":

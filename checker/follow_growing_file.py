@@ -19,14 +19,14 @@ from .budget import Budget
 from .check import Interrupted, check
 from .check_history_file import INTERRUPTED_REASON
 from .formats import input_limits
-from .formats.fast_history_parser import has_key_value_pairs
+from .formats.fast_history_parser import has_jepsen_independent_tuples
 from .formats.history_loader import split_key_from_value
 from .formats.jsonl import convert_nan_or_infinity_to_string
 from .formats.tabular.rows_to_history import ResultFields, rename_aliased_fields
 from .history import INVOKE, NEMESIS, OK, History, HistoryError, get_event_process
 from .models.base import Model, ModelError
 from .models.catalog import find_models_supporting_functions, infer_model_name, make_model
-from .models.function_aliases import normalize_function_name
+from .models.operation_name_aliases import normalize_function_name
 from .models.versioned_key_value import Versioned
 from .report_ignored_input import NEMESIS_EVENTS, Ignored, IgnoredKind
 from .streaming import Checker
@@ -77,7 +77,7 @@ class FollowOptions(NamedTuple):
     keyed: bool = False
 
 
-def follow_file(
+def check_growing_history_file(
     options: FollowOptions, budget: Budget | None = None, watch: Callable[[FollowProgress], None] | None = None
 ) -> Verdict:
     """Checks a history file while it grows, like `tail -f`, and returns the verdict.
@@ -99,14 +99,14 @@ def follow_file(
                         watch(FollowProgress(feeder.checker.operations, feeder.checker.lag))
                 elif feeder.feed_line(line, text) is not None:
                     if _should_restart_with_keys(options, line):
-                        return follow_file(options._replace(keyed=True), budget, watch)
+                        return check_growing_history_file(options._replace(keyed=True), budget, watch)
                     return feeder.finish()
         except KeyboardInterrupt:
             # After Ctrl-C, the last line may still be being written. So an incomplete line causes only a warning.
             feeder.feed_partial_line(growing_file, is_writer_done=False)
             verdict = feeder.finish_after_interrupt()
             if verdict.verdict == INVALID and _should_restart_with_keys(options, growing_file.line_count):
-                verdict = follow_file(options._replace(keyed=True, idle_seconds=0.0), budget)
+                verdict = check_growing_history_file(options._replace(keyed=True, idle_seconds=0.0), budget)
             raise Interrupted(verdict) from None
         if growing_file.was_replaced:
             return _conclude_after_file_replaced(feeder, growing_file.line_count)
@@ -115,7 +115,7 @@ def follow_file(
         feeder.feed_partial_line(growing_file, is_writer_done=not growing_file.has_parent_exited)
     verdict = feeder.finish()
     if verdict.verdict == INVALID and _should_restart_with_keys(options, growing_file.line_count):
-        return follow_file(options._replace(keyed=True), budget, watch)
+        return check_growing_history_file(options._replace(keyed=True), budget, watch)
     return verdict
 
 
@@ -130,7 +130,7 @@ def _should_restart_with_keys(options: FollowOptions, line_count: int) -> bool:
     with options.path.open("rb") as file:
         numbered_lines = enumerate(islice(file, min(line_count, _MAX_SAMPLE_EVENTS)), 1)
         events = [_parse_event(line, text, options.model) for line, text in numbered_lines if text.strip()]
-    return has_key_value_pairs(History.from_events(events).columns)
+    return has_jepsen_independent_tuples(History.from_events(events).columns)
 
 
 def _conclude_after_file_replaced(feeder: _LineFeeder, line_count: int) -> Verdict:

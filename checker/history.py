@@ -550,7 +550,7 @@ class History:
         )
 
 
-def validate_history_type(history: object) -> None:
+def require_history_instance(history: object) -> None:
     """Raises `HistoryError` if the argument is not a `History`."""
     if not isinstance(history, History):
         raise HistoryError(

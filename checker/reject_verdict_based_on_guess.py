@@ -18,7 +18,7 @@ from .formats.outcomes_from_http_status_column import is_http_status_field_name
 from .formats.tabular.cell_parsing import is_failure_word, normalize_cell
 from .history import FAIL, INFO, OK, History, HistoryError, Op, freeze
 from .models.base import Model, ModelError
-from .models.catalog import list_alternative_models, make_model
+from .models.catalog import list_other_models_fitting_history, make_model
 from .models.infer_meaning_of_update_results import ECHOED_AMOUNTS
 from .models.version_field_parsing import is_error_field_set
 from .report_ignored_input import IgnoredKind
@@ -203,7 +203,7 @@ def reject_if_counter_results_are_ambiguous(
 
 def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
-        return list_alternative_models(verdict.model, history)
+        return list_other_models_fitting_history(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
     # The model was only guessed, so a "valid" verdict is also tested against stricter models. An example is a lock that
     # only its holder may release.

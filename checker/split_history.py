@@ -89,7 +89,7 @@ class SelectedOperations(Sequence[Op]):
         return iter(self.operations_at(np.arange(len(self), dtype=np.int64)))
 
 
-def concatenate_object_columns(objects: Sequence[SelectedOperations]) -> tuple[Columns, Integers]:
+def concatenate_per_key_operations(objects: Sequence[SelectedOperations]) -> tuple[Columns, Integers]:
     """Joins the operations of several keys of one history into a single table.
 
     Also returns an array that gives, for each row, the index in `objects` that the row came from.
@@ -99,7 +99,7 @@ def concatenate_object_columns(objects: Sequence[SelectedOperations]) -> tuple[C
     return objects[0].history_columns.take(np.concatenate(rows_by_object)), object_indices
 
 
-def is_user_model_without_partition(model: Model) -> bool:
+def is_user_model_without_key_splitting(model: Model) -> bool:
     """Checks whether a model is user-defined and does not say how to split a history by key (`Model.partition`).
 
     The state of such a model may describe one key or all keys, and the checker cannot tell which.
@@ -119,7 +119,7 @@ def find_keyless_operation_name(history: History, model: Model) -> str | None:
     - The history has operations with a key and operations without one.
     - The model is user-defined and has no `partition` method.
     """
-    if not is_user_model_without_partition(model) or not has_keyed_and_unkeyed_operations(history):
+    if not is_user_model_without_key_splitting(model) or not has_keyed_and_unkeyed_operations(history):
         return None
     return next(op.f for op in history if op.key is None)
 

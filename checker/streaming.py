@@ -20,19 +20,19 @@ from typing import Any
 
 import msgspec
 
-from .budget import Budget, BudgetMeter, OutOfBudgetError, validate_budget_type
+from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget_instance_or_none
 from .check import check
 from .detect_unused_history_fields import count_unused_fields
 from .fast.incremental_list_checker import DuplicateAppendError, OnlineListChecker
 from .history import EventPairer, History, Op, extract_extra_fields, freeze, get_event_process
 from .models.base import Model, ModelError, format_frozen_value, needs_whole_history, validate_operations
-from .models.function_aliases import resolve_function_alias
 from .models.infer_meaning_of_update_results import has_ambiguous_update_result
 from .models.lists import AppendList
+from .models.operation_name_aliases import resolve_function_alias
 from .models.user_model_validation import describe_exception, get_validated_partition_key, validate_model_instance
 from .report_ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from .search.incremental_linearizability_search import CannotCheckOnlineError, OnlineSweep
-from .split_history import is_user_model_without_partition
+from .split_history import is_user_model_without_key_splitting
 from .timestamp_order import TimestampMonitor
 from .verdict import INVALID, UNKNOWN, VALID, Verdict, worst_verdict
 
@@ -196,7 +196,7 @@ class Checker:
 
     def __init__(self, model: Model, budget: Budget | None = None) -> None:
         validate_model_instance(model)
-        validate_budget_type(budget)
+        require_budget_instance_or_none(budget)
         self.model = model
         self.budget = budget or Budget()
         self.verdict: Verdict | None = None
@@ -302,7 +302,11 @@ class Checker:
         if not is_single_object:
             key = get_validated_partition_key(self.model, op)
         self._open_keys[process] = key
-        if self._objects and is_user_model_without_partition(self.model) and (key is None) != (None in self._objects):
+        if (
+            self._objects
+            and is_user_model_without_key_splitting(self.model)
+            and (key is None) != (None in self._objects)
+        ):
             raise ModelError(
                 f"{op.f} of process {op.process} has {'no' if key is None else 'a'} key, unlike the operations before "
                 f"it: add partition(self, op) to model {self.model.name}, which returns op.key if step knows one key, "

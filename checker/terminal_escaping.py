@@ -18,24 +18,24 @@ CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u20
 _CODEC_ERROR_HANDLER = "splitbrain.codes"
 
 
-def escape_controls(text: str) -> str:
+def escape_control_characters(text: str) -> str:
     """Replaces each control character with its Python escape sequence."""
     return CONTROLS.sub(lambda match: match[0].encode("unicode_escape").decode("ascii"), text)
 
 
-def escape_json_controls(text: str) -> str:
+def escape_json_control_characters(text: str) -> str:
     """Replaces each control character in a JSON document with a JSON escape, which does not change the JSON value."""
     return CONTROLS.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def escape_single_line(name: object) -> str:
     """Escapes newlines as well as control characters, so that a file name or similar text stays on one line."""
-    return escape_controls(str(name)).replace("\n", "\\n")
+    return escape_control_characters(str(name)).replace("\n", "\\n")
 
 
 def print_to_stderr(message: str) -> None:
     """Writes a message to standard error, with control characters escaped."""
-    sys.stderr.write(f"{escape_controls(message)}\n")
+    sys.stderr.write(f"{escape_control_characters(message)}\n")
 
 
 def escape_unencodable_output() -> None:

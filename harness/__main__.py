@@ -11,7 +11,7 @@ import logging
 import os
 import re
 import sys
-from typing import Annotated, Any, NoReturn
+from typing import Annotated, Any, NamedTuple, NoReturn
 
 import typer
 from rich.markup import escape
@@ -24,38 +24,57 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util import signals
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.harness.util.files import format_path_as_text
+from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.program_name import PROGRAM, PROGRAM_NAME, VERSION
 from splitbrain.harness.util.progress import EscapingFormatter
 from splitbrain.harness.util.text import escape_for_terminal
 
+
+class CommandEntry(NamedTuple):
+    """Says where a command is implemented, so that `--help` can list the command without importing it."""
+
+    module_name: str  # The module is in the package `harness.commands`.
+    function_name: str
+    summary: str
+
+
 COMMANDS = {
-    "run": "Test a store under load and faults.",
-    "repeat": "Try to reproduce a published report on a store.",
-    "new": "Create a starter adapter for your own store.",
-    "try": "Check that an adapter would not blame a correct store.",
-    "doctor": "Show which clusters and faults work on this machine.",
-    "list": "List systems, workloads, faults, planted bugs or models.",
-    "show": "Print a summary of a run.",
-    "report": "Regenerate the report of a run from its files.",
-    "visualise": "Write a page that plays a run step by step.",
-    "serve": "Show all runs in the browser, live.",
-    "replay": "Repeat a run, once or many times.",
-    "shrink": "Reduce a failing run to a minimal scenario.",
-    "export": "Export a failing run, so that others can reproduce it.",
-    "campaign": "Run many combinations of builds, faults and seeds.",
-    "triage": "Group a campaign's failures by cause, and mark known ones.",
-    "keep": "Keep a failure as a regression test.",
-    "compare": "Compare two builds under the same load and faults.",
-    "bisect": "Find the commit that introduced a failure.",
-    "worker": "Run the jobs of other machines' campaigns on this machine.",
-    "check": "Decide whether a recorded history is linearizable.",
-    "convert": "Convert a recorded history into another format.",
-    "node": "Start a local cluster to experiment with.",
-    "kv": "Read and write in that cluster, and change its members.",
-    "play": "Break a simulated cluster by hand, in the browser.",
-    "lessons": "Write a page that explains Raft in eight short lessons.",
-    "selftest": "Run the tests of Splitbrain itself; needs a clone.",
+    "run": CommandEntry("run", "run_store_test", "Test a store under load and faults."),
+    "repeat": CommandEntry("repeat", "reproduce_published_report", "Try to reproduce a published report on a store."),
+    "new": CommandEntry("new", "create_starter_adapter", "Create a starter adapter for your own store."),
+    "try": CommandEntry(
+        "try_adapter", "check_adapter_conformance", "Check that an adapter would not blame a correct store."
+    ),
+    "doctor": CommandEntry(
+        "doctor", "diagnose_machine_support", "Show which clusters and faults work on this machine."
+    ),
+    "list": CommandEntry("list", "print_available_choices", "List systems, workloads, faults, planted bugs or models."),
+    "show": CommandEntry("show", "print_saved_run_summary", "Print a summary of a run."),
+    "report": CommandEntry("report", "regenerate_run_report", "Regenerate the report of a run from its files."),
+    "visualise": CommandEntry("visualise", "write_run_visualisation", "Write a page that plays a run step by step."),
+    "serve": CommandEntry("serve", "serve_results_over_http", "Show all runs in the browser, live."),
+    "replay": CommandEntry("replay", "replay_saved_run", "Repeat a run, once or many times."),
+    "shrink": CommandEntry("shrink", "shrink_failing_run", "Reduce a failing run to a minimal scenario."),
+    "export": CommandEntry("export", "export_failing_run", "Export a failing run, so that others can reproduce it."),
+    "campaign": CommandEntry("campaign", "run_test_campaign", "Run many combinations of builds, faults and seeds."),
+    "triage": CommandEntry(
+        "triage", "list_or_mark_campaign_failures", "Group a campaign's failures by cause, and mark known ones."
+    ),
+    "keep": CommandEntry("keep", "keep_failure_as_regression_test", "Keep a failure as a regression test."),
+    "compare": CommandEntry("compare", "compare_store_builds", "Compare two builds under the same load and faults."),
+    "bisect": CommandEntry("bisect", "find_first_bad_commit", "Find the commit that introduced a failure."),
+    "worker": CommandEntry(
+        "worker", "serve_remote_campaign_jobs", "Run the jobs of other machines' campaigns on this machine."
+    ),
+    "check": CommandEntry("check", "check_recorded_histories", "Decide whether a recorded history is linearizable."),
+    "convert": CommandEntry("convert", "convert_history_format", "Convert a recorded history into another format."),
+    "node": CommandEntry("node", "start_playground_cluster", "Start a local cluster to experiment with."),
+    "kv": CommandEntry("kv", "send_key_value_request", "Read and write in that cluster, and change its members."),
+    "play": CommandEntry("play", "serve_fault_injection_game", "Break a simulated cluster by hand, in the browser."),
+    "lessons": CommandEntry(
+        "lessons", "write_raft_lessons_page", "Write a page that explains Raft in eight short lessons."
+    ),
+    "selftest": CommandEntry("selftest", "run_project_tests", "Run the tests of Splitbrain itself; needs a clone."),
 }
 # `--help` lists the commands in groups. Each key here is the first command of a group, and its value is the group's
 # heading.
@@ -72,8 +91,6 @@ HELP = """Find stale reads, lost updates and broken locks in replicated stores.
 Splitbrain starts a cluster, partitions its network and kills its nodes while clients use it, and then checks whether
 the recorded history is linearizable. To test your own store, you write one Python class.
 """
-# A command normally lives in the module of the same name. `try` is a Python keyword, so its module is `try_adapter`.
-MODULE_OVERRIDES = {"try": "splitbrain.harness.commands.try_adapter"}
 
 EXIT_USAGE = 2
 EXIT_INTERRUPTED = 3
@@ -134,7 +151,7 @@ def _report_unexpected_error(error: Exception, arguments: list[str]) -> int:
     if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
         _print_error(f"the disk is full: {error}")
         return EXIT_INFRASTRUCTURE
-    non_utf8_arguments = [argument for argument in arguments if format_path_as_text(argument) != argument]
+    non_utf8_arguments = [argument for argument in arguments if format_path_as_valid_unicode(argument) != argument]
     if isinstance(error, UnicodeEncodeError) and non_utf8_arguments:
         _print_error(f"paths and names must be text in UTF-8, not {os.fsencode(non_utf8_arguments[0])!r}")
         return EXIT_USAGE
@@ -192,12 +209,12 @@ def build_app(arguments: list[str]) -> typer.Typer:
     )
     app.callback(invoke_without_command=True)(_handle_global_options)
     panel = ""
-    for name, summary in COMMANDS.items():
+    for name, command in COMMANDS.items():
         panel = HELP_PANELS.get(name, panel)
-        help_text, function, settings = summary, _placeholder_for_unloaded_command, None
+        help_text, function, settings = command.summary, _placeholder_for_unloaded_command, None
         if name == requested:
-            module = importlib.import_module(MODULE_OVERRIDES.get(name, f"splitbrain.harness.commands.{name}"))
-            help_text, function = _reflow_help_text(module.HELP), module.run_cli_command
+            module = importlib.import_module(f"splitbrain.harness.commands.{command.module_name}")
+            help_text, function = _reflow_help_text(module.HELP), getattr(module, command.function_name)
             settings = getattr(module, "CONTEXT_SETTINGS", None)
         register = app.command(
             name, cls=TidyHelpCommand, help=help_text, rich_help_panel=panel, context_settings=settings

@@ -23,7 +23,7 @@ import msgspec
 
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.files import format_path_as_text, temporary_path_for, write_atomically
+from splitbrain.harness.util.files import format_path_as_valid_unicode, temporary_path_for, write_atomically
 from splitbrain.harness.util.program_name import PROGRAM
 
 MIB = 2**20
@@ -118,7 +118,7 @@ class RunFolder:
             if new_size < size:
                 removed_bytes[path.relative_to(nodes_dir)] = size - new_size
         if removed_bytes:
-            lines = [f"{size} bytes of {format_path_as_text(path)}\n" for path, size in removed_bytes.items()]
+            lines = [f"{size} bytes of {format_path_as_valid_unicode(path)}\n" for path, size in removed_bytes.items()]
             (nodes_dir / LEFT_OUT_FILE).write_text("".join(lines))
         return sum(removed_bytes.values())
 
@@ -177,7 +177,7 @@ def create_unique_folder(path: Path) -> Path:
 def require_writable_results_dir(results_dir: Path) -> None:
     """Creates the results folder, and raises `ResultsWriteError` if it is not writable or has too little space."""
     absolute_path = str(results_dir.absolute())
-    if format_path_as_text(absolute_path) != absolute_path:
+    if format_path_as_valid_unicode(absolute_path) != absolute_path:
         raise ResultsWriteError(
             f"cannot write results to {os.fsencode(absolute_path)!r}: the path is not valid UTF-8;"
             " choose another place with --out"

@@ -18,7 +18,7 @@ from . import planted_store_bugs
 from .configuration import IndexedConfiguration, all_voters
 from .messages import Configuration, Entry, HardState, Limits
 from .planted_bug_decorators import SECOND, SLOW_STEP_DOWN, Bug, breaks, caught_by, planted, similar_public_bugs
-from .rules import RAFT, REFUSAL, VOTE, Quorum, VoterSets, required_persist
+from .rules import RAFT, REFUSAL, VOTE, Quorum, VoterSets, disk_write_required_before_send
 from .storage import DURABLE
 
 __all__ = ["BUGS", "Bug"]
@@ -38,7 +38,7 @@ LEASES_WITH_LOW_DRIFT = Limits(lease_drift=110_000, election_min=SECOND * 3 // 2
 @breaks("at most one candidate gets a node's vote in a term (paper 5.2)")
 @caught_by("one-vote-a-term: two candidates of the same term ask the same voter")
 @similar_public_bugs("camunda/camunda#5356")
-@planted(1, RAFT.may_vote)
+@planted("vote-twice", 1, RAFT.may_vote)
 def vote_twice(_vote: str, _candidate: str) -> bool:
     """Votes for every candidate, even for a second one in the same term."""
     return True
@@ -47,8 +47,8 @@ def vote_twice(_vote: str, _candidate: str) -> bool:
 @breaks("the vote (votedFor) survives restarts (paper figure 2, persistent state)")
 @caught_by("promise-kept: a voter restarts, and votes again in the same term")
 @similar_public_bugs("bakwc/PySyncObj#84, datatechnology/cornerstone#65")
-@planted(2, DURABLE.recover_hard_state)
-def vote_not_persisted(stored_term_and_vote: HardState) -> HardState:
+@planted("vote-not-persisted", 2, DURABLE.recover_hard_state)
+def forget_vote_on_restart(stored_term_and_vote: HardState) -> HardState:
     """Restores the term after a restart, but not the vote."""
     return HardState(stored_term_and_vote.term, "")
 
@@ -56,8 +56,8 @@ def vote_not_persisted(stored_term_and_vote: HardState) -> HardState:
 @breaks("the term and the vote (currentTerm, votedFor) survive restarts (paper figure 2, persistent state)")
 @caught_by("append: all nodes are killed, terms start from 0 again, and a node with an old log is elected")
 @similar_public_bugs("bakwc/PySyncObj#201, #202, wenweihu86/raft-java#57")
-@planted(3, DURABLE.recover_hard_state, PLAIN_ELECTIONS, bare=True)
-def term_not_persisted(_stored_term_and_vote: HardState) -> HardState:
+@planted("term-not-persisted", 3, DURABLE.recover_hard_state, PLAIN_ELECTIONS, bare=True)
+def forget_term_and_vote_on_restart(_stored_term_and_vote: HardState) -> HardState:
     """Restores the log after a restart, but neither the term nor the vote."""
     return HardState(0, "")
 
@@ -65,7 +65,7 @@ def term_not_persisted(_stored_term_and_vote: HardState) -> HardState:
 @breaks("a vote is given only to a log that is at least as up to date as the voter's (paper 5.4.1)")
 @caught_by("leader-completeness: a node that lacks committed entries is elected, and overwrites them")
 @similar_public_bugs("purecpp-org/raftcpp#209")
-@planted(4, RAFT.is_log_up_to_date)
+@planted("vote-for-stale-log", 4, RAFT.is_log_up_to_date)
 def vote_for_stale_log(_last_term: int, _last_index: int, _local_term: int, _local_index: int) -> bool:
     """Grants a vote without checking that the candidate's log is up to date."""
     return True
@@ -75,8 +75,8 @@ def vote_for_stale_log(_last_term: int, _last_index: int, _local_term: int, _loc
     "of two logs, the one whose last entry has the later term is more up to date, whatever its length (paper 5.4.1)"
 )
 @caught_by("leader-completeness: a deposed leader is elected again because of its many uncommitted entries")
-@planted(5, RAFT.is_log_up_to_date, SLOW_STEP_DOWN)
-def vote_compares_length_only(_last_term: int, last_index: int, _local_term: int, local_index: int) -> bool:
+@planted("vote-compares-length-only", 5, RAFT.is_log_up_to_date, SLOW_STEP_DOWN)
+def vote_by_log_length_only(_last_term: int, last_index: int, _local_term: int, local_index: int) -> bool:
     """Prefers the longer log, even if its last entry has an older term."""
     return last_index >= local_index
 
@@ -84,8 +84,8 @@ def vote_compares_length_only(_last_term: int, last_index: int, _local_term: int
 @breaks("a candidate needs the votes of a majority of nodes, not a majority of messages (paper 5.2)")
 @caught_by("vote-quorum: the network duplicates a vote")
 @similar_public_bugs("ktoso/akka-raft#45, xnnyygn/xraft#27, PySyncObj")
-@planted(6, RAFT.has_vote_quorum)
-def votes_counted_by_message(quorum: Quorum, voter_sets: VoterSets, grants: Mapping[str, int]) -> bool:
+@planted("votes-counted-by-message", 6, RAFT.has_vote_quorum)
+def count_duplicate_votes(quorum: Quorum, voter_sets: VoterSets, grants: Mapping[str, int]) -> bool:
     """Counts a duplicated vote twice."""
     return all(sum(grants.get(voter, 0) for voter in voters) >= quorum(len(voters)) for voters in voter_sets)
 
@@ -93,8 +93,8 @@ def votes_counted_by_message(quorum: Quorum, voter_sets: VoterSets, grants: Mapp
 @breaks("a node remembers its vote for the whole term, even when it becomes a follower again (paper 5.2)")
 @caught_by("one-vote-a-term: there are two candidates, and the winner sends AppendEntries")
 @similar_public_bugs("eliben/raft#27")
-@planted(7, RAFT.vote_after_term_change, PLAIN_ELECTIONS)
-def vote_cleared_by_step_down(_vote: str, _local_term: int, _term: int) -> str:
+@planted("vote-cleared-by-step-down", 7, RAFT.vote_after_term_change, PLAIN_ELECTIONS)
+def clear_vote_on_same_term_step_down(_vote: str, _local_term: int, _term: int) -> str:
     """Clears the vote whenever the node becomes a follower, even within the same term."""
     return ""
 
@@ -102,8 +102,10 @@ def vote_cleared_by_step_down(_vote: str, _local_term: int, _term: int) -> str:
 @breaks("a node that still gets messages from a leader refuses pre-votes (thesis 9.6)")
 @caught_by("liveness: a follower that was cut off comes back, and deposes a working leader")
 @similar_public_bugs("canonical/raft#279 (similar)")
-@planted(8, RAFT.hears_leader)
-def prevote_ignores_live_leader(leader_heard_at: int, now: int, min_election_timeout: int, is_pre_vote: bool) -> bool:
+@planted("prevote-ignores-live-leader", 8, RAFT.hears_leader)
+def grant_pre_vote_despite_live_leader(
+    leader_heard_at: int, now: int, min_election_timeout: int, is_pre_vote: bool
+) -> bool:
     """Grants pre-votes even while it hears from a leader, when it should deny them like real votes."""
     return not is_pre_vote and now - leader_heard_at < min_election_timeout
 
@@ -111,8 +113,8 @@ def prevote_ignores_live_leader(leader_heard_at: int, now: int, min_election_tim
 @breaks("a pre-vote counts only for the attempt that asked for it (thesis 9.6)")
 @caught_by("prevote-quorum: a pre-vote arrives so late that its voter follows a leader again")
 @similar_public_bugs("tikv/raft-rs#83, #84")
-@planted(9, RAFT.same_attempt)
-def prevote_old_round(_reply_round: int, _current_round: int) -> bool:
+@planted("prevote-old-round", 9, RAFT.same_attempt)
+def count_pre_vote_from_earlier_round(_reply_round: int, _current_round: int) -> bool:
     """Counts a pre-vote that was granted in an earlier election attempt towards the current attempt."""
     return True
 
@@ -120,8 +122,8 @@ def prevote_old_round(_reply_round: int, _current_round: int) -> bool:
 @breaks("a reply with a higher term makes a leader step down (paper 5.1)")
 @caught_by("register and append: a deposed leader counts refusals as acknowledgements, and answers reads")
 @similar_public_bugs("PySyncObj")
-@planted(10, RAFT.reply_forces_step_down, SLOW_STEP_DOWN, bare=True)
-def ignores_higher_term(_reply_term: int, _local_term: int) -> bool:
+@planted("ignores-higher-term", 10, RAFT.reply_forces_step_down, SLOW_STEP_DOWN, bare=True)
+def ignore_higher_term_in_reply(_reply_term: int, _local_term: int) -> bool:
     """Does not step down when a reply has a higher term."""
     return False
 
@@ -129,24 +131,24 @@ def ignores_higher_term(_reply_term: int, _local_term: int) -> bool:
 @breaks("a leader that cannot commit steps down (thesis 6.2)")
 @caught_by("office-kept: the leader's own disk hangs, while its heartbeats keep the others from starting an election")
 @similar_public_bugs("hashicorp/raft#503, tarantool/tarantool#9399")
-@planted(25, RAFT.last_contact)
-def heartbeats_with_dead_disk(quorum_replied_at: int, _disk_replied_at: int) -> int:
+@planted("heartbeats-with-dead-disk", 25, RAFT.last_contact)
+def remain_leader_with_hung_disk(quorum_replied_at: int, _disk_replied_at: int) -> int:
     """Remains the leader as long as heartbeats are acknowledged, even if the local disk hangs."""
     return quorum_replied_at
 
 
 @breaks("before a leader transfers its leadership, the other node has all of its log (thesis 3.10)")
 @caught_by("transfer-caught-up: the leadership is transferred to a follower that lacks entries")
-@planted(0, RAFT.may_send_timeout_now)
-def transfer_to_lagging(_match: int, _last_index: int) -> bool:
+@planted("transfer-to-lagging", 0, RAFT.may_send_timeout_now)
+def transfer_leadership_to_lagging_follower(_match: int, _last_index: int) -> bool:
     """Sends TimeoutNow to a follower that lacks part of the log."""
     return True
 
 
 @breaks("only its present leader can tell a node to start an election at once (thesis 3.10)")
 @caught_by("terms-rule: that message arrives after the next election")
-@planted(0, RAFT.accepts_timeout_now)
-def timeout_now_of_the_past(_leader_term: int, _local_term: int, _is_from_leader: bool) -> bool:
+@planted("timeout-now-of-the-past", 0, RAFT.accepts_timeout_now)
+def accept_timeout_now_from_stale_leader(_leader_term: int, _local_term: int, _is_from_leader: bool) -> bool:
     """Accepts TimeoutNow from any node, even from the leader of an earlier term."""
     return True
 
@@ -154,23 +156,23 @@ def timeout_now_of_the_past(_leader_term: int, _local_term: int, _is_from_leader
 @breaks("a vote is on stable storage before it is sent (paper figure 2, persistent state)")
 @caught_by("promise-kept: a voter crashes before its vote is on disk, and votes again")
 @similar_public_bugs("robustmq/robustmq#2039, NodeDB-Lab/nodedb#161")
-@planted(0, RAFT.required_persist)
-def vote_before_durable(message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
+@planted("vote-before-durable", 0, RAFT.disk_write_required_before_send)
+def send_vote_before_fsync(message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
     """Sends a vote before it is on disk."""
     if message_kind == VOTE:
         return 0
-    return required_persist(message_kind, last_write_number, has_unwritten_changes)
+    return disk_write_required_before_send(message_kind, last_write_number, has_unwritten_changes)
 
 
 @breaks("a term is on stable storage before any message contains it (paper figure 2, persistent state)")
 @caught_by("promise-kept: a refusal contains a term that its sender forgets in a crash")
 @similar_public_bugs("a bug in an early version of the built-in Raft store")
-@planted(0, RAFT.required_persist)
-def term_before_durable(message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
+@planted("term-before-durable", 0, RAFT.disk_write_required_before_send)
+def send_new_term_before_fsync(message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
     """Sends a rejection with this node's new term before the term is on disk. After a crash, the term can go back."""
     if message_kind == REFUSAL:
         return 0
-    return required_persist(message_kind, last_write_number, has_unwritten_changes)
+    return disk_write_required_before_send(message_kind, last_write_number, has_unwritten_changes)
 
 
 # --- replication ------------------------------------------------------------------------------------------------------
@@ -179,8 +181,8 @@ def term_before_durable(message_kind: str, last_write_number: int, has_unwritten
 @breaks("AppendEntries with an older term is refused (paper figure 2, AppendEntries, receiver 1)")
 @caught_by("append: two leaders share a follower, and each overwrites what the other has committed there")
 @similar_public_bugs("butaneprotocol/oracles#32")
-@planted(11, RAFT.accepts_leader_term, SLOW_STEP_DOWN, bare=True)
-def obeys_older_term(_leader_term: int, _local_term: int) -> bool:
+@planted("obeys-older-term", 11, RAFT.accepts_leader_term, SLOW_STEP_DOWN, bare=True)
+def accept_entries_from_stale_leader(_leader_term: int, _local_term: int) -> bool:
     """Accepts AppendEntries with a stale term."""
     return True
 
@@ -188,8 +190,8 @@ def obeys_older_term(_leader_term: int, _local_term: int) -> bool:
 @breaks("an acknowledgement counts only in the term in which it was given (paper 5.1)")
 @caught_by("terms-rule, match-is-true: a node leads twice, and a reply from its first term arrives in its second")
 @similar_public_bugs("PySyncObj, microsoft/CCF#5927")
-@planted(12, RAFT.is_reply_term_current)
-def reply_of_old_term(_reply_term: int, _local_term: int) -> bool:
+@planted("reply-of-old-term", 12, RAFT.is_reply_term_current)
+def count_ack_from_earlier_term(_reply_term: int, _local_term: int) -> bool:
     """Counts an acknowledgement from an earlier term as if it belonged to the current term."""
     return True
 
@@ -197,24 +199,24 @@ def reply_of_old_term(_reply_term: int, _local_term: int) -> bool:
 @breaks("only entries of the leader's own term are committed by counting replicas (paper 5.4.2, figure 8)")
 @caught_by("commit-on-quorum: a new leader replicates an entry of an older term before one of its own")
 @similar_public_bugs("logcabin/logcabin#44, bakwc/PySyncObj#169, async-raft/async-raft#108, canonical/raft#220")
-@planted(13, RAFT.may_commit)
-def commits_older_term(entry_term: int | None, _local_term: int) -> bool:
+@planted("commits-older-term", 13, RAFT.may_commit)
+def commit_old_term_entry_by_replica_count(entry_term: int | None, _local_term: int) -> bool:
     """Commits an entry as soon as a majority has it, even if the entry is from an older term (Raft paper, figure 8)."""
     return entry_term is not None
 
 
 @breaks("decisions need more than half of the voters (paper 5.2, 5.3)")
 @caught_by("register and append: both sides of a partition elect a leader and commit")
-@planted(14, RAFT.quorum, bare=True)
-def quorum_half(voters: int) -> int:
+@planted("quorum-half", 14, RAFT.quorum, bare=True)
+def treat_half_of_voters_as_majority(voters: int) -> int:
     """Treats half of the voters as a majority."""
     return voters // 2
 
 
 @breaks("an entry is committed once a majority of distinct nodes has it (paper 5.3)")
 @caught_by("commit-on-quorum: a leader commits with one copy fewer than a majority")
-@planted(15, RAFT.quorum_index)
-def leader_counts_itself_twice(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], leader: str) -> int:
+@planted("leader-counts-itself-twice", 15, RAFT.quorum_index)
+def count_leader_twice_in_quorum(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], leader: str) -> int:
     """Counts the leader's copy of an entry twice: once as the leader, and again as one of the voters."""
     indexes = []
     for voters in voter_sets:
@@ -226,8 +228,8 @@ def leader_counts_itself_twice(quorum: Quorum, voter_sets: VoterSets, matches: M
 @breaks("a leader's own copy counts only once it is durable (thesis 10.2.1)")
 @caught_by("commit-on-quorum: a leader commits before the entry is on its own disk")
 @similar_public_bugs("etcd-io/etcd#14370")
-@planted(16, RAFT.leader_match_index)
-def leader_counts_unsynced_self(_durable: int, last_index: int) -> int:
+@planted("leader-counts-unsynced-self", 16, RAFT.leader_match_index)
+def count_leader_in_quorum_before_fsync(_durable: int, last_index: int) -> int:
     """Counts the leader towards the majority for an entry before the entry is on the leader's disk."""
     return last_index
 
@@ -235,8 +237,8 @@ def leader_counts_unsynced_self(_durable: int, last_index: int) -> int:
 @breaks("a follower commits up to the last entry that the message covers (paper figure 2, AppendEntries, receiver 5)")
 @caught_by("state-machine-safety: a heartbeat arrives before the entries that would replace wrong ones")
 @similar_public_bugs("atomix/copycat#265, scylladb/scylladb#9965")
-@planted(17, RAFT.follower_commit)
-def commit_past_match(leader_commit: int, _verified_index: int, last_index: int) -> int:
+@planted("commit-past-match", 17, RAFT.follower_commit)
+def commit_unverified_follower_entries(leader_commit: int, _verified_index: int, last_index: int) -> int:
     """Lets a follower commit entries that it has not compared with the leader's log."""
     return min(leader_commit, last_index)
 
@@ -244,16 +246,16 @@ def commit_past_match(leader_commit: int, _verified_index: int, last_index: int)
 @breaks("a follower acknowledges only the entries that the message let it check, not its whole log (paper 5.3)")
 @caught_by("match-is-true: a follower with entries that the leader lacks answers a heartbeat")
 @similar_public_bugs("microsoft/CCF#6016")
-@planted(18, RAFT.acknowledged_index)
-def ack_past_check(_prev_index: int, _entries: int, last_index: int) -> int:
+@planted("ack-past-check", 18, RAFT.acknowledged_index)
+def ack_unverified_follower_entries(_prev_index: int, _entries: int, last_index: int) -> int:
     """Acknowledges the follower's whole log, even entries that were never compared with the leader's."""
     return last_index
 
 
 @breaks("entries are appended only after an entry that leader and follower share (paper 5.3)")
 @caught_by("append: a follower that missed entries appends later ones, and answers or leads without the missing ones")
-@planted(19, RAFT.previous_entry_matches, bare=True)
-def no_prev_check(_local_prev_term: int | None, _prev_term: int) -> bool:
+@planted("no-prev-check", 19, RAFT.previous_entry_matches, bare=True)
+def skip_previous_entry_check(_local_prev_term: int | None, _prev_term: int) -> bool:
     """Appends entries without checking the previous entry."""
     return True
 
@@ -264,8 +266,8 @@ def no_prev_check(_local_prev_term: int | None, _prev_term: int) -> bool:
 )
 @caught_by("promise-kept: a delayed message removes entries that were acknowledged since")
 @similar_public_bugs("ktoso/akka-raft#66, PySyncObj")
-@planted(20, RAFT.has_term_conflict)
-def truncates_on_reorder(_local_term: int, _entry_term: int) -> bool:
+@planted("truncates-on-reorder", 20, RAFT.has_term_conflict)
+def truncate_log_without_conflict(_local_term: int, _entry_term: int) -> bool:
     """Treats every received entry as a conflict, and truncates the log there even if it already has that entry.
 
     A delayed AppendEntries then deletes newer entries that the follower has already acknowledged.
@@ -278,8 +280,8 @@ def truncates_on_reorder(_local_term: int, _entry_term: int) -> bool:
 )
 @caught_by("form, log-matching: a deposed leader with many uncommitted entries follows the next leader")
 @similar_public_bugs("mofa-org/mofa#1150")
-@planted(21, RAFT.entries_after_conflict)
-def keeps_tail_after_conflict(entries: tuple[Entry, ...], tail: tuple[Entry, ...]) -> tuple[Entry, ...]:
+@planted("keeps-tail-after-conflict", 21, RAFT.entries_after_conflict)
+def keep_log_tail_after_conflict(entries: tuple[Entry, ...], tail: tuple[Entry, ...]) -> tuple[Entry, ...]:
     """Overwrites the conflicting entries, but keeps the entries after them."""
     return entries + tail[len(entries) :]
 
@@ -289,8 +291,8 @@ def keeps_tail_after_conflict(entries: tuple[Entry, ...], tail: tuple[Entry, ...
 )
 @caught_by("match-is-true: a refusal arrives after a later acknowledgement")
 @similar_public_bugs("etcd-io/raft#148, #149")
-@planted(22, RAFT.next_index_after_rejection)
-def next_below_match(_match: int, rejected: int, hint: int) -> int:
+@planted("next-below-match", 22, RAFT.next_index_after_rejection)
+def rewind_next_index_past_match_index(_match: int, rejected: int, hint: int) -> int:
     """Lets a delayed rejection move the leader's next index back to entries that the follower has acknowledged."""
     return max(1, min(hint, rejected))
 
@@ -298,8 +300,8 @@ def next_below_match(_match: int, rejected: int, hint: int) -> int:
 @breaks("entries are appended only if the log has the entry right before them (paper 5.3)")
 @caught_by("log-matching: one of several messages is lost, and the entries of the next one take its place")
 @similar_public_bugs("RedisLabs/redisraft#43 (similar)")
-@planted(23, RAFT.previous_entry_matches)
-def append_over_gap(local_prev_term: int | None, prev_term: int) -> bool:
+@planted("append-over-gap", 23, RAFT.previous_entry_matches)
+def append_despite_missing_previous_entry(local_prev_term: int | None, prev_term: int) -> bool:
     """Accepts entries even if the previous entry is missing, so it appends them at the wrong indexes."""
     return local_prev_term is None or local_prev_term == prev_term
 
@@ -307,8 +309,8 @@ def append_over_gap(local_prev_term: int | None, prev_term: int) -> bool:
 @breaks("after a refusal, a leader tries an earlier entry, until the logs match (paper 5.3)")
 @caught_by("liveness: a follower that missed entries refuses the same message forever")
 @similar_public_bugs("cubefs/cubefs#2376, ClickHouse/NuRaft#105")
-@planted(24, RAFT.conflict_hint)
-def bad_conflict_hint(local_term: int | None, first_of_term: int, _last_index: int) -> tuple[int, int]:
+@planted("bad-conflict-hint", 24, RAFT.conflict_hint)
+def omit_conflict_hint_for_short_log(local_term: int | None, first_of_term: int, _last_index: int) -> tuple[int, int]:
     """Makes a follower whose log is too short reject AppendEntries without saying where its log ends.
 
     The leader then never goes back to an earlier entry, and resends the same message forever.
@@ -321,8 +323,8 @@ def bad_conflict_hint(local_term: int | None, first_of_term: int, _last_index: i
 @breaks("entries are on stable storage before they are acknowledged (paper figure 2)")
 @caught_by("promise-kept: a duplicate of a message arrives before the entries of the first copy are on disk")
 @similar_public_bugs("a bug in an early version of the built-in Raft store")
-@planted(0, RAFT.required_persist)
-def duplicate_ack_early(_message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
+@planted("duplicate-ack-early", 0, RAFT.disk_write_required_before_send)
+def ack_duplicate_append_before_fsync(_message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
     """Acknowledges a duplicate AppendEntries at once, although its entries may not be durable yet."""
     if has_unwritten_changes:
         return last_write_number + 1
@@ -339,8 +341,8 @@ def duplicate_ack_early(_message_kind: str, last_write_number: int, has_unwritte
 @similar_public_bugs(
     "similar: databendlabs/openraft identifies the log's last write by leader and index for this reason"
 )
-@planted(0, RAFT.durable_index_after_truncation)
-def stale_persist_counts(last_written_index: int, _truncated_from: int) -> int:
+@planted("stale-persist-counts", 0, RAFT.durable_index_after_truncation)
+def keep_durable_index_after_truncation(last_written_index: int, _truncated_from: int) -> int:
     """Wrongly counts a replaced log entry's disk write as if it had stored the new entry.
 
     For example, entry 7 is being written to disk when a new leader replaces it. The old write then finishes, and the
@@ -355,8 +357,8 @@ def stale_persist_counts(last_written_index: int, _truncated_from: int) -> int:
 @breaks("during a change of members, a majority of the old and a majority of the new voters must agree (thesis 4.3)")
 @caught_by("commit-on-quorum, vote-quorum: a partition separates old and new voters during a change of members")
 @similar_public_bugs("camunda/camunda#60086, async-raft/async-raft#62")
-@planted(56, RAFT.voter_sets)
-def joint_one_majority(configuration: Configuration) -> VoterSets:
+@planted("joint-one-majority", 56, RAFT.voter_sets)
+def use_single_majority_in_joint_consensus(configuration: Configuration) -> VoterSets:
     """Counts one majority over the old and new voters together during a membership change.
 
     Joint consensus requires two: a majority of the old voters, and a majority of the new ones.
@@ -370,8 +372,10 @@ def joint_one_majority(configuration: Configuration) -> VoterSets:
 @breaks("a node uses the last configuration in its log, committed or not (thesis 4.1)")
 @caught_by("configuration-in-force: any change of members")
 @similar_public_bugs("etcd-io/etcd#7625, etcd-io/raft#372")
-@planted(57, RAFT.active_configuration)
-def config_at_commit(configurations: Sequence[IndexedConfiguration], commit: int) -> IndexedConfiguration:
+@planted("config-at-commit", 57, RAFT.active_configuration)
+def activate_configuration_only_on_commit(
+    configurations: Sequence[IndexedConfiguration], commit: int
+) -> IndexedConfiguration:
     """Activates a configuration only when it is committed."""
     return next(
         (index, configuration) for index, configuration in reversed(configurations) if not index or index <= commit
@@ -381,8 +385,8 @@ def config_at_commit(configurations: Sequence[IndexedConfiguration], commit: int
 @breaks("no change begins before an entry of the leader's term is committed (raft-dev 2015, thesis 4.1)")
 @caught_by("one-change-at-a-time: a newly elected leader is asked for a change of members")
 @similar_public_bugs("atomix/copycat#23, AxonIQ/axon-server-se#120")
-@planted(58, RAFT.membership_change_error)
-def change_before_noop(
+@planted("change-before-noop", 58, RAFT.membership_change_error)
+def change_membership_before_noop_commits(
     commit_index: int, _first_index_of_term: int, configuration_index: int, in_progress: bool
 ) -> str | None:
     """Starts a membership change before any entry of the current term is committed."""
@@ -394,8 +398,8 @@ def change_before_noop(
 @breaks("only one change of members is in progress at a time (thesis 4.1, 4.3)")
 @caught_by("one-change-at-a-time, joint-consensus: a second change is requested right after the first")
 @similar_public_bugs("RedisLabs/raft da936a9, RedisLabs/redisraft#17")
-@planted(59, RAFT.membership_change_error)
-def two_changes(
+@planted("two-changes", 59, RAFT.membership_change_error)
+def allow_concurrent_membership_changes(
     commit_index: int, first_index_of_term: int, _configuration_index: int, _in_progress: bool
 ) -> str | None:
     """Starts a membership change while another one is in progress."""
@@ -407,8 +411,10 @@ def two_changes(
 @breaks("a leader that is not a member of the new configuration does not count itself (thesis 4.2.2)")
 @caught_by("commit-on-quorum: the leader is removed while another node does not answer")
 @similar_public_bugs("canonical/raft#233, RedisLabs/raft#13")
-@planted(60, RAFT.quorum_index)
-def removed_leader_counts_itself(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], leader: str) -> int:
+@planted("removed-leader-counts-itself", 60, RAFT.quorum_index)
+def count_removed_leader_in_quorum(
+    quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], leader: str
+) -> int:
     """Counts the leader towards the majority of a new configuration that has removed the leader."""
     indexes = []
     for voters in voter_sets:
@@ -420,8 +426,8 @@ def removed_leader_counts_itself(quorum: Quorum, voter_sets: VoterSets, matches:
 @breaks("learners do not count towards a majority (thesis 4.2.1)")
 @caught_by("commit-on-quorum: a leader is cut off with its learners")
 @similar_public_bugs("hashicorp/raft CHANGELOG 1.2.0 (#398)")
-@planted(61, RAFT.quorum_index)
-def learner_counted(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], _leader: str) -> int:
+@planted("learner-counted", 61, RAFT.quorum_index)
+def count_learners_in_quorum(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], _leader: str) -> int:
     """Counts the acknowledgements of learners like those of voters."""
     ranked = sorted(matches.values(), reverse=True)
     return min(ranked[quorum(len(voters)) - 1] for voters in voter_sets)
@@ -434,8 +440,8 @@ def learner_counted(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str,
     "configuration-in-force: a leader that is cut off starts a change of members, and later follows another leader"
 )
 @similar_public_bugs("canonical/raft#250, databendlabs/openraft#1808")
-@planted(62, RAFT.configurations_after_truncation)
-def config_not_rolled_back(
+@planted("config-not-rolled-back", 62, RAFT.configurations_after_truncation)
+def keep_configuration_of_truncated_entry(
     configurations: list[IndexedConfiguration], _truncated_from: int
 ) -> list[IndexedConfiguration]:
     """Keeps a configuration active after its entry was truncated."""
@@ -450,8 +456,8 @@ def config_not_rolled_back(
     "committed entries"
 )
 @similar_public_bugs("rethinkdb/rethinkdb#5289, etcd-io/raft: an id is used only once")
-@planted(63, RAFT.is_same_incarnation, needs_scenario=True)
-def wiped_node_votes(_recorded_id: int, _reported_id: int) -> bool:
+@planted("wiped-node-votes", 63, RAFT.has_same_data_directory, needs_scenario=True)
+def let_node_vote_after_disk_loss(_recorded_id: int, _reported_id: int) -> bool:
     """Lets a node keep voting after it has lost its disk, although it has forgotten its log and its votes."""
     return True
 
@@ -461,8 +467,10 @@ def wiped_node_votes(_recorded_id: int, _reported_id: int) -> bool:
 )
 @caught_by("copy-kept: most nodes lose their disks, and elect a leader that removes the last copy from the others")
 @similar_public_bugs("a former bug of the built-in Raft store")
-@planted(0, RAFT.may_follow_leader)
-def follows_wiped_leader(_recorded_id: int, _reported_id: int, _local_cluster_id: int, _leader_cluster_id: int) -> bool:
+@planted("follows-wiped-leader", 0, RAFT.may_follow_leader)
+def follow_leader_that_lost_its_disk(
+    _recorded_id: int, _reported_id: int, _local_cluster_id: int, _leader_cluster_id: int
+) -> bool:
     """Follows a leader that has lost its disk and restarted under its old id."""
     return True
 
@@ -475,8 +483,8 @@ def follows_wiped_leader(_recorded_id: int, _reported_id: int, _local_cluster_id
     "lease-kept, read-safety: a leader with a slow clock is cut off and replaced, but still answers reads by its lease"
 )
 @similar_public_bugs("the option ReadOnlyLeaseBased of etcd-io/raft")
-@planted(30, RAFT.lease_end, LEASES_WITH_HIGH_DRIFT)
-def lease_ignores_drift(start: int, election_min: int, _drift: int) -> int:
+@planted("lease-ignores-drift", 30, RAFT.lease_end, LEASES_WITH_HIGH_DRIFT)
+def ignore_clock_drift_in_lease(start: int, election_min: int, _drift: int) -> int:
     """Holds a lease for the whole minimum election timeout, as if clocks did not drift."""
     return start + election_min
 
@@ -484,8 +492,8 @@ def lease_ignores_drift(start: int, election_min: int, _drift: int) -> int:
 @breaks("a lease ends before any of its voters votes again, each after its own election timeout (thesis 6.4.1)")
 @caught_by("lease-kept, read-safety: a leader is cut off from voters whose election timeout is shorter than its own")
 @similar_public_bugs("a former bug of the built-in Raft store")
-@planted(0, RAFT.voter_no_vote_period, Limits(lease_drift=110_000))
-def lease_by_own_timeout(_reported: int, leader_period: int) -> int:
+@planted("lease-by-own-timeout", 0, RAFT.voter_no_vote_period, Limits(lease_drift=110_000))
+def ignore_voter_election_timeouts_in_lease(_reported: int, leader_period: int) -> int:
     """Computes the length of the leader's lease from its own election timeout instead of from the voters' timeouts.
 
     A voter with a shorter timeout can then help to elect a new leader while the lease is still running.
@@ -497,8 +505,8 @@ def lease_by_own_timeout(_reported: int, leader_period: int) -> int:
 @caught_by(
     "lease-kept, read-safety: heartbeats are answered late, and the replaced leader still answers reads by its lease"
 )
-@planted(31, RAFT.lease_start, LEASES_WITH_LOW_DRIFT)
-def lease_from_ack(_sent_at: int, acknowledged_at: int) -> int:
+@planted("lease-from-ack", 31, RAFT.lease_start, LEASES_WITH_LOW_DRIFT)
+def start_lease_at_ack_instead_of_send(_sent_at: int, acknowledged_at: int) -> int:
     """Starts the leader's lease when its heartbeats are acknowledged instead of when they were sent.
 
     The followers restart their election timers earlier, when the heartbeats arrive. So the timers can expire before the
@@ -510,8 +518,8 @@ def lease_from_ack(_sent_at: int, acknowledged_at: int) -> int:
 @breaks("a leader that transfers its leadership has no lease, because the voters vote at once (thesis 6.4.1, 3.10)")
 @caught_by("lease-kept, read-safety: a leader is cut off during the transfer, and still answers reads by its lease")
 @similar_public_bugs("databendlabs/openraft#1749")
-@planted(32, RAFT.may_read_by_lease, LEASES_WITH_LOW_DRIFT)
-def lease_survives_transfer(now: int, end: int, _is_transferring: bool) -> bool:
+@planted("lease-survives-transfer", 32, RAFT.may_read_by_lease, LEASES_WITH_LOW_DRIFT)
+def keep_lease_during_leadership_transfer(now: int, end: int, _is_transferring: bool) -> bool:
     """Keeps serving reads under the leader's lease during a leadership transfer, when a new leader may exist."""
     return now < end
 
@@ -519,8 +527,8 @@ def lease_survives_transfer(now: int, end: int, _is_transferring: bool) -> bool:
 @breaks("a voter does not vote while a lease may run, even after a restart (thesis 6.4.1)")
 @caught_by("lease-kept, read-safety: a voter restarts, and votes while the leader still has a lease")
 @similar_public_bugs("databendlabs/openraft#1749 (similar)")
-@planted(0, RAFT.no_vote_period_after_restart, LEASES_WITH_LOW_DRIFT)
-def restart_forgets_lease(_promised: int) -> int:
+@planted("restart-forgets-lease", 0, RAFT.no_vote_period_after_restart, LEASES_WITH_LOW_DRIFT)
+def vote_during_leader_lease_after_restart(_promised: int) -> int:
     """Votes immediately after a restart, even if the node had just heard from a leader."""
     return 0
 

@@ -38,7 +38,7 @@ def all_voters(configuration: Configuration) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*configuration.voters, *configuration.old)))
 
 
-def recorded_incarnations(configuration: Configuration) -> dict[str, int]:
+def get_directory_ids_and_settings(configuration: Configuration) -> dict[str, int]:
     """Returns a map from member names to the ids of their data directories. Unknown ids are left out.
 
     The map also has the cluster id and the session limit, because these two settings are stored as fake members.
@@ -46,7 +46,9 @@ def recorded_incarnations(configuration: Configuration) -> dict[str, int]:
     return {member.id: member.incarnation for member in configuration.members if member.incarnation}
 
 
-def cluster_settings(known: Mapping[str, int], configurations: Iterable[IndexedConfiguration]) -> dict[str, int]:
+def get_latest_cluster_settings(
+    known: Mapping[str, int], configurations: Iterable[IndexedConfiguration]
+) -> dict[str, int]:
     """Returns the cluster-wide settings: the cluster id and the maximum number of client sessions.
 
     Each setting is read from the newest configuration that contains it. If no configuration does, the setting is taken
@@ -55,7 +57,7 @@ def cluster_settings(known: Mapping[str, int], configurations: Iterable[IndexedC
     Settings can go missing during a rolling upgrade, because a leader of an old release (9a751d1) omits them when it
     changes the voters. The fallback lets the next upgraded leader write them to the log again.
     """
-    sources = [known, *(recorded_incarnations(configuration) for _, configuration in configurations)]
+    sources = [known, *(get_directory_ids_and_settings(configuration) for _, configuration in configurations)]
     settings = {}
     for source in sources:
         for name in SETTINGS:
@@ -64,7 +66,7 @@ def cluster_settings(known: Mapping[str, int], configurations: Iterable[IndexedC
     return settings
 
 
-def target_configuration(configuration: Configuration, change: Change) -> Configuration | str:
+def build_target_configuration(configuration: Configuration, change: Change) -> Configuration | str:
     """Returns the configuration that results from `change`, or an error code if the change is invalid."""
     changed_ids = [member.id for member in (*change.voters, *change.learners)] + list(change.remove)
     if len(set(changed_ids)) != len(changed_ids):

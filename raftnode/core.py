@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, assert_never
 
 from . import elections, leader_transfers, membership, reads, replication, snapshots
-from .configuration import ORIGIN, recorded_incarnations
+from .configuration import ORIGIN, get_directory_ids_and_settings
 from .log import Log
 from .machine import Machine, State
 from .messages import (
@@ -58,12 +58,12 @@ from .replica import (
     LIFE,
     Core,
     activate_configuration,
-    append_disk_write_and_log_events,
     describe_last_log_entry,
     emit_configuration_event,
     emit_durable_state_event,
     emit_protocol_event,
     get_disk_write_to_await_before_sending,
+    queue_disk_write_and_protocol_events,
     randomize_election_timeout,
     replace_log_with_snapshot,
     reset_election_timer,
@@ -175,7 +175,7 @@ def step(core: Core, event: Event, now: int) -> list[Effect]:
     if len(core.configurations) > 1 and core.configurations[1][0] <= core.commit:
         _on_configuration_committed(core, now)
     if core.dirty or core.commit != core.last_logged_commit:
-        append_disk_write_and_log_events(core, now)
+        queue_disk_write_and_protocol_events(core, now)
     effects = core.effects
     core.effects = []
     return effects
@@ -289,7 +289,7 @@ def _accept_peer(core: Core, peer: str, incarnation: int) -> bool:
     """
     if peer == core.id:
         return False
-    if core.rules.is_same_incarnation(core.known.get(peer, 0), incarnation):
+    if core.rules.has_same_data_directory(core.known.get(peer, 0), incarnation):
         return True
     _report_ignored_peer(core, peer, incarnation, _LOST_DISK)
     return False
@@ -309,7 +309,7 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
     else:
         # The sender is unknown, so it may belong to another cluster. To check that, use the cluster id in this node's
         # committed configuration. An id that is not committed yet could still be overwritten.
-        settings = recorded_incarnations(core.configurations[0][1])
+        settings = get_directory_ids_and_settings(core.configurations[0][1])
         reason = _FOREIGN_CLUSTER
     if core.rules.may_follow_leader(known_incarnation, message.incarnation, settings.get(ORIGIN, 0), message.origin):
         return True

@@ -22,7 +22,7 @@ from .replica import (
     send_to_peer,
     set_hard_state,
 )
-from .rules import QUESTION, REFUSAL, VOTE, quorum_value
+from .rules import QUESTION, REFUSAL, VOTE, max_value_reached_by_quorum
 
 
 def become_follower(core: Core, now: int, term: int, leader: str, reason: str) -> None:
@@ -202,7 +202,7 @@ def _must_withhold_vote(core: Core, now: int, *, pre: bool) -> bool:
         return True
     heard_at = core.heard_at
     if core.role == LEADER:
-        heard_at, _ = last_quorum_and_disk_contact(core, now)
+        heard_at, _ = get_last_quorum_and_disk_contact(core, now)
     # Normally, a node that knows of no leader is free to vote. With leases, it must still wait for an election timeout
     # after the last heartbeat, because the sender of that heartbeat may still hold a lease.
     may_have_leader = core.leader != "" or core.limits.lease_drift > 0
@@ -287,7 +287,7 @@ def check_quorum(core: Core, now: int) -> None:
     Such a leader may already have been replaced. If not, it may be unable to commit entries, while its heartbeats keep
     the other nodes from electing a new leader.
     """
-    core.quorum_contact_at, reason = last_quorum_and_disk_contact(core, now)
+    core.quorum_contact_at, reason = get_last_quorum_and_disk_contact(core, now)
     limit_ns = core.limits.check_quorum
     if limit_ns:
         core.quorum_check_at = core.quorum_contact_at + limit_ns
@@ -297,7 +297,7 @@ def check_quorum(core: Core, now: int) -> None:
         become_follower(core, now, core.term, "", reason)
 
 
-def last_quorum_and_disk_contact(core: Core, now: int) -> tuple[int, str]:
+def get_last_quorum_and_disk_contact(core: Core, now: int) -> tuple[int, str]:
     """Returns (time, reason), which the leader uses to decide whether to step down.
 
     The time is in nanoseconds and never decreases. It is the earlier of these two:
@@ -309,7 +309,7 @@ def last_quorum_and_disk_contact(core: Core, now: int) -> tuple[int, str]:
     """
     contacts = {peer: progress.contact_at for peer, progress in core.progress.items()}
     contacts[core.id] = now
-    quorum_at = quorum_value(core.rules.quorum, core.voter_sets, contacts)
+    quorum_at = max_value_reached_by_quorum(core.rules.quorum, core.voter_sets, contacts)
     disk_at = now
     if core.unsynced:
         _, _, disk_at = core.unsynced[0]

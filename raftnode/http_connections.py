@@ -50,7 +50,7 @@ _SCHEME_AND_AUTHORITY = re.compile(rb"\Ahttps?://[^/?]*", re.IGNORECASE)
 _VALID_HOST = re.compile(rb"[\w.~%!$&'()*+,;=:\[\]-]*")  # the characters allowed in a Host header (RFC 3986, 3.2.2)
 
 
-def select_relevant_headers(fields: Iterable[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
+def select_supported_request_headers(fields: Iterable[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
     """Returns the headers that the server uses, by lowercase name. Repeated headers are joined (RFC 9110, 5.3)."""
     headers: dict[bytes, bytes] = {}
     for name, value in fields:
@@ -211,7 +211,7 @@ class RequestReader:
 
     def on_headers_complete(self) -> None:
         self._in_headers = self._in_fields = False
-        self._headers = headers = select_relevant_headers(self._fields)
+        self._headers = headers = select_supported_request_headers(self._fields)
         version = self._parser.get_http_version()
         # Connections of HTTP/1.0 clients are closed after one response. Keeping them open would require the response
         # header "Connection: keep-alive", which this server does not send.
@@ -268,7 +268,7 @@ class NodeHandlers:
 
     submit_request: Callable[[Asked, ClientConnection], int]  # returns a nonzero token that identifies the request
     cancel_request: Callable[[int], None]  # takes the id of a request whose client has disconnected
-    serve_local_request: Callable[[LocalRequest], HttpAnswer]
+    serve_request_without_consensus: Callable[[LocalRequest], HttpAnswer]
     auth_token: bytes  # the token that clients must send; empty if there is none
     # Called after each response with the name of the route, the HTTP status, and the latency in seconds.
     record_response_metrics: Callable[[str, int, float], None]
@@ -442,7 +442,7 @@ class ClientConnection(asyncio.Protocol):
             self._pending_request = result
             self._pending_token = self._handlers.submit_request(result, self)
         elif isinstance(result, LocalRequest):
-            self._write_response(result.name, self._handlers.serve_local_request(result))
+            self._write_response(result.name, self._handlers.serve_request_without_consensus(result))
         else:
             self._write_response("refused", result)
 

@@ -108,7 +108,7 @@ def get_session_without_touching(sessions: dict[str, Session], name: str) -> Ses
     return sessions.get(name)
 
 
-def cached_answer(session: Session, sequence: int, proposed: bool) -> Answer | None:  # noqa: FBT001 - see `Machine`
+def get_cached_response_for_retry(session: Session, sequence: int, proposed: bool) -> Answer | None:  # noqa: FBT001 - see `Machine`
     """Returns the stored response if a request is a retry, so that it is not applied twice (thesis 6.3).
 
     Returns None for a new request. A session stores only its last response, so a retry of an older request gets an
@@ -320,7 +320,7 @@ class Machine:
 
     execute_command: Callable[[SortedStore, Operation | Batch | Txn, int], Answer] = execute_command
     get_session_without_touching: Callable[[dict[str, Session], str], Session | None] = get_session_without_touching
-    cached_answer: Callable[[Session, int, bool], Answer | None] = cached_answer
+    get_cached_response_for_retry: Callable[[Session, int, bool], Answer | None] = get_cached_response_for_retry
     session_limit: Callable[[int, int], int] = session_limit
     recreate_expired_session: Callable[[], Session | None] = recreate_expired_session
     save_sessions: Callable[[dict[str, Session]], Mapping[str, SavedSession]] = save_sessions
@@ -357,7 +357,7 @@ def apply(machine: Machine, state: State, entry: Entry, index: int, local_limit:
     if session is None:
         return Answer("unknown-session", None, index)
     state.sessions[identity.session] = session  # Reinserting marks the session as most recently used.
-    cached = machine.cached_answer(session, identity.sequence, False)
+    cached = machine.get_cached_response_for_retry(session, identity.sequence, False)
     if cached is not None:
         state.data.response_bytes += session.size
         if cached is session.answer and command_checksum(command) != session.request:

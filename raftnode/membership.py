@@ -53,7 +53,7 @@ def propose_membership_change(core: Core, request: Request, change: Change, now:
     if rejection is not None:
         _reject_change(core, request.token, rejection)
         return
-    target = config.target_configuration(current, change)
+    target = config.build_target_configuration(current, change)
     if isinstance(target, str):
         _reject_change(core, request.token, target)
         return
@@ -189,8 +189,8 @@ def _record_incarnations(core: Core) -> None:
         reported[config.ORIGIN] = core.incarnation
         reported[config.SESSIONS] = core.limits.sessions
         # Settings that the cluster has already recorded override this node's command-line options.
-        reported |= config.cluster_settings(core.known, ())
-    recorded = config.recorded_incarnations(core.configuration)
+        reported |= config.get_latest_cluster_settings(core.known, ())
+    recorded = config.get_directory_ids_and_settings(core.configuration)
     names = (*core.configuration.voters, *config.SETTINGS)
     unrecorded = {name: reported[name] for name in names if name in reported and name not in recorded}
     # The leader need not call this function again for now, because the next lines append everything in `unrecorded`.

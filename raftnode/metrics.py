@@ -30,7 +30,7 @@ class MetricSample:
     family: str = ""
 
 
-def build_samples_per_label_value(
+def build_labeled_metric_samples(
     name: str, description: str, label: str, values: Mapping[str, float]
 ) -> list[MetricSample]:
     """Builds one Prometheus sample per item of `values`. For example, {"a": 3} gives `name{label="a"} 3`."""
@@ -94,8 +94,8 @@ def _collect_counter_samples(metrics: Metrics) -> list[MetricSample]:
     dropped = dict(sorted(metrics.frames_dropped.items()))
     return [
         *samples,
-        *build_samples_per_label_value("events_total", "Events of the protocol.", "kind", events),
-        *build_samples_per_label_value(
+        *build_labeled_metric_samples("events_total", "Events of the protocol.", "kind", events),
+        *build_labeled_metric_samples(
             "frames_dropped_total", "Frames between peers that were dropped.", "reason", dropped
         ),
         MetricSample("frames_sent_total", "Frames sent to peers.", metrics.frames_sent),

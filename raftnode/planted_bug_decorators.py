@@ -5,7 +5,7 @@ A planted bug is a buggy function with up to four decorators, in this order:
 - `breaks` names the Raft rule that the bug violates.
 - `caught_by` says which test finds the bug.
 - `similar_public_bugs` lists such bugs in real systems.
-- `planted` names the correct function that the buggy one replaces.
+- `planted` names the bug, and the correct function that the buggy one replaces.
 """
 
 from __future__ import annotations
@@ -52,6 +52,7 @@ class Bug:
 
 
 def planted(
+    name: str,
     number: int,
     correct: Callable[P, R],
     limits: Limits = CURRENT.limits,
@@ -61,14 +62,13 @@ def planted(
 ) -> Callable[[Callable[P, R]], Bug]:
     """Turns a function into a deliberate bug: a build of the node in which that function replaces `correct`.
 
-    For example, decorating `double_apply_after_restart` declares the bug "double-apply-after-restart". Only the
+    Users select the bug with `--build bug:NAME`, and stored runs refer to it, so `name` must never change. Only the
     functions collected in `CORRECT_RECORDS` can be replaced. `limits` can set timeouts and sizes that make the bug
     easier to trigger.
     """
     record_name, field_name = _find_record_field_of(correct)
 
     def plant(buggy: Callable[P, R]) -> Bug:
-        name = buggy.__name__.replace("_", "-")
         record = replace(getattr(CURRENT, record_name), **{field_name: buggy})
         build = replace(CURRENT, name=f"bug:{name}", limits=limits, **{record_name: record})
         return Bug(name, number, build, bare, needs_scenario)

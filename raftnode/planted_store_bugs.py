@@ -11,7 +11,15 @@ from msgspec import structs
 from .answers import HONEST, Asked, HttpAnswer, error_response
 from .configuration import IndexedConfiguration
 from .files import Files
-from .machine import KEY_VALUE, Session, State, cached_answer, evaluate_condition, json_equal, restore_state
+from .machine import (
+    KEY_VALUE,
+    Session,
+    State,
+    evaluate_condition,
+    get_cached_response_for_retry,
+    json_equal,
+    restore_state,
+)
 from .messages import (
     Answer,
     Cas,
@@ -38,7 +46,7 @@ from .planted_bug_decorators import (
     planted,
     similar_public_bugs,
 )
-from .rules import RAFT, Quorum, VoterSets, quorum_value
+from .rules import RAFT, Quorum, VoterSets, max_value_reached_by_quorum
 from .storage import DURABLE
 
 # Settings that make snapshot transfers frequent. Nodes take a snapshot every 20 entries, and keep only 2 of the log
@@ -51,8 +59,8 @@ FREQUENT_SNAPSHOTS = Limits(snapshot_entries=20, kept_entries=2)
 @breaks("only committed entries are applied (paper 5.3, figure 2)")
 @caught_by("register and append: a leader answers with an entry that no other node has, and is then cut off or killed")
 @similar_public_bugs('"aborted reads" in Jepsen\'s analysis of Redis-Raft 1b3fbf6')
-@planted(34, RAFT.last_index_to_apply, bare=True)
-def applies_on_append(_commit_index: int, last_log_index: int) -> int:
+@planted("applies-on-append", 34, RAFT.last_index_to_apply, bare=True)
+def apply_uncommitted_entries(_commit_index: int, last_log_index: int) -> int:
     """Applies entries, and replies to their clients, before they are committed."""
     return last_log_index
 
@@ -60,8 +68,8 @@ def applies_on_append(_commit_index: int, last_log_index: int) -> int:
 @breaks("every committed entry is applied, in the order of the log (paper 5.3, figure 3)")
 @caught_by("same-state: several entries are committed at once")
 @similar_public_bugs("RedisLabs/raft ef59632 (similar)")
-@planted(35, RAFT.indexes_to_apply)
-def apply_skips_one(applied: int, end: int) -> Sequence[int]:
+@planted("apply-skips-one", 35, RAFT.indexes_to_apply)
+def skip_applying_last_entry_of_batch(applied: int, end: int) -> Sequence[int]:
     """Skips the last entry when several entries are committed at once, so that entry is never applied."""
     return range(applied + 1, max(end, applied + 2))
 
@@ -69,8 +77,8 @@ def apply_skips_one(applied: int, end: int) -> Sequence[int]:
 @breaks("all nodes apply the same entries in the same order (paper 5.3, figure 3)")
 @caught_by("same-state: one node commits several entries at once, another one by one")
 @similar_public_bugs("rqlite/rqlite#536, etcd-io/etcd#14571")
-@planted(36, RAFT.indexes_to_apply)
-def nondeterministic_apply(applied: int, end: int) -> Sequence[int]:
+@planted("nondeterministic-apply", 36, RAFT.indexes_to_apply)
+def apply_entries_in_reverse_order(applied: int, end: int) -> Sequence[int]:
     """Applies each batch of newly committed entries backwards. Nodes form different batches, so their orders differ."""
     return range(end, applied, -1)
 
@@ -78,28 +86,28 @@ def nondeterministic_apply(applied: int, end: int) -> Sequence[int]:
 @breaks("a repeated request is applied once, and gets the first answer again (paper 8, thesis 6.3)")
 @caught_by("append: an answer is lost, the client repeats its request, and the element is in the list twice")
 @similar_public_bugs("ktoso/akka-raft#64")
-@planted(37, KEY_VALUE.cached_answer, SLOW_STEP_DOWN, bare=True)
-def no_dedup(_session: Session, _sequence: int, _proposed: bool) -> Answer | None:
+@planted("no-dedup", 37, KEY_VALUE.get_cached_response_for_retry, SLOW_STEP_DOWN, bare=True)
+def apply_retried_request_again(_session: Session, _sequence: int, _proposed: bool) -> Answer | None:
     """Applies a retried request again."""
     return None
 
 
 @breaks("a repeated request is recognized when it is applied, in the order of the log (thesis 6.3)")
 @caught_by("exactly-once, append: a client repeats a request at a new leader that has not applied the first copy yet")
-@planted(38, KEY_VALUE.cached_answer)
-def dedup_at_propose(session: Session, sequence: int, proposed: bool) -> Answer | None:
+@planted("dedup-at-propose", 38, KEY_VALUE.get_cached_response_for_retry)
+def deduplicate_on_propose_instead_of_apply(session: Session, sequence: int, proposed: bool) -> Answer | None:
     """Checks for a retried request when the leader receives it, instead of when it is applied.
 
     If the first copy is in the log but not applied yet, the check misses it, and both copies are applied.
     """
-    return cached_answer(session, sequence, not proposed)
+    return get_cached_response_for_retry(session, sequence, not proposed)
 
 
 @breaks("which session expires depends only on the log, not on what one node has seen (thesis 6.3)")
 @caught_by("same-state, exactly-once: a client sends a request while another client opens a session")
 @similar_public_bugs("atomix/atomix#982: there, each node expired sessions by its own clock; here, by counting uses")
-@planted(40, KEY_VALUE.get_session_without_touching, Limits(sessions=4))
-def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Session | None:
+@planted("session-expiry-by-own-use", 40, KEY_VALUE.get_session_without_touching, Limits(sessions=4))
+def refresh_session_on_leader_only(sessions: dict[str, Session], name: str) -> Session | None:
     """Marks a client session as recently used as soon as the leader receives a request, before the request is logged.
 
     Only the leader does this. The least recently used session is evicted first, so the leader and the followers can
@@ -114,8 +122,8 @@ def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Sessio
 @breaks("which sessions expire depends only on the log, not on the options of one node (thesis 6.3)")
 @caught_by("same-state: one node was started with a lower limit of sessions than the others")
 @similar_public_bugs("a former bug of the built-in Raft store")
-@planted(0, KEY_VALUE.session_limit)
-def sessions_by_own_limit(_entry_limit: int, local_limit: int) -> int:
+@planted("sessions-by-own-limit", 0, KEY_VALUE.session_limit)
+def ignore_replicated_session_limit(_entry_limit: int, local_limit: int) -> int:
     """Takes the maximum number of client sessions from the node's own options instead of from the log.
 
     Nodes with different options then evict different sessions.
@@ -128,8 +136,8 @@ def sessions_by_own_limit(_entry_limit: int, local_limit: int) -> int:
     "exactly-once, append: there are more clients than the session table can hold, and one repeats a request late"
 )
 @similar_public_bugs("apache/iggy#3934")
-@planted(41, KEY_VALUE.recreate_expired_session, Limits(sessions=4))
-def evicted_fence() -> Session | None:
+@planted("evicted-fence", 41, KEY_VALUE.recreate_expired_session, Limits(sessions=4))
+def treat_expired_session_as_new() -> Session | None:
     """Treats a client whose session has expired as a new client, so its retry is applied again."""
     return Session()
 
@@ -142,7 +150,7 @@ def evicted_fence() -> Session | None:
 )
 @caught_by("register and append: a leader that is cut off returns values that have been overwritten on the other side")
 @similar_public_bugs("hashicorp/raft#359, jgroups-extras/jgroups-raft#208")
-@planted(26, RAFT.is_read_confirmed, SLOW_STEP_DOWN, bare=True)
+@planted("read-without-quorum", 26, RAFT.is_read_confirmed, SLOW_STEP_DOWN, bare=True)
 def read_without_quorum(
     _quorum: Quorum, _voter_sets: VoterSets, _rounds: Mapping[str, int], _required_round: int
 ) -> bool:
@@ -153,8 +161,8 @@ def read_without_quorum(
 @breaks("a leader answers reads only after an entry of its own term is committed (thesis 6.4, step 1)")
 @caught_by("read-safety: a client reads right after an election")
 @similar_public_bugs("etcd-io/etcd#7331, RedisLabs/redisraft#22, tikv/tikv#9239")
-@planted(27, RAFT.read_index, SLOW_REPLICATION)
-def read_before_noop(commit_index: int, _first_index_of_term: int) -> int:
+@planted("read-before-noop", 27, RAFT.read_index, SLOW_REPLICATION)
+def serve_read_before_noop_commits(commit_index: int, _first_index_of_term: int) -> int:
     """Lets a new leader serve reads before it has committed an entry of its own term.
 
     Until then its commit index may be outdated, so a read can miss writes that the previous leader acknowledged.
@@ -165,17 +173,19 @@ def read_before_noop(commit_index: int, _first_index_of_term: int) -> int:
 @breaks("a read is confirmed only by heartbeats that were sent after it arrived (thesis 6.4, step 3)")
 @caught_by("read-safety: replies to older heartbeats arrive after another leader was elected")
 @similar_public_bugs("etcd-io/etcd#20418, #21399, etcd-io/raft#397")
-@planted(28, RAFT.is_read_confirmed, SLOW_STEP_DOWN)
-def read_round_reused(quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str, int], required_round: int) -> bool:
+@planted("read-round-reused", 28, RAFT.is_read_confirmed, SLOW_STEP_DOWN)
+def confirm_read_with_stale_heartbeats(
+    quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str, int], required_round: int
+) -> bool:
     """Accepts replies to old heartbeats as proof of leadership, although those heartbeats predate the read."""
-    return quorum_value(quorum, voter_sets, rounds) >= required_round - 1
+    return max_value_reached_by_quorum(quorum, voter_sets, rounds) >= required_round - 1
 
 
 @breaks("a follower answers only after it has applied the log up to the read's index (thesis 6.4, step 4)")
 @caught_by("register and append: a follower that lags behind returns an old value")
 @similar_public_bugs("tikv/tikv#6340 (similar)")
-@planted(29, RAFT.is_read_ready, SLOW_REPLICATION, bare=True)
-def follower_read_no_wait(_applied: int, _index: int) -> bool:
+@planted("follower-read-no-wait", 29, RAFT.is_read_ready, SLOW_REPLICATION, bare=True)
+def serve_read_before_applying_read_index(_applied: int, _index: int) -> bool:
     """Lets a follower serve a read too early, before the follower has applied the log up to the read index."""
     return True
 
@@ -186,8 +196,8 @@ def follower_read_no_wait(_applied: int, _index: int) -> bool:
     "are lost"
 )
 @similar_public_bugs("redpanda-data/redpanda#3003")
-@planted(42, RAFT.same_entry, SLOW_STEP_DOWN, bare=True)
-def reply_by_index(_waiter_term: int, _entry_term: int) -> bool:
+@planted("reply-by-index", 42, RAFT.same_entry, SLOW_STEP_DOWN, bare=True)
+def ack_write_of_overwritten_entry(_waiter_term: int, _entry_term: int) -> bool:
     """Replies to a write when its log index is applied, even if a new leader has replaced the entry at that index."""
     return True
 
@@ -198,8 +208,10 @@ def reply_by_index(_waiter_term: int, _entry_term: int) -> bool:
 )
 @caught_by("register and append: a write that was answered as failed is read later")
 @similar_public_bugs("sofastack/sofa-jraft#1071")
-@planted(64, HONEST.timed_out, Limits(check_quorum=8 * SECOND, request_timeout=SECOND // 5), bare=True)
-def timeout_says_no(request: Asked) -> HttpAnswer:
+@planted(
+    "timeout-says-no", 64, HONEST.timed_out, Limits(check_quorum=8 * SECOND, request_timeout=SECOND // 5), bare=True
+)
+def report_timeout_as_definite_failure(request: Asked) -> HttpAnswer:
     """Wrongly tells the client that a timed-out request had no effect, although it may still be committed."""
     del request
     return error_response(504, "timeout", "not committed in time", definite=True)
@@ -208,16 +220,16 @@ def timeout_says_no(request: Asked) -> HttpAnswer:
 @breaks("the next leader may commit what a deposed one has not, so its outcome is unknown, not failed (paper 5.4.2)")
 @caught_by("exactly-once, append: a leader steps down while other nodes already have its uncommitted writes")
 @similar_public_bugs("hashicorp/raft: users understand ErrLeadershipLost in this way")
-@planted(65, RAFT.pending_write_outcome_on_step_down)
-def step_down_says_no() -> Outcome | None:
+@planted("step-down-says-no", 65, RAFT.pending_write_outcome_on_step_down)
+def fail_pending_writes_on_step_down() -> Outcome | None:
     """Reports all uncommitted writes of a deposed leader as failed, although the next leader may commit them."""
     return Overwritten()
 
 
 @breaks("commands are decided when they are applied, in the order of the log (paper 5.3, state machine safety)")
 @caught_by("register: two compare-and-sets that expect the same value both succeed; no fault is needed")
-@planted(67, RAFT.admit, bare=True)
-def cas_before_log(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
+@planted("cas-before-log", 67, RAFT.admit, bare=True)
+def check_cas_on_propose_instead_of_apply(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
     """Evaluates a compare-and-set before logging it, and logs a plain write. Two concurrent ones can both succeed."""
     if not isinstance(command, Cas):
         return command
@@ -230,8 +242,8 @@ def cas_before_log(command: Command, get_value: Callable[[str], Value]) -> Comma
 @breaks("a transaction's conditions are checked when it is applied, in the order of the log (paper 5.3)")
 @caught_by("exactly-once: two withdrawals succeed although the account holds enough for only one; no fault is needed")
 @similar_public_bugs("the classic bank example: both checks pass, and money comes from nothing")
-@planted(68, RAFT.admit)
-def bank_check_before_log(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
+@planted("bank-check-before-log", 68, RAFT.admit)
+def check_txn_on_propose_instead_of_apply(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
     """Checks a transaction's conditions when the leader receives it, instead of when it is applied.
 
     If they hold, the transaction is logged without them. So two concurrent withdrawals can both pass a balance check.
@@ -246,8 +258,8 @@ def bank_check_before_log(command: Command, get_value: Callable[[str], Value]) -
 
 @breaks("a command is one entry of the log, so all of it is committed or nothing (paper 5.3)")
 @caught_by("exactly-once: a leader is lost between the two halves of a transfer, and the money is gone")
-@planted(69, RAFT.entries_for_command, SLOW_REPLICATION)
-def txn_in_two_entries(entry: Entry) -> tuple[Entry, ...]:
+@planted("txn-in-two-entries", 69, RAFT.entries_for_command, SLOW_REPLICATION)
+def split_txn_into_two_log_entries(entry: Entry) -> tuple[Entry, ...]:
     """Logs the first operation of a transaction in one entry, and the other operations in the next."""
     txn = entry.command
     if not isinstance(txn, Txn) or len(txn.then) < 2:
@@ -267,8 +279,10 @@ def txn_in_two_entries(entry: Entry) -> tuple[Entry, ...]:
 @breaks("entries that a snapshot includes are not applied again (paper figure 13, step 8)")
 @caught_by("same-state: a node restarts with a snapshot; append: an element is in its list twice")
 @similar_public_bugs("etcd-io/etcd#13766, #11935")
-@planted(33, RAFT.applied_index_after_restore, Limits(snapshot_entries=20, kept_entries=20))
-def double_apply_after_restart(last_included: int) -> int:
+@planted(
+    "double-apply-after-restart", 33, RAFT.applied_index_after_restore, Limits(snapshot_entries=20, kept_entries=20)
+)
+def reapply_last_snapshot_entry_on_restart(last_included: int) -> int:
     """Applies the snapshot's last entry a second time after a restart."""
     return max(last_included - 1, 0)
 
@@ -276,8 +290,8 @@ def double_apply_after_restart(last_included: int) -> int:
 @breaks("the session table is part of the state that a snapshot holds (thesis 6.3, 5.1)")
 @caught_by("same-state: a node restarts with a snapshot, or gets one")
 @similar_public_bugs("rabbitmq/ra#145 (similar)")
-@planted(39, KEY_VALUE.save_sessions, FREQUENT_SNAPSHOTS)
-def sessions_not_in_snapshot(_sessions: dict[str, Session]) -> dict[str, SavedSession]:
+@planted("sessions-not-in-snapshot", 39, KEY_VALUE.save_sessions, FREQUENT_SNAPSHOTS)
+def omit_sessions_from_snapshot(_sessions: dict[str, Session]) -> dict[str, SavedSession]:
     """Leaves the session table out of the snapshot."""
     return {}
 
@@ -285,8 +299,8 @@ def sessions_not_in_snapshot(_sessions: dict[str, Session]) -> dict[str, SavedSe
 @breaks("a snapshot includes the latest configuration up to its last index (paper section 7)")
 @caught_by("configuration-in-force: a node restarts with a snapshot, or gets one")
 @similar_public_bugs("moby/swarmkit#238, async-raft/async-raft#133")
-@planted(43, RAFT.snapshot_configuration, FREQUENT_SNAPSHOTS)
-def snapshot_without_config(
+@planted("snapshot-without-config", 43, RAFT.snapshot_configuration, FREQUENT_SNAPSHOTS)
+def omit_configuration_from_snapshot(
     _configurations: Sequence[IndexedConfiguration], _last_included: int
 ) -> IndexedConfiguration:
     """Leaves the configuration out of the snapshot."""
@@ -296,8 +310,8 @@ def snapshot_without_config(
 @breaks("a snapshot replaces the whole state (paper figure 13, step 8)")
 @caught_by("same-state: a key is deleted or a session expires while a follower lags, which then gets a snapshot")
 @similar_public_bugs("jgroups-extras/jgroups-raft#301")
-@planted(44, KEY_VALUE.restore_state, Limits(snapshot_entries=20, kept_entries=2, sessions=2))
-def snapshot_merged(current: State, data: dict[str, Value], sessions: dict[str, SavedSession]) -> State:
+@planted("snapshot-merged", 44, KEY_VALUE.restore_state, Limits(snapshot_entries=20, kept_entries=2, sessions=2))
+def merge_snapshot_into_old_state(current: State, data: dict[str, Value], sessions: dict[str, SavedSession]) -> State:
     """Merges a snapshot into the current state, so deleted keys and expired sessions survive."""
     restored = restore_state(current, {**current.data, **data}, sessions)
     return State(restored.data, {**current.sessions, **restored.sessions})
@@ -306,8 +320,8 @@ def snapshot_merged(current: State, data: dict[str, Value], sessions: dict[str, 
 @breaks("a node ignores a snapshot that is older than its own state (paper section 7)")
 @caught_by("monotonic, state-machine-safety: a part of a snapshot arrives late, or twice")
 @similar_public_bugs("eBay/NuRaft#407, Alluxio/alluxio#12179")
-@planted(45, RAFT.should_install_snapshot, FREQUENT_SNAPSHOTS)
-def installs_older_snapshot(_last_included: int, _commit: int) -> bool:
+@planted("installs-older-snapshot", 45, RAFT.should_install_snapshot, FREQUENT_SNAPSHOTS)
+def install_outdated_snapshot(_last_included: int, _commit: int) -> bool:
     """Installs any snapshot, however old it is."""
     return True
 
@@ -318,8 +332,8 @@ def installs_older_snapshot(_last_included: int, _commit: int) -> bool:
 )
 @caught_by("state-machine-safety: a deposed leader with many uncommitted entries gets a snapshot")
 @similar_public_bugs("scylladb/scylladb#9965")
-@planted(46, RAFT.should_keep_log_after_snapshot, FREQUENT_SNAPSHOTS)
-def snapshot_keeps_bad_suffix(local_term: int | None, _snapshot_term: int) -> bool:
+@planted("snapshot-keeps-bad-suffix", 46, RAFT.should_keep_log_after_snapshot, FREQUENT_SNAPSHOTS)
+def keep_conflicting_log_after_snapshot(local_term: int | None, _snapshot_term: int) -> bool:
     """Keeps the log when installing a snapshot, even if the log conflicts with the snapshot's last entry."""
     return local_term is not None
 
@@ -327,8 +341,10 @@ def snapshot_keeps_bad_suffix(local_term: int | None, _snapshot_term: int) -> bo
 @breaks("a snapshot is put together only from its own parts (paper figure 13, thesis 5.1)")
 @caught_by("same-state: a transfer breaks off, and a new leader continues it, or a newer snapshot")
 @similar_public_bugs("etcd-io/etcd#18055 (similar)")
-@planted(47, RAFT.is_same_snapshot, Limits(snapshot_entries=10, kept_entries=0, snapshot_part=1))
-def snapshot_chunks_mixed(_digest: str, _other_digest: str) -> bool:
+@planted(
+    "snapshot-chunks-mixed", 47, RAFT.is_same_snapshot, Limits(snapshot_entries=10, kept_entries=0, snapshot_part=1)
+)
+def accept_chunk_of_other_snapshot(_digest: str, _other_digest: str) -> bool:
     """Assembles parts by their offset alone, even if they belong to different snapshots."""
     return True
 
@@ -336,8 +352,13 @@ def snapshot_chunks_mixed(_digest: str, _other_digest: str) -> bool:
 @breaks("entries are removed from the log only after the snapshot is on stable storage (paper section 7)")
 @caught_by("recovery: the process dies while it writes a snapshot, and its log is gone")
 @similar_public_bugs("ClickHouse/ClickHouse#111339, hashicorp/consul#3362")
-@planted(48, RAFT.last_index_to_compact, Limits(snapshot_entries=10, kept_entries=0, segment_bytes=1))
-def compacts_before_durable(_durable_snapshot_index: int, newest_snapshot_index: int) -> int:
+@planted(
+    "compacts-before-durable",
+    48,
+    RAFT.last_index_to_compact,
+    Limits(snapshot_entries=10, kept_entries=0, segment_bytes=1),
+)
+def compact_log_before_snapshot_is_durable(_durable_snapshot_index: int, newest_snapshot_index: int) -> int:
     """Compacts the log as soon as a snapshot is taken, while it is still being written."""
     return newest_snapshot_index
 
@@ -350,7 +371,7 @@ def compacts_before_durable(_durable_snapshot_index: int, newest_snapshot_index:
 )
 @caught_by("promise-kept: a power cut loses what was acknowledged; killing the process does not show the bug")
 @similar_public_bugs("bakwc/PySyncObj#84, lni/dragonboat#201, robustmq/robustmq#2039")
-@planted(49, DURABLE.must_sync)
+@planted("ack-before-fsync", 49, DURABLE.must_sync)
 def ack_before_fsync(_batch: Sequence[Persist]) -> bool:
     """Treats written data as durable while it is only in the page cache."""
     return False
@@ -359,8 +380,8 @@ def ack_before_fsync(_batch: Sequence[Persist]) -> bool:
 @breaks("an incomplete record that a crash left is ignored (paper figure 2, stable storage)")
 @caught_by("log-matching, or a node that cannot start: a power cut tears the last record")
 @similar_public_bugs("valkey-io/valkey#3951")
-@planted(50, DURABLE.is_intact)
-def torn_tail_accepted(_computed_checksum: int, _stored_checksum: int) -> bool:
+@planted("torn-tail-accepted", 50, DURABLE.is_intact)
+def accept_record_with_bad_checksum(_computed_checksum: int, _stored_checksum: int) -> bool:
     """Ignores checksums, so a torn record is replayed."""
     return True
 
@@ -370,8 +391,8 @@ def torn_tail_accepted(_computed_checksum: int, _stored_checksum: int) -> bool:
     "a node that cannot start: a power cut tears the last record, and the node restarts, writes and restarts again"
 )
 @similar_public_bugs("pmcfadin/cqlite#1390, amelielabs/amelie#17")
-@planted(51, DURABLE.size_after_tear)
-def appends_after_torn_tail(_valid_size: int, file_size: int) -> int:
+@planted("appends-after-torn-tail", 51, DURABLE.size_after_tear)
+def append_after_torn_record(_valid_size: int, file_size: int) -> int:
     """Skips a torn record but leaves it in the file, so new records are written after it."""
     return file_size
 
@@ -379,16 +400,18 @@ def appends_after_torn_tail(_valid_size: int, file_size: int) -> int:
 @breaks("a node whose log is damaged must not start: it may have lost votes and acknowledged entries (paper figure 2)")
 @caught_by("promise-kept: a bit flips in an old record")
 @similar_public_bugs("samyama-ai/samyama-graph#1335 (the opposite)")
-@planted(52, DURABLE.is_torn_write)
-def damage_read_as_end(_next_valid_offset: int | None) -> bool:
+@planted("damage-read-as-end", 52, DURABLE.is_torn_write)
+def treat_corruption_as_end_of_log(_next_valid_offset: int | None) -> bool:
     """Ends the log at the first corrupt record, even if valid records follow."""
     return True
 
 
 @breaks("a term is on stable storage no later than its entries (paper figure 2; etcd-io/raft node.go)")
 @caught_by("form: a power cut between two records leaves entries of a term that the node does not know")
-@planted(53, DURABLE.split_into_records)
-def entries_before_term(batch: Sequence[Persist], stored_term_and_vote: HardState) -> Sequence[Sequence[Persist]]:
+@planted("entries-before-term", 53, DURABLE.split_into_records)
+def persist_entries_before_term(
+    batch: Sequence[Persist], stored_term_and_vote: HardState
+) -> Sequence[Sequence[Persist]]:
     """Writes new log entries to disk before the term and vote, instead of together with them.
 
     After a power failure in between, the log can have entries of a higher term than the node's stored term.
@@ -405,8 +428,8 @@ def entries_before_term(batch: Sequence[Persist], stored_term_and_vote: HardStat
     "persistent state)"
 )
 @caught_by("promise-kept, form: a node removes many entries, and restarts")
-@planted(54, DURABLE.replace_entries)
-def truncation_in_memory_only(entries: list[Entry], first: int, new: tuple[Entry, ...]) -> None:
+@planted("truncation-in-memory-only", 54, DURABLE.replace_entries)
+def restore_truncated_entries_on_recovery(entries: list[Entry], first: int, new: tuple[Entry, ...]) -> None:
     """Ignores log truncations during recovery, so entries that were removed reappear after a restart."""
     entries[first - 1 : first - 1 + len(new)] = new
 
@@ -414,8 +437,8 @@ def truncation_in_memory_only(entries: list[Entry], first: int, new: tuple[Entry
 @breaks("after a failed sync, the data may be gone, so the node must not try again (Rebello et al., ATC 2020)")
 @caught_by("promise-kept: a sync fails once, and the power is cut later")
 @similar_public_bugs('rostamlabs/rostam#94, PostgreSQL\'s "fsyncgate"')
-@planted(55, DURABLE.after_failed_sync)
-def fsync_retried(_error: OSError, sync: Callable[[], None]) -> None:
+@planted("fsync-retried", 55, DURABLE.after_failed_sync)
+def retry_failed_fsync(_error: OSError, sync: Callable[[], None]) -> None:
     """Retries a failed fsync. The retry succeeds, but the data that the first call lost is gone."""
     sync()
 
@@ -423,6 +446,6 @@ def fsync_retried(_error: OSError, sync: Callable[[], None]) -> None:
 @breaks("a restarted node syncs the log that it finds before it relies on it (paper figure 2, stable storage)")
 @caught_by("promise-kept: a node is killed during a sync, restarts, and then loses its power")
 @similar_public_bugs("a former bug of the built-in Raft store")
-@planted(0, DURABLE.after_recovery)
-def recovered_not_synced(_files: Files, _handle: int) -> None:
+@planted("recovered-not-synced", 0, DURABLE.after_recovery)
+def skip_fsync_after_recovery(_files: Files, _handle: int) -> None:
     """Skips the fsync after recovery, although a killed process may have left the log only in the page cache."""

@@ -27,7 +27,7 @@ from .replica import (
     reply_to_request,
     send_to_peer,
 )
-from .rules import QUESTION, REFUSAL, quorum_value
+from .rules import QUESTION, REFUSAL, max_value_reached_by_quorum
 
 REJECTED_INDEX = -1
 """The index in a ReadIndexReply that rejects the request."""
@@ -131,7 +131,7 @@ def renew_lease(core: Core, now: int) -> None:
             if progress.round_acked >= round_
         }
         periods_ns[core.id] = leader_period_ns
-        quorum_period_ns = quorum_value(rules.quorum, core.voter_sets, periods_ns)
+        quorum_period_ns = max_value_reached_by_quorum(rules.quorum, core.voter_sets, periods_ns)
         if not quorum_period_ns:
             return
         core.unacked_rounds.popleft()

@@ -26,9 +26,9 @@ from .configuration import (
     SETTINGS,
     IndexedConfiguration,
     all_voters,
-    cluster_settings,
     everyone,
-    recorded_incarnations,
+    get_directory_ids_and_settings,
+    get_latest_cluster_settings,
 )
 from .log import Log
 from .machine import Machine, State
@@ -317,7 +317,7 @@ class Core:
 
 def get_disk_write_to_await_before_sending(core: Core, kind: str) -> int:
     """Returns the sequence number of the disk write that must be durable before a message of type `kind` is sent."""
-    return core.rules.required_persist(kind, core.issued, core.dirty)
+    return core.rules.disk_write_required_before_send(kind, core.issued, core.dirty)
 
 
 def get_directory_id_and_cluster_id(core: Core) -> tuple[int, int]:
@@ -451,8 +451,8 @@ def _switch_configuration(core: Core, configuration: Configuration) -> None:
     core.problems = {node_id: problem for node_id, problem in core.problems.items() if node_id in members}
     core.voter_sets = core.rules.voter_sets(configuration)
     core.voters = all_voters(configuration)
-    recorded = recorded_incarnations(configuration)
-    core.known = cluster_settings(core.known, core.configurations) | recorded
+    recorded = get_directory_ids_and_settings(configuration)
+    core.known = get_latest_cluster_settings(core.known, core.configurations) | recorded
     required = (*configuration.voters, *SETTINGS)
     core.has_unrecorded_ids = core.incarnation > 0 and any(name not in recorded for name in required)
     if core.started:
@@ -484,7 +484,7 @@ def emit_configuration_event(core: Core) -> None:
     )
 
 
-def append_disk_write_and_log_events(core: Core, now: int) -> None:
+def queue_disk_write_and_protocol_events(core: Core, now: int) -> None:
     """Tells the server what to save and report, after the Raft logic has handled an input such as a message.
 
     `core.effects` lists the actions that the server will perform. If the term, the vote or the Raft log has changed,

@@ -92,7 +92,7 @@ def _find_cached_answer(core: Core, identity: Identity | None) -> Answer | None:
     session = core.machine.get_session_without_touching(core.state.sessions, identity.session)
     if session is None:
         return None
-    return core.machine.cached_answer(session, identity.sequence, True)
+    return core.machine.get_cached_response_for_retry(session, identity.sequence, True)
 
 
 def drop_cancelled_requests(core: Core, tokens: tuple[int, ...]) -> None:
@@ -202,7 +202,7 @@ def _acknowledge_entries(core: Core, message: AppendEntries, match: int) -> None
     # Reply with the request's term. Leaders ignore replies from earlier terms, so a later leader cannot mistake this
     # reply for an acknowledgement of its own entries.
     response = AppendReply(message.term, core.id, True, match, 0, 0, round_, core.incarnation, core.no_vote_period_ns)
-    persist = core.rules.required_persist(ACKNOWLEDGEMENT, core.issued, core.dirty)
+    persist = core.rules.disk_write_required_before_send(ACKNOWLEDGEMENT, core.issued, core.dirty)
     core.effects.append(Send(message.leader, response, persist))
 
 

@@ -1,7 +1,7 @@
 """Records how a node processes one request, step by step, for a client that sends `trace=true`.
 
 The Raft logic has no tracing code. Instead, this module infers the steps from the inputs, outputs and state of that
-logic, which the server passes to `record_core_step_in_traces`. Tracing changes nothing, and costs nothing while no
+logic, which the server passes to `update_request_traces`. Tracing changes nothing, and costs nothing while no
 request is traced.
 
 All times come from the clock of the responding node. For example, the step "a follower stored the entry" gets the time
@@ -76,7 +76,7 @@ class RequestTrace:
         return (*self.steps, Step("answered", self.node, now - self.received_at, status=status))
 
 
-def record_core_step_in_traces(
+def update_request_traces(
     traces: Iterable[RequestTrace], core: Core, event: Event, effects: Sequence[Effect], now: int
 ) -> None:
     """Updates each open request trace after the Raft core has handled an event."""

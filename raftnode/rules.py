@@ -42,7 +42,7 @@ def voter_sets(configuration: Configuration) -> VoterSets:
     return tuple(voters for voters in (configuration.voters, configuration.old) if voters)
 
 
-def quorum_value(quorum: Quorum, voter_sets: VoterSets, values: Mapping[str, int]) -> int:
+def max_value_reached_by_quorum(quorum: Quorum, voter_sets: VoterSets, values: Mapping[str, int]) -> int:
     """Returns the highest value that a majority of the voters has reached, such as the highest replicated index.
 
     For example, the values 5, 3 and 1 of three voters give 3. A joint configuration has two voter sets, and the lower
@@ -118,7 +118,7 @@ def must_step_down(node_id: str, configuration: Configuration, configured_at: in
     return node_id not in configuration.voters and node_id not in configuration.old and configured_at <= commit
 
 
-def is_same_incarnation(recorded_id: int, reported_id: int) -> bool:
+def has_same_data_directory(recorded_id: int, reported_id: int) -> bool:
     """Checks whether a peer still has the data directory that the configuration records for it.
 
     A node that has lost its disk has forgotten its votes and acknowledgements, so it must not vote under its old name
@@ -199,7 +199,7 @@ def has_vote_quorum(quorum: Quorum, voter_sets: VoterSets, grants: Mapping[str, 
 
     See the Raft paper, section 5.2.
     """
-    return quorum_value(quorum, voter_sets, dict.fromkeys(grants, 1)) == 1
+    return max_value_reached_by_quorum(quorum, voter_sets, dict.fromkeys(grants, 1)) == 1
 
 
 def may_remain_leader(last_contact: int, now: int, limit: int) -> bool:
@@ -242,7 +242,7 @@ def reply_forces_step_down(reply_term: int, local_term: int) -> bool:
 # --- durability -------------------------------------------------------------------------------------------------------
 
 
-def required_persist(_message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
+def disk_write_required_before_send(_message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
     """Returns which disk write must be durable before a message may be sent. Disk writes are numbered in order.
 
     A message must wait until all earlier state changes are on disk (Raft paper, figure 2). If some changes have not
@@ -368,7 +368,7 @@ def quorum_index(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, in
     The leader gets no special treatment. For example, a leader that is being removed is not a voter in the new
     configuration, so its copy does not count towards that configuration's majority (thesis 4.2.2).
     """
-    return quorum_value(quorum, voter_sets, matches)
+    return max_value_reached_by_quorum(quorum, voter_sets, matches)
 
 
 def may_commit(entry_term: int | None, own_term: int) -> bool:
@@ -545,7 +545,7 @@ def is_read_confirmed(quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str
 
     This proves that there was no newer leader when the read arrived.
     """
-    return quorum_value(quorum, voter_sets, rounds) >= required_round
+    return max_value_reached_by_quorum(quorum, voter_sets, rounds) >= required_round
 
 
 def is_read_ready(applied: int, index: int) -> bool:
@@ -567,7 +567,7 @@ class Rules:
     is_caught_up: Callable[[int, int, int], bool] = is_caught_up
     may_campaign: Callable[[str, Sequence[IndexedConfiguration], int], bool] = may_campaign
     must_step_down: Callable[[str, Configuration, int, int], bool] = must_step_down
-    is_same_incarnation: Callable[[int, int], bool] = is_same_incarnation
+    has_same_data_directory: Callable[[int, int], bool] = has_same_data_directory
     may_follow_leader: Callable[[int, int, int, int], bool] = may_follow_leader
 
     is_log_up_to_date: Callable[[int, int, int, int], bool] = is_log_up_to_date
@@ -582,7 +582,7 @@ class Rules:
     accepts_timeout_now: Callable[[int, int, bool], bool] = accepts_timeout_now
     reply_forces_step_down: Callable[[int, int], bool] = reply_forces_step_down
 
-    required_persist: Callable[[str, int, bool], int] = required_persist
+    disk_write_required_before_send: Callable[[str, int, bool], int] = disk_write_required_before_send
     durable_index_after_truncation: Callable[[int, int], int] = durable_index_after_truncation
 
     accepts_leader_term: Callable[[int, int], bool] = accepts_leader_term

@@ -66,13 +66,13 @@ from .messages import (
     Ticked,
     Transfer,
 )
-from .metrics import Metrics, MetricSample, build_samples_per_label_value, render_metrics
+from .metrics import Metrics, MetricSample, build_labeled_metric_samples, render_metrics
 from .openapi import render_openapi_document
 from .peers import InboundPeerConnection, PeerContext, Peers
 from .process_resources import collect_process_metrics, raise_open_file_limit_for_connections
 from .readiness_probe import ReadinessProbe
 from .replica import LEADER, Core
-from .request_trace import RequestTrace, add_trace_to_body, record_core_step_in_traces
+from .request_trace import RequestTrace, add_trace_to_body, update_request_traces
 from .routes import METRICS_MEDIA_TYPE
 from .status_reports import (
     DiskState,
@@ -90,7 +90,7 @@ from .storage import (
     Recovered,
     TornTail,
     WriteAheadLog,
-    mark_committed_entry_conflict,
+    block_restart_after_commit_conflict,
     open_log,
 )
 from .storage_threads import LogWriterThread, SnapshotWriterThread
@@ -295,7 +295,7 @@ def process_input_batch(node: RunningNode) -> None:
         set_wakeup_timer(node, now_ns)
     except OverruledError as error:
         with contextlib.suppress(OSError):
-            mark_committed_entry_conflict(node.log.files, node.log.directory, str(error))
+            block_restart_after_commit_conflict(node.log.files, node.log.directory, str(error))
         stop_node(node, EXIT_ASSERTION, str(error))
     except Exception as error:  # noqa: BLE001 - any exception can leave the core inconsistent, so the node must stop
         stop_after_internal_error(node, error)
@@ -316,7 +316,7 @@ def step_core(node: RunningNode, event: Event, now_ns: int) -> None:
     """Passes one event to the Raft core, and performs the disk writes, messages and replies that the core requests."""
     effects = step(node.core, event, now_ns)
     if node.traces:
-        record_core_step_in_traces(node.traces.values(), node.core, event, effects, time.monotonic_ns())
+        update_request_traces(node.traces.values(), node.core, event, effects, time.monotonic_ns())
     perform_effects(node, effects)
 
 
@@ -328,7 +328,7 @@ def drain_input_queues_into_events(node: RunningNode) -> list[Event]:
     events: list[Event] = []
     if node.durable > node.persisted:
         node.persisted = node.durable
-        dispatch_deferred_effects(node)
+        send_messages_waiting_for_fsync(node)
         events.append(Persisted(node.persisted))
     events.extend(ConnectionLost(peer) for peer in node.disconnected_peers)
     events.extend(node.snapshot_events)
@@ -380,7 +380,7 @@ def perform_effects(node: RunningNode, effects: list[Effect]) -> None:
                 assert_never(effect)
 
 
-def dispatch_deferred_effects(node: RunningNode) -> None:
+def send_messages_waiting_for_fsync(node: RunningNode) -> None:
     """Dispatches the messages and replies that were waiting for writes which are now durable."""
     for number in sorted(number for number in node.deferred if number <= node.persisted):
         for effect in node.deferred.pop(number):
@@ -457,7 +457,7 @@ def on_wakeup_timer(node: RunningNode) -> None:
 # --- Status and metrics -----------------------------------------------------------------------------------------------
 
 
-def serve_local_request(node: RunningNode, request: LocalRequest) -> HttpAnswer:
+def serve_request_without_consensus(node: RunningNode, request: LocalRequest) -> HttpAnswer:
     """Responds to a request that needs no consensus, such as /status or /metrics."""
     now_ns = time.monotonic_ns()
     view = NodeStateView(
@@ -510,8 +510,8 @@ def collect_server_metrics(node: RunningNode) -> list[MetricSample]:
     build_labels = (("id", node.settings.id), ("build", node.build.name))
     return [
         MetricSample("build_info", "The node's id and build.", 1, build_labels),
-        *build_samples_per_label_value("peer_connected", "Whether the peer is connected.", "peer", connected),
-        *build_samples_per_label_value(
+        *build_labeled_metric_samples("peer_connected", "Whether the peer is connected.", "peer", connected),
+        *build_labeled_metric_samples(
             "peer_buffered_bytes", "Bytes that wait to be sent to the peer.", "peer", buffered_bytes
         ),
         MetricSample("requests_waiting", "Clients that wait for a response.", len(node.waiting_clients)),
@@ -687,7 +687,7 @@ async def open_ports(node: RunningNode) -> tuple[list[asyncio.Server], asyncio.S
     handlers = NodeHandlers(
         submit_request=partial(submit_request, node),
         cancel_request=partial(cancel_request, node),
-        serve_local_request=partial(serve_local_request, node),
+        serve_request_without_consensus=partial(serve_request_without_consensus, node),
         auth_token=settings.token,
         record_response_metrics=partial(record_response_metrics, node),
     )

@@ -14,9 +14,9 @@ import msgspec
 from . import bodies
 from .bodies import BODY_TYPE_BY_COMMAND
 from .configuration import everyone
-from .elections import last_quorum_and_disk_contact
+from .elections import get_last_quorum_and_disk_contact
 from .messages import Batch, Command, Configuration, Entry, Member, Operation, Txn
-from .metrics import MetricSample, build_samples_per_label_value
+from .metrics import MetricSample, build_labeled_metric_samples
 from .replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE, Core
 
 DiskState: TypeAlias = Literal["ok", "slow", "failed"]
@@ -45,7 +45,7 @@ def get_status(view: NodeStateView) -> bodies.Status:
     leader_since_ms = None
     last_quorum_ms = None
     if core.role == LEADER:
-        quorum_contact_ns = last_quorum_and_disk_contact(core, view.now_ns)[0]
+        quorum_contact_ns = get_last_quorum_and_disk_contact(core, view.now_ns)[0]
         leader_since_ms = (view.now_ns - core.leader_since) // NS_PER_MS
         last_quorum_ms = (view.now_ns - quorum_contact_ns) // NS_PER_MS
     snapshot_index, _ = _get_snapshot_index_and_size(core)
@@ -225,7 +225,7 @@ def collect_core_metrics(core: Core) -> list[MetricSample]:
     in_flight = {peer: len(progress.in_flight) for peer, progress in core.progress.items()}
     return [
         MetricSample("term", "The node's current term.", core.term),
-        *build_samples_per_label_value("role", "1 for the role the node has.", "role", roles),
+        *build_labeled_metric_samples("role", "1 for the role the node has.", "role", roles),
         MetricSample("leader_known", "Whether the node knows a leader.", int(core.leader != "")),
         MetricSample("commit_index", "The highest index known to be committed.", core.commit),
         MetricSample("applied_index", "The highest index applied to the state machine.", core.applied),
@@ -256,7 +256,7 @@ def collect_core_metrics(core: Core) -> list[MetricSample]:
             state.cached_answer_bytes,
         ),
         MetricSample("problems", "Problems that need an operator; /status describes them.", len(core.problems)),
-        *build_samples_per_label_value("members", "Members of the current configuration.", "vote", member_counts),
+        *build_labeled_metric_samples("members", "Members of the current configuration.", "vote", member_counts),
         MetricSample("configuration_index", "The index of its entry in the log.", core.configured_at),
         MetricSample(
             "ignored_nodes",
@@ -264,10 +264,10 @@ def collect_core_metrics(core: Core) -> list[MetricSample]:
             len(_find_ignored_members(core)),
         ),
         MetricSample("reads_waiting", "Reads that wait for heartbeats, entries, or the leader.", waiting_reads),
-        *build_samples_per_label_value(
+        *build_labeled_metric_samples(
             "peer_match_index", "The last index on the follower's disk.", "peer", match_indexes
         ),
-        *build_samples_per_label_value(
+        *build_labeled_metric_samples(
             "peer_in_flight", "Messages with entries that the follower has not acknowledged.", "peer", in_flight
         ),
     ]

@@ -532,7 +532,7 @@ def _record_no_vote_period(files: Files, directory: str, patience_ns: int) -> in
     return max(patience_ns, stored_ns)
 
 
-def mark_committed_entry_conflict(files: Files, directory: str, reason: str) -> None:
+def block_restart_after_commit_conflict(files: Files, directory: str, reason: str) -> None:
     """Writes a marker file that keeps this node from starting again.
 
     This is called when a leader's log conflicts with an entry that this node has committed. After a restart, the node

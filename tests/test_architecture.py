@@ -80,7 +80,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "alternate_load_between_builds",
             "workload",
             "invariants",
-            "invariant_check",
+            "check_user_invariants",
             "invariant_evaluation",
             "watch",
         },
@@ -98,7 +98,7 @@ BUILTIN_STORE_USERS = (
     "harness.demos.",
     "harness.commands.node",
     "harness.commands.kv",
-    "harness.analysis.raft.disk_comparison",
+    "harness.analysis.raft.compare_persisted_logs",
 )
 # These imports are inside functions, and may form a cycle.
 ALLOWED_CYCLIC_IMPORTS = {

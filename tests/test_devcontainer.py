@@ -31,7 +31,8 @@ LOCAL_CERTIFICATES = Path("/usr/local/share/ca-certificates")
 BUILD_BASE_IMAGE_OF_NODES = """
 from splitbrain.harness.containers import docker_engine, images, node_image
 engine = docker_engine.connect_to_engine()
-print(images.ensure_package_image(engine, node_image.BASE_REPOSITORY, node_image.PYTHON_PACKAGES, lambda _: None))
+repository, packages = node_image.BASE_REPOSITORY, node_image.PYTHON_PACKAGES
+print(images.ensure_image_from_debian_packages(engine, repository, packages, lambda _: None))
 """
 COMPOSE_FILE_OF_A_USER = """
 services:

@@ -7,7 +7,7 @@
     )
 
 Adapters import this module, so it uses only the standard library. `invariant_workload_generator.py` turns a declaration
-into operations, and `invariant_check.py` evaluates its invariants.
+into operations, and `check_user_invariants.py` evaluates its invariants.
 """
 
 from __future__ import annotations

@@ -43,15 +43,15 @@ def build_read_micro_ops(keys: Iterable[str]) -> list[Step]:
     return [["r", key, None] for key in keys]
 
 
-def keys_used_by(transactions: Iterable[Sequence[Step]]) -> list[str]:
+def list_keys_in_transactions(transactions: Iterable[Sequence[Step]]) -> list[str]:
     """Returns all keys that the transactions read or write, in natural order ("t9" before "t10")."""
     keys = dict.fromkeys(step[1] for steps in transactions for step in steps)
     return sorted(keys, key=lambda key: (len(key), key))
 
 
-def list_key_groups_used(transactions: Iterable[Sequence[Step]]) -> list[str]:
+def list_key_prefixes_in_transactions(transactions: Iterable[Sequence[Step]]) -> list[str]:
     """Returns the groups of keys that the transactions use. For example, "m3-a" and "m3-b" form the group "m3"."""
-    return list(dict.fromkeys(key.rpartition("-")[0] for key in keys_used_by(transactions)))
+    return list(dict.fromkeys(key.rpartition("-")[0] for key in list_keys_in_transactions(transactions)))
 
 
 def split_reads_into_transactions(keys: Sequence[str]) -> list[list[Step]]:
@@ -61,7 +61,7 @@ def split_reads_into_transactions(keys: Sequence[str]) -> list[list[Step]]:
     ]
 
 
-def list_keys_in_long_fork_groups(groups: Iterable[str]) -> list[str]:
+def make_long_fork_key_names(groups: Iterable[str]) -> list[str]:
     """Returns all keys in the given groups of the `long-fork` workload, such as "f0-0", "f0-1" and "f0-2" for "f0"."""
     return [f"{group}-{number}" for group in groups for number in range(KEYS_PER_FORK_GROUP)]
 
@@ -105,7 +105,7 @@ class ForkGenerator(KeyedGenerator):
     def next_op(self, now: int, free: int) -> Op | None:
         if not self._upcoming:
             self._group += 1
-            keys = list_keys_in_long_fork_groups([f"f{self._group}"])
+            keys = make_long_fork_key_names([f"f{self._group}"])
             writes: list[list[Step]] = [[["w", key, 1]] for key in keys]
             reads = [build_read_micro_ops(keys) for _ in range(READS_PER_FORK_GROUP)]
             self._upcoming = writes + reads
@@ -145,7 +145,7 @@ TXN_LIST_APPEND = Workload(
     value=lambda number: [["append", "healed", number]],
     asked_as={"txn": "transact"},
     final="txn",
-    closing=lambda transactions: split_reads_into_transactions(keys_used_by(transactions)),
+    closing=lambda transactions: split_reads_into_transactions(list_keys_in_transactions(transactions)),
 )
 
 TXN_RW_REGISTER = replace(
@@ -165,7 +165,7 @@ LONG_FORK = replace(
     make=ForkGenerator,
     value=lambda number: [["w", f"healed-{number}", 1]],
     closing=lambda transactions: split_reads_into_transactions(
-        list_keys_in_long_fork_groups(list_key_groups_used(transactions))
+        make_long_fork_key_names(list_key_prefixes_in_transactions(transactions))
     ),
 )
 
@@ -178,6 +178,7 @@ MULTI = replace(
     ),
     make=GroupGenerator,
     closing=lambda transactions: [
-        build_read_micro_ops(make_key_names_for_two_key_txn(group)) for group in list_key_groups_used(transactions)
+        build_read_micro_ops(make_key_names_for_two_key_txn(group))
+        for group in list_key_prefixes_in_transactions(transactions)
     ],
 )

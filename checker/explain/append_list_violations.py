@@ -21,7 +21,7 @@ _Appends = dict[Hashable, list[Op]]
 """Maps each element to the operations that append it."""
 
 
-def diagnose_list_read(
+def diagnose_impossible_list_read(
     model: Model, impossible_op: Op, prefix: Sequence[Op], all_ops: Sequence[Op]
 ) -> Diagnosis | None:
     """Explains why a read of a list cannot be linearized, or returns None if no simple rule explains it.

@@ -46,10 +46,10 @@ from . import (
     update_result_violations,
 )
 from .classify_worst_violation import WorstViolation, find_worst_violation
-from .find_observable_states import find_possible_states
-from .first_nonlinearizable_event import FirstFailure, build_first_failure_record, find_first_failure
+from .find_observable_states import find_states_op_could_have_observed
+from .first_nonlinearizable_event import FirstFailure, build_first_failure_record, find_shortest_nonlinearizable_prefix
+from .memoize_model_calls import copy_model_with_memoized_methods
 from .minimal_counterexample import MinimalCore
-from .model_cache import make_caching_model
 from .register_value_lifetimes import collect_value_lifetimes
 from .user_model_counterexample import minimize_user_model_counterexample
 from .violation_diagnosis import Diagnosis
@@ -108,7 +108,7 @@ def add_explanation_to_verdict(
     """
     explain_meter = _make_explanation_meter(meter)
     try:
-        model = make_caching_model(model, explain_meter)
+        model = copy_model_with_memoized_methods(model, explain_meter)
         violations = _find_worst_violation_per_object(model, invalid_objects, explain_meter)
         try:
             _explain_worst_object(verdict, model, invalid_objects, violations, explain_meter)
@@ -228,7 +228,7 @@ def _locate_failure(model: Model, key: Hashable, violation: WorstViolation, mete
         if encoded_failure is not None:
             return _FailureLocation(key, violation.operations, encoded_failure.impossible, encoded_failure)
     operations = list(violation.operations)
-    failure = find_first_failure(model, key, operations, violation.evidence, meter)
+    failure = find_shortest_nonlinearizable_prefix(model, key, operations, violation.evidence, meter)
     return _FailureLocation(key, operations, failure.impossible, failure=failure)
 
 
@@ -279,7 +279,7 @@ def _explain_from_all_operations(
     seconds = meter.seconds_left()
     if seconds is not None:
         seconds /= 3
-    possible = find_possible_states(model, failure, meter.make_sub_meter(seconds=seconds))
+    possible = find_states_op_could_have_observed(model, failure, meter.make_sub_meter(seconds=seconds))
     diagnosis = _diagnose_without_search(model, failure, all_ops) or Diagnosis(None, [])
     core = (
         _core_from_diagnosis(model, failure, diagnosis, meter)
@@ -310,9 +310,9 @@ def _diagnose_without_search(model: Model, failure: FirstFailure, all_ops: Seque
             failure.impossible, collect_value_lifetimes(model, failure.prefix), all_ops
         )
     if isinstance(model, AppendList):
-        return append_list_violations.diagnose_list_read(model, failure.impossible, failure.prefix, all_ops)
+        return append_list_violations.diagnose_impossible_list_read(model, failure.impossible, failure.prefix, all_ops)
     if isinstance(model, Versioned | ResultCheckingModel):
-        return update_result_violations.diagnose_update_result(model, failure.impossible, failure.prefix)
+        return update_result_violations.diagnose_impossible_update_result(model, failure.impossible, failure.prefix)
     return data_type_violations.diagnose_data_type_violation(model, failure.impossible, failure.prefix, all_ops)
 
 

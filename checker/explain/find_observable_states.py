@@ -49,7 +49,7 @@ class PossibleStates(NamedTuple):
     """This many states, at the end of the list, could only have been produced by indeterminate updates."""
 
 
-def find_possible_states(model: Model, failure: FirstFailure, meter: BudgetMeter) -> PossibleStates:
+def find_states_op_could_have_observed(model: Model, failure: FirstFailure, meter: BudgetMeter) -> PossibleStates:
     """Returns the states that the first non-linearizable operation could have observed."""
     others = [op for op in failure.prefix if op is not failure.impossible]
     lifetimes = collect_value_lifetimes(model, others)

@@ -81,7 +81,7 @@ def make_op_indeterminate(op: Op) -> Op:
     return msgspec.structs.replace(op, type=INFO, result=None, result_fields=None, error=None, returned=None)
 
 
-def find_first_failure(
+def find_shortest_nonlinearizable_prefix(
     model: Model, key: Hashable, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
 ) -> FirstFailure:
     """Finds the shortest invalid prefix of a non-linearizable history.

@@ -32,7 +32,12 @@ from ..search.encode_operations_as_arrays import NONE, Int64Array, OrderFound, P
 from ..search.encode_operations_as_integers import NEVER, OpKind, Problem
 from ..split_history import SelectedOperations
 from ..verdict import GaveUp, Valid
-from .find_observable_states import MAX_PROBES, PossibleStates, find_possible_states, merge_possible_states
+from .find_observable_states import (
+    MAX_PROBES,
+    PossibleStates,
+    find_states_op_could_have_observed,
+    merge_possible_states,
+)
 from .first_nonlinearizable_event import (
     FirstFailure,
     bisect_first_non_linearizable_return,
@@ -344,7 +349,7 @@ def find_possible_states_at_failure(
             prefix.append(msgspec.structs.replace(op, f="write", value=op.value[1]))
         else:
             prefix.append(op)
-    return find_possible_states(model, window._replace(prefix=prefix), meter)
+    return find_states_op_could_have_observed(model, window._replace(prefix=prefix), meter)
 
 
 def find_late_or_failed_writes_of_read_value(failure: EncodedFailure, all_ops: Sequence[Op]) -> list[Op]:

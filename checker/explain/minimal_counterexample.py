@@ -182,7 +182,7 @@ def _has_order_within_budget(model: Model, operations: Sequence[Op], init: State
 def _make_invalidity_check(model: Model, meter: BudgetMeter, *, from_any_state: bool) -> _IsInvalid:
     def is_invalid_for(start_model: Model, operations: Sequence[Op]) -> bool:
         trial_meter = BudgetMeter(Budget(steps=_STEPS_PER_TRIAL, seconds=None, bytes=meter.budget.bytes))
-        return choose_linearizability_algorithm.can_prove_invalid(start_model, operations, trial_meter)
+        return choose_linearizability_algorithm.can_quickly_prove_nonlinearizable(start_model, operations, trial_meter)
 
     def is_invalid(operations: Sequence[Op]) -> bool:
         if not from_any_state:

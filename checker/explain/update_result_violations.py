@@ -13,7 +13,7 @@ from . import response_formatting, rules, text_formatting
 from .violation_diagnosis import Diagnosis
 
 
-def diagnose_update_result(
+def diagnose_impossible_update_result(
     model: Versioned | ResultCheckingModel, impossible_op: Op, prefix: Sequence[Op]
 ) -> Diagnosis | None:
     """Works out which rule an impossible result breaks. For example, a cas may have been wrongly refused.

@@ -23,12 +23,12 @@ from itertools import accumulate
 from ..models.queues import Queue, UnorderedQueue
 from ..search.encode_operations_as_integers import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .insert_remove_matching import (
+from .match_pushes_with_pops import (
     Element,
     Matching,
     assign_elements_to_indeterminate_removals,
     linearize_removals_that_found_empty,
-    list_operation_indices_of_elements,
+    list_insert_and_remove_op_indices,
     match_removals_with_insertions,
 )
 
@@ -116,7 +116,7 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
         put_point = take_point = segment_start
         order = _order_elements_fifo(segment)
         if isinstance(order, tuple):
-            return Invalid(problem.operations_at(list_operation_indices_of_elements(order)))
+            return Invalid(problem.operations_at(list_insert_and_remove_op_indices(order)))
         for element in order:
             rank += 1
             # Let this enqueue take effect as early as possible: after its own invocation, and after the enqueues ahead

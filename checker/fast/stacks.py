@@ -28,15 +28,15 @@ from itertools import accumulate, islice
 from ..models.queues import Stack
 from ..search.encode_operations_as_integers import Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .insert_remove_matching import (
+from .match_pushes_with_pops import (
     Element,
     Matching,
     assign_elements_to_indeterminate_removals,
     find_elements_keeping_queue_nonempty,
     linearize_removals_that_found_empty,
-    list_operation_indices_of_elements,
+    list_definitely_present_elements,
+    list_insert_and_remove_op_indices,
     match_removals_with_insertions,
-    sort_elements_by_presence_start,
 )
 
 _MAX_SMALL_COMPONENT = 40
@@ -106,9 +106,9 @@ def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid |
     empty_take_gaps = linearize_removals_that_found_empty(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
-    stack_ops = _order_elements_lifo(sort_elements_by_presence_start(matching.elements))
+    stack_ops = _order_elements_lifo(list_definitely_present_elements(matching.elements))
     if isinstance(stack_ops, tuple):
-        return Invalid(problem.operations_at(list_operation_indices_of_elements(stack_ops)))
+        return Invalid(problem.operations_at(list_insert_and_remove_op_indices(stack_ops)))
     return Valid(problem.operations_at(_build_witness(matching, stack_ops, empty_take_gaps)))
 
 

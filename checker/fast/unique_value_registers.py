@@ -108,7 +108,7 @@ def index_writers_and_readers(arrays: ProblemArrays, blocks: Blocks, initial_val
     return _CONSISTENT
 
 
-def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
+def group_writes_with_dependent_ops(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
     """Groups each write with the reads and cas operations that depend on it, and stores the result in `blocks`.
 
     For example, write(1), read 1, cas(1, 2), read 2 form one block. The initial value counts as a write.
@@ -230,7 +230,9 @@ def group_operations_by_cas_chain(arrays: ProblemArrays) -> Blocks | Refuted | G
     columns = [*value_columns, *block_columns, roots]
     blocks = Blocks(*columns)
     evidence = np.full(2, NONE, np.int64)
-    status = run_interpreted_or_compiled(follow_cas_chains, arrays, blocks, arrays.initial_state, evidence)
+    status = run_interpreted_or_compiled(
+        group_writes_with_dependent_ops, arrays, blocks, arrays.initial_state, evidence
+    )
     if status == _SEVERAL_PRODUCERS:
         return GaveUp("an observed value was written by several operations")
     if status == _INCONSISTENT:

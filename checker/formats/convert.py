@@ -65,7 +65,9 @@ def convert(
         raise HistoryError(
             f"can't write the format {target_format!r}, expected one of {', '.join(list_writable_formats())}"
         )
-    source_format, history = history_loader.load_with_format(source, source_format, allow_torn_tail=allow_torn_tail)
+    source_format, history = history_loader.load_format_name_and_history(
+        source, source_format, allow_torn_tail=allow_torn_tail
+    )
 
     file_per_key = KEY_PLACEHOLDER in Path(target).name
     if file_per_key:

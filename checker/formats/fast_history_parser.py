@@ -244,7 +244,7 @@ class FastHistoryBuilder:
         columns, _ = self._builder.finish()
         if _has_keyed_transactions(columns):
             raise FastPathError
-        if has_key_value_pairs(columns):
+        if has_jepsen_independent_tuples(columns):
             if self._has_differing_list_value:
                 raise FastPathError
             _split_key_value_pairs(columns)
@@ -270,7 +270,7 @@ def _has_keyed_transactions(columns: Columns) -> bool:
     return unwrap_jepsen_independent_transaction(pair) is not pair
 
 
-def has_key_value_pairs(columns: Columns) -> bool:
+def has_jepsen_independent_tuples(columns: Columns) -> bool:
     """Returns whether the values are [key value] pairs, as in histories from `jepsen.independent`.
 
     This is decided by looking at the reads. Every read must be invoked with [key nil], and every successful read must

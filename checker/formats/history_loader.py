@@ -21,7 +21,7 @@ from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, O
 from ..report_ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..value_interning import TOO_DEEP, freeze
 from . import etcd, find_history_files, jepsen, jsonl, limo_queue_and_stack_logs, parquet, porcupine
-from .fast_history_parser import FastPathError, has_key_value_pairs
+from .fast_history_parser import FastPathError, has_jepsen_independent_tuples
 from .input_limits import enforce_budget_while_reading, iter_with_budget_checks
 from .outcomes_from_http_status_column import set_outcomes_from_http_statuses
 from .read_file_pipe_or_gzip import Source
@@ -138,11 +138,11 @@ def load(
     last event is dropped with a warning. With a `meter`, reading raises `OutOfBudgetError` when the budget is used up.
     """
     with enforce_budget_while_reading(meter):
-        _, history = load_with_format(path, format_name, allow_torn_tail=allow_torn_tail)
+        _, history = load_format_name_and_history(path, format_name, allow_torn_tail=allow_torn_tail)
     return history
 
 
-def load_with_format(
+def load_format_name_and_history(
     path: str | Path, format_name: str | None = None, *, allow_torn_tail: bool = False
 ) -> tuple[str, History]:
     """Returns the name of the format and the history; see `load`."""
@@ -304,9 +304,9 @@ def read_history_with_general_parser(
     )
     if first_event is not None and rows_to_history.should_read_as_table_row(first_event[1]):
         # Pass `times=None` to leave the times unconverted, because the table reader converts them itself.
-        return _split_keys_from_operations(read_pass(rows_to_history.read_objects_as_table, times=None))
+        return _split_keys_from_operations(read_pass(rows_to_history.read_history_from_row_dicts, times=None))
     history = read_pass(pair_invocations_with_completions, times)
-    if has_key_value_pairs(history.columns):
+    if has_jepsen_independent_tuples(history.columns):
         history = read_pass(_pair_keyed_events, times)
     history.warnings += times.warnings
     if times.all_integers:
@@ -448,7 +448,7 @@ def _split_keys_from_operations(history: History) -> History:
     """If the values in a table are Jepsen-style [key value] pairs, moves each key into the operation's `key` field."""
     # The first access to `columns` encodes all values as arrays, which raises an error if one is nested too deeply.
     columns = history.columns
-    if columns.key[:1].any() or not has_key_value_pairs(columns):
+    if columns.key[:1].any() or not has_jepsen_independent_tuples(columns):
         return history
     return History(_split_key_from_operation(op) for op in history).with_notes_of(history)
 

@@ -11,7 +11,7 @@ import msgspec
 import numpy as np
 
 from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, parse_completion_value_as_result
-from ..models.http_status_outcomes import NOT_FOUND, REFUSALS, http_status_to_outcome, status_code
+from ..models.http_status_outcomes import NOT_FOUND, REFUSALS, http_status_to_outcome, parse_http_status_code
 from .input_limits import iter_with_budget_checks
 from .tabular.cell_parsing import is_failure_word, normalize_cell
 
@@ -44,7 +44,7 @@ def are_http_statuses(values: Iterable[Any]) -> bool:
     """
     has_status = False
     for value in values:
-        if status_code(value) is not None:
+        if parse_http_status_code(value) is not None:
             has_status = True
         elif normalize_cell(value) not in _NO_RESPONSE and not is_failure_word(value):
             return False
@@ -100,7 +100,7 @@ def _apply_status_field(history: History, name: str) -> History:
     # with neither a status nor a result is treated as indeterminate. This applies only to the kinds of operation that
     # have a success status somewhere in the history.
     functions_with_status = {
-        op.f for op in history if http_status_to_outcome(status_code(_get_extra_field(op, name))) == OK
+        op.f for op in history if http_status_to_outcome(parse_http_status_code(_get_extra_field(op, name))) == OK
     }
     operations = []
     no_response_count = 0
@@ -128,7 +128,7 @@ def _apply_status_to_operation(op: Op, name: str) -> Op:
     kept, except that a failed read with status 404 becomes a successful read of a missing key.
     """
     value = _get_extra_field(op, name)
-    code = status_code(value)
+    code = parse_http_status_code(value)
     if normalize_cell(value) == FAIL:
         outcome = FAIL
     else:

@@ -12,7 +12,7 @@ import numpy.typing as npt
 from ..history import FAIL, INFO, INVOKE, OK, History, HistoryError, Op, rename_columns_clashing_with_event_fields
 from ..history_columns import INFO_CODE, NEVER, UNKNOWN, Columns
 from ..value_interning import NONE_CODE, Integers, thaw
-from .fast_history_parser import has_key_value_pairs
+from .fast_history_parser import has_jepsen_independent_tuples
 from .reader_helpers import is_transaction
 
 ECHOED_FUNCTIONS = frozenset({"write", "put", "cas", "append", "add", "insert", "enqueue", "push"})
@@ -31,7 +31,7 @@ def iter_events(history: History, *, echo: bool = False) -> Iterator[dict[str, A
     Raises `HistoryError` if the events could not be read back, for example because a process has two pending
     operations.
     """
-    if has_key_value_pairs(history.columns):
+    if has_jepsen_independent_tuples(history.columns):
         raise HistoryError("every read has the value [key nil], so the file would be read as a history with keys")
     rows, is_completion = _sort_events(history.columns)
     operations = iter(history)

@@ -303,7 +303,7 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
     columns = history.columns
     is_suspect = np.array([name not in model.functions for name in columns.names], np.bool_)[columns.f]
     if type(model).refuses is not Model.refuses:
-        if not is_method_override_up_to_date(type(model), "doubtful", {"refuses"}):
+        if not can_use_fast_path_method(type(model), "doubtful", {"refuses"}):
             return history
         may_be_rejected = model.doubtful(columns)
         if may_be_rejected is None:
@@ -312,7 +312,7 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
     return (operations[row] for row in np.flatnonzero(is_suspect).tolist())
 
 
-def is_method_override_up_to_date(model: type[Model], method_name: str, dependencies: set[str]) -> bool:
+def can_use_fast_path_method(model: type[Model], method_name: str, dependencies: set[str]) -> bool:
     """Returns whether the model implements the optional fast method `method_name`, and that method is safe to use.
 
     A fast method duplicates the logic of the slower methods named in `dependencies`. Suppose that a subclass overrides

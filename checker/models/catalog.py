@@ -14,13 +14,13 @@ from .cockroachdb_workloads import Comments, Monotonic, Sequential
 from .counters import Counter, EventualCounter
 from .etcd import EtcdModel
 from .extract_keys_from_values import split_keys_from_values
-from .function_aliases import normalize_history_functions
-from .infer_meaning_of_update_results import list_cli_choices_for_update_results
+from .infer_meaning_of_update_results import get_return_value_meaning_names
 from .kafka import Kafka
 from .key_value import KeyValue
 from .lists import AppendList
 from .locks import FencingLock, Mutex, OwnerLock, ReentrantLock, Semaphore
 from .long_fork import LongFork
+from .operation_name_aliases import normalize_history_functions
 from .queues import Queue, Stack, TotalQueue, UnorderedQueue
 from .registers import Register
 from .sets import ElementSet, FullSet, GrowOnlySet
@@ -104,7 +104,7 @@ def make_model(name: str, init: Any = None, **options: Any) -> Model:
 
 
 def _parse_meaning_option(text: str, model: Model) -> dict[str, str]:
-    allowed = MEANING_NAMES if isinstance(model, Versioned) else list_cli_choices_for_update_results(model)
+    allowed = MEANING_NAMES if isinstance(model, Versioned) else get_return_value_meaning_names(model)
     meanings = {}
     for choice in text.split(","):
         subject, _, meaning = choice.strip().partition("=")
@@ -213,7 +213,7 @@ def _advice_for_unknown_functions(functions: Collection[str]) -> str:
     return f"rename them to the functions of a model in `list models`, or {write_a_model}"
 
 
-def list_alternative_models(name: str, history: History) -> list[str]:
+def list_other_models_fitting_history(name: str, history: History) -> list[str]:
     """Returns other models that could also fit the history, besides the inferred model `name`.
 
     For example, a history that looks like a mutex may come from a reentrant lock. An alternative is listed if the

@@ -27,8 +27,8 @@ from ..history import FAIL, INFO, OK, History, HistoryError, Op
 from ..verdict import INVALID, UNKNOWN, Verdict
 from ..watches.anomalies import build_watch_verdict
 from .base import BuiltInModel, Model, State, format_frozen_value
-from .etcd_values import hash_value_if_long
 from .etcd_watches import WATCH_STREAM, find_watch_anomalies, parse_watch
+from .hash_long_etcd_values import hash_value_if_long
 
 RANGE = "range"
 TRANSACTION = "transaction"

@@ -18,11 +18,11 @@ import msgspec
 from ..budget import BudgetMeter
 from ..history import OK, History, Op
 from ..watches import anomalies
-from ..watches.anomalies import WatchAnomaly, describe_change
+from ..watches.anomalies import WatchAnomaly, describe_key_change
 from ..watches.change_log import ChangeLog
 from ..watches.stream_checks import find_stream_anomalies
 from ..watches.watch_event_types import Delivery, KeyChange, KeyUpdate, Stream
-from .etcd_values import hash_value_if_long
+from .hash_long_etcd_values import hash_value_if_long
 
 WATCH_STREAM = "watch-stream"
 
@@ -149,8 +149,8 @@ def _find_wrong_previous_values(op: Op, watch: RecordedWatch) -> Iterator[WatchA
         last_changes[event.key] = change
         if last_change is not None and (field := _find_contradicting_field(event, last_change)):
             message = (
-                f"{_name_watch(watch)} delivered {describe_change(change)} to {op.process} with a wrong {field}."
-                f" The key's previous event was {describe_change(last_change)}."
+                f"{_name_watch(watch)} delivered {describe_key_change(change)} to {op.process} with a wrong {field}."
+                f" The key's previous event was {describe_key_change(last_change)}."
             )
             yield WatchAnomaly(anomalies.WRONG_PREVIOUS_VALUE, message, [op])
 

@@ -18,7 +18,7 @@ USUAL_STATUSES = frozenset({200, 201, 202, 204, *_TIMEOUTS, *(int(code) for code
 _STATUS_PATTERN = re.compile(r"([2-5]\d\d)(\.0|\s+[A-Za-z].*)?")
 
 
-def status_code(content: Any) -> int | None:
+def parse_http_status_code(content: Any) -> int | None:
     """Returns the code of a status such as 412 or "412 Precondition Failed", or None for any other content."""
     match = _STATUS_PATTERN.fullmatch(str(content).strip())
     if match is None:

@@ -132,7 +132,7 @@ def _unwrap_model(model: Model) -> Model:
     return model
 
 
-def list_candidate_meanings_per_update(model: Model) -> Mapping[str, tuple[Meaning, ...]]:
+def get_possible_return_value_meanings(model: Model) -> Mapping[str, tuple[Meaning, ...]]:
     """Maps each update function of a built-in model to the things that its result could mean, such as "old value".
 
     Returns no entries for a user-defined model.
@@ -145,13 +145,13 @@ def list_candidate_meanings_per_update(model: Model) -> Mapping[str, tuple[Meani
     return next((_MEANINGS[cls] for cls in type(inner).__mro__ if cls in _MEANINGS), {})
 
 
-def list_cli_choices_for_update_results(model: Model) -> dict[str, list[str]]:
+def get_return_value_meaning_names(model: Model) -> dict[str, list[str]]:
     """Returns the valid choices for the option `--meaning`, for each kind of update.
 
     For example, a counter's add has the choice "old". With `--meaning add=old`, an add is expected to return the old
     sum.
     """
-    return {f: list(_index_by_name(options)) for f, options in list_candidate_meanings_per_update(model).items()}
+    return {f: list(_index_by_name(options)) for f, options in get_possible_return_value_meanings(model).items()}
 
 
 def _index_by_name(options: Sequence[Meaning]) -> dict[str, Meaning]:
@@ -177,7 +177,7 @@ def has_ambiguous_update_result(model: Model, op: Op) -> bool:
     """
     if op.type != OK or op.result is None or is_result_equal_to_argument(op):
         return False
-    options = list_candidate_meanings_per_update(model).get(op.f)
+    options = get_possible_return_value_meanings(model).get(op.f)
     if options is None or _is_fencing_token_result(model, op):
         return False
     is_acknowledgement = isinstance(op.result, str) and parse_success_flag(op.result)
@@ -198,7 +198,7 @@ def _functions_with_results(recorded: History, model: Model) -> set[str]:
 
     If the history uses a synonym for an update, the model's own name is returned.
     """
-    options = list_candidate_meanings_per_update(model)
+    options = get_possible_return_value_meanings(model)
     names = {f: model.aliases.get(f, f) for f in recorded.functions()}
     updates = {f for f, name in names.items() if name in options}
     if not updates:
@@ -236,7 +236,7 @@ def list_result_interpretations(raw_history: History, history: History, model: M
     `raw_history` is the history as it was read. In `history`, the operations have been renamed to the model's names.
     Raises `ModelError` if the results contradict the user's `--meaning` option.
     """
-    if not list_candidate_meanings_per_update(model):
+    if not get_possible_return_value_meanings(model):
         return [Interpretation(history, model)]
     chosen = {f for f, name in model.meanings.items() if name != _IGNORED.name}
     functions = sorted(_functions_with_results(raw_history, model) | chosen)
@@ -252,7 +252,7 @@ def list_result_interpretations(raw_history: History, history: History, model: M
         unchecked = (
             op
             for op in history
-            if op.invoked in refusals and _is_conditional_update(list_candidate_meanings_per_update(model)[op.f])
+            if op.invoked in refusals and _is_conditional_update(get_possible_return_value_meanings(model)[op.f])
         )
         ignored += summarize_unchecked_results("refusals, which count as plain failures", unchecked)
         history = _replace_operation_outcomes(history, refusals)
@@ -373,7 +373,7 @@ def _select_meanings_for_function(f: str, sample: ResultSample) -> list[Meaning]
 
     Returns an empty list if the results say nothing, for example because they are all "OK".
     """
-    options = list_candidate_meanings_per_update(sample.model)[f]
+    options = get_possible_return_value_meanings(sample.model)[f]
     informative = [
         op for op in sample.calls if op.result is not None and not _is_fencing_token_result(sample.model, op)
     ]

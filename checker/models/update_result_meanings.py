@@ -414,10 +414,10 @@ class ContendedCondition(StrictCondition):
     def find_uninformative_refusals(self, sample: ResultSample) -> list[Op]:
         refusals = [op for op in sample.calls if self.outcome(op) == FAIL]
         updates = [op for op in sample.operations if op.f not in {"read", "get"}]
-        return find_rejected_updates_with_overlap(refusals, updates)
+        return find_updates_rejected_under_contention(refusals, updates)
 
 
-def find_rejected_updates_with_overlap(refusals: Sequence[Op], updates: Sequence[Op]) -> list[Op]:
+def find_updates_rejected_under_contention(refusals: Sequence[Op], updates: Sequence[Op]) -> list[Op]:
     """Returns those rejected updates (`refusals`) that ran concurrently with another update of the same key.
 
     `updates` must list all updates, including the rejected ones.

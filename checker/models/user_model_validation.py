@@ -107,7 +107,7 @@ def get_operation_equivalence_key(model: Model, op: Op) -> Hashable:
     if op.type == FAIL:
         error = freeze(op.error)
     parts = (op.f, freeze(op.value), freeze(op.result), op.type, error, model.identity(op))
-    if not get_declared_fields(model):
+    if not get_extra_op_fields_used_by_model(model):
         return parts
     return (
         *parts,
@@ -116,7 +116,7 @@ def get_operation_equivalence_key(model: Model, op: Op) -> Hashable:
     )
 
 
-def get_declared_fields(model: Model) -> frozenset[str] | set[str]:
+def get_extra_op_fields_used_by_model(model: Model) -> frozenset[str] | set[str]:
     """Returns `model.fields`, the names of the extra operation fields that the model uses.
 
     If that attribute is not a set, a user's model has reused the name for something else, and the result is empty.
@@ -128,7 +128,9 @@ def get_declared_fields(model: Model) -> frozenset[str] | set[str]:
 
 
 def _select_declared_fields(model: Model, fields: Mapping[str, Any] | None) -> dict[str, Any] | None:
-    return {name: content for name, content in (fields or {}).items() if name in get_declared_fields(model)} or None
+    return {
+        name: content for name, content in (fields or {}).items() if name in get_extra_op_fields_used_by_model(model)
+    } or None
 
 
 def strip_undeclared_fields(model: Model, op: Op) -> Op:
@@ -209,9 +211,12 @@ class _StepGuard:
             after = model.step(state, op)
         except Exception as error:
             error.add_note(f"at {_describe_op(op)} in the state {short_repr(state)}")
-            hidden = {*(recorded_op.fields or ()), *(recorded_op.result_fields or ())} - get_declared_fields(model)
+            hidden = {
+                *(recorded_op.fields or ()),
+                *(recorded_op.result_fields or ()),
+            } - get_extra_op_fields_used_by_model(model)
             if hidden and isinstance(error, TypeError | KeyError | AttributeError):
-                names = ", ".join(map(repr, sorted(hidden | get_declared_fields(model))))
+                names = ", ".join(map(repr, sorted(hidden | get_extra_op_fields_used_by_model(model))))
                 error.add_note(f"where step sees only declared fields: if it uses others, set fields = {{{names}}}")
             raise
         _require_hashable(after, f"for {_describe_op(op)}, step of {self._name} returned")

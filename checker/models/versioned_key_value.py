@@ -23,7 +23,7 @@ from ..value_interning import thaw
 from .ambiguous_history_interpretation import Interpretation, MeaningChoice, summarize_unchecked_results
 from .base import Model, ModelError, Start, State, format_frozen_value, is_integer
 from .registers import Register
-from .update_result_meanings import find_rejected_updates_with_overlap
+from .update_result_meanings import find_updates_rejected_under_contention
 from .version_field_parsing import (
     CREATES,
     DELETES,
@@ -392,7 +392,7 @@ number.
         if chosen == "strict":
             return
         if chosen != "ignored":
-            refusals = find_rejected_updates_with_overlap(refusals, updates)
+            refusals = find_updates_rejected_under_contention(refusals, updates)
         excused = {op.invoked for op in refusals}
         if excused or chosen:
             yield chosen or "contended", [_as_plain_failure(op) if op.invoked in excused else op for op in operations]

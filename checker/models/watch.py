@@ -17,7 +17,7 @@ from ..budget import BudgetMeter
 from ..history import OK, History, HistoryError, Op, freeze
 from ..verdict import UNKNOWN, VALID, Verdict
 from ..watches import anomalies
-from ..watches.anomalies import WatchAnomaly, build_watch_verdict, describe_change, describe_completion
+from ..watches.anomalies import WatchAnomaly, build_watch_verdict, describe_key_change, describe_process_and_time
 from ..watches.change_log import ChangeLog
 from ..watches.stream_checks import find_stream_anomalies
 from ..watches.watch_event_types import Delivery, KeyChange, KeyUpdate, Stream
@@ -157,10 +157,10 @@ def _check_final_wait(op: Op, result: WatchResult, log: ChangeLog) -> WatchAnoma
     overdue = next((change for change in changes if not log.may_be_discarded(change, stream, op)), None)
     if overdue is None:
         return None
-    message = f"{stream.name} did not deliver {describe_change(overdue)} after all faults had healed."
+    message = f"{stream.name} did not deliver {describe_key_change(overdue)} after all faults had healed."
     if request.get("resume"):
         kind = anomalies.STALLED
-        message += f" It was opened after them, and was still silent for {describe_completion(op)}."
+        message += f" It was opened after them, and was still silent for {describe_process_and_time(op)}."
     else:
         kind = anomalies.SILENT_STREAM
         message += " It reported no error either, but its connection may have died unnoticed."

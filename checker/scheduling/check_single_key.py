@@ -140,7 +140,9 @@ def _run_key_algorithms(model: Model, operations: Sequence[Op], meter: BudgetMet
         smoke_test_user_model(model, operations, meter)
         list_algorithms = choose_linearizability_algorithm.iter_fast_linearizability_checks
     problem = choose_linearizability_algorithm.build_linearizability_problem(model, operations, meter)
-    return choose_linearizability_algorithm.run_algorithms(list_algorithms(problem, meter, witness=False), meter)
+    return choose_linearizability_algorithm.try_algorithms_until_verdict(
+        list_algorithms(problem, meter, witness=False), meter
+    )
 
 
 def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> str:

@@ -14,7 +14,7 @@ from ..budget import BudgetMeter
 from ..models.base import Model
 from ..verdict import INVALID, UNKNOWN
 from . import check_single_key, worker_pool
-from .batch_small_keys import check_in_batches
+from .batch_short_key_histories import check_small_keys_in_batches
 from .check_single_key import KeyCheck
 
 
@@ -58,7 +58,7 @@ class KeyScheduler:
 
     def run(self) -> None:
         """Checks the objects, and records the result of each in its `KeyCheck`."""
-        for valid_checks in check_in_batches(self._model, self._checks, self._meter):
+        for valid_checks in check_small_keys_in_batches(self._model, self._checks, self._meter):
             self._mark_finished(valid_checks)
         self._check_each_object_once(
             sorted(self._undecided_checks(), key=lambda check: len(check.operations)), hard=False

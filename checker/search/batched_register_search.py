@@ -23,7 +23,7 @@ import numpy as np
 
 from ..budget import BudgetMeter
 from ..models.base import Model
-from ..split_history import SelectedOperations, concatenate_object_columns
+from ..split_history import SelectedOperations, concatenate_per_key_operations
 from . import compiled_depth_first, resolve_info_ops
 from .encode_operations_as_arrays import (
     NONE,
@@ -90,7 +90,7 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     Returns the joined history and a stride: the events of register i are numbered from i * stride. Returns None if the
     model cannot describe every operation as a plain read, write or cas.
     """
-    columns, object_of_row = concatenate_object_columns(objects)
+    columns, object_of_row = concatenate_per_key_operations(objects)
     arrays = encode_register_history_as_arrays(model, columns)
     if arrays is None:
         return None

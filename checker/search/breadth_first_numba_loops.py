@@ -25,10 +25,10 @@ from .encode_operations_as_integers import NEVER, OpKind
 from .numba_helpers import (
     SOURCE_CHECKSUM,
     compile_with_numba,
+    find_lowest_set_bit_index,
     hash_int,
     jit_compile_without_refcounting,
     look_up_next_state,
-    lowest_set_bit,
 )
 
 # The compiled functions return one of these status codes.
@@ -254,7 +254,7 @@ def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> 
     scalars, moves = memory.scalars, memory.moves
     if scalars[OPEN] == (1 << SLOT_COUNT) - 1:
         return OUT_OF_SLOTS
-    slot = lowest_set_bit(~scalars[OPEN])
+    slot = find_lowest_set_bit_index(~scalars[OPEN])
     bit = 1 << slot
     op_class = inputs.classes[index]
     moves[CLASS, slot] = op_class
@@ -313,7 +313,7 @@ def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, 
     bit = 1 << slot
     others = by_class[OPEN_UPDATES, op_class]
     while others:
-        other = lowest_set_bit(others)
+        other = find_lowest_set_bit_index(others)
         others &= others - 1
         if moves[RETURN, other] < moves[RETURN, slot]:
             moves[GOES_AFTER, slot] |= 1 << other
@@ -334,7 +334,7 @@ def _release_slot(inputs: SweepInput, memory: SweepMemory, index: int) -> None:
     by_class[OPEN_UPDATES, op_class] &= other_slots
     same_class = by_class[OPEN_UPDATES, op_class]
     while same_class:
-        moves[GOES_AFTER, lowest_set_bit(same_class)] &= other_slots
+        moves[GOES_AFTER, find_lowest_set_bit_index(same_class)] &= other_slots
         same_class &= same_class - 1
     if by_class[GROUP_MOVE, op_class] != NONE:
         moves[GOES_AFTER, by_class[GROUP_MOVE, op_class]] &= other_slots
@@ -526,7 +526,7 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
     group_move = SLOT_COUNT - 1
     while True:
         if updates:
-            move = lowest_set_bit(updates)
+            move = find_lowest_set_bit_index(updates)
             updates &= updates - 1
         else:
             group_move += 1
@@ -662,7 +662,7 @@ def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
         return int(slots & (memory.states[REQUIRED_BY_OPEN, state] | memory.scalars[UNCONDITIONAL]))
     legal = 0
     while slots:
-        next_state = _look_up_transition(memory, state, memory.moves[CLASS, lowest_set_bit(slots)])
+        next_state = _look_up_transition(memory, state, memory.moves[CLASS, find_lowest_set_bit_index(slots)])
         if next_state == UNKNOWN:
             return UNKNOWN
         if next_state != NONE:

@@ -33,7 +33,7 @@ from .encode_operations_as_arrays import (
     encode_invoke_and_return_order,
 )
 from .encode_operations_as_integers import NEVER, OpKind
-from .numba_helpers import compile_with_numba, hash_int, look_up_next_state, lowest_set_bit
+from .numba_helpers import compile_with_numba, find_lowest_set_bit_index, hash_int, look_up_next_state
 
 # The compiled functions return one of the following status codes.
 #
@@ -184,7 +184,7 @@ def _assign_slots(events: Int32Array, operations: Int32Array) -> bool:
         else:
             if occupied == all_slots:
                 return False
-            operations[index, _SLOT] = lowest_set_bit(int(~occupied))
+            operations[index, _SLOT] = find_lowest_set_bit_index(int(~occupied))
             occupied |= int64(1) << operations[index, _SLOT]
     return True
 
@@ -271,7 +271,7 @@ def _advance_past_linearized_returns(
             cursor[_EVENT] += 1
         readers = cursor[_READERS] & ~cursor[_DONE]
         while readers:
-            slot = lowest_set_bit(readers)
+            slot = find_lowest_set_bit_index(readers)
             readers &= readers - 1  # Clears the lowest set bit.
             index = cursor[_SLOT_OPS + slot]
             next_state = _look_up_transition(steps, cursor, cursor[_STATE], operations[index, _CLASS])
@@ -370,7 +370,7 @@ def _can_any_op_observe_state(
     """
     observers = cursor[_OPEN] & ~cursor[_DONE] & ~cursor[_BLIND_WRITES]
     while observers:
-        index = cursor[_SLOT_OPS + lowest_set_bit(observers)]
+        index = cursor[_SLOT_OPS + find_lowest_set_bit_index(observers)]
         observers &= observers - 1  # Clears the lowest set bit.
         next_state = _look_up_transition(steps, cursor, state, operations[index, _CLASS])
         if next_state == UNKNOWN:

@@ -15,8 +15,8 @@ import numpy.typing as npt
 from ..budget import BudgetMeter
 from ..history import Op
 from ..history_columns import FAIL_CODE, Columns
-from ..models.base import NOTHING, Model, State, is_method_override_up_to_date
-from ..models.user_model_validation import get_declared_fields
+from ..models.base import NOTHING, Model, State, can_use_fast_path_method
+from ..models.user_model_validation import get_extra_op_fields_used_by_model
 from ..split_history import SelectedOperations
 from .encode_operations_as_integers import (
     NEVER,
@@ -154,9 +154,7 @@ def encode_register_history_as_arrays(model: Model, columns: Columns) -> Problem
     `columns` is the history, as a table with one row per operation. Irrelevant operations are left out, so the result's
     `rows` gives the original row number of each remaining one.
     """
-    if not is_method_override_up_to_date(
-        type(model), "assignment", {"step", "effect", "readonly", "blind", "observes"}
-    ):
+    if not can_use_fast_path_method(type(model), "assignment", {"step", "effect", "readonly", "blind", "observes"}):
         return None
     assignment = model.assignment(columns)
     if assignment is None:
@@ -202,7 +200,7 @@ def encode_non_register_history(
     if any(getattr(type(model), name, None) is not getattr(Model, name, None) for name in ("effect", "identity")):
         return None
     columns = operations.columns
-    if get_declared_fields(model) and (columns.fields is not None or columns.result_fields is not None):
+    if get_extra_op_fields_used_by_model(model) and (columns.fields is not None or columns.result_fields is not None):
         # This encoding cannot be used if the model reads custom fields of the events. The code below ignores those
         # fields, so it would treat different operations as identical.
         return None

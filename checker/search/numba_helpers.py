@@ -129,7 +129,7 @@ for _bit in range(64):
 
 @_cache_on_disk_if_possible
 @njit(inline="always")
-def lowest_set_bit(mask: int) -> int:
+def find_lowest_set_bit_index(mask: int) -> int:
     """Returns the index of the lowest set bit, using a de Bruijn sequence (Leiserson, Prokop & Randall 1998)."""
     return int(_DE_BRUIJN_BITS[int64((uint64(mask & -mask) * uint64(_DE_BRUIJN)) >> uint64(_DE_BRUIJN_SHIFT))])
 

@@ -35,7 +35,7 @@ def compile_all_kernels() -> bool:
     sweep_process = multiprocessing.get_context("spawn").Process(target=precompile_breadth_first_search)
     sweep_process.start()
     precompile_depth_first_search()
-    compile_transaction_loops()
+    precompile_transaction_checker()
     sweep_process.join()
     return sweep_process.exitcode == 0
 
@@ -62,7 +62,7 @@ def precompile_breadth_first_search() -> None:
     search.run_sweep(BudgetMeter(Budget()), 1)
 
 
-def compile_transaction_loops() -> None:
+def precompile_transaction_checker() -> None:
     """Compiles the inner loops of the transaction checker, by running it on a tiny history.
 
     The history has two transactions, and each misses the append of the other. That forms a dependency cycle, so the

@@ -51,7 +51,7 @@ from .staleness import (
     make_stale_read,
     stalest_first_sort_key,
 )
-from .topological_sort_writes import can_order_version_blocks
+from .topological_sort_writes import can_order_write_groups
 
 
 class _BlockSpans(NamedTuple):
@@ -326,7 +326,7 @@ def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -
     is_covered = np.cumsum(coverage_changes)[rank] > 0
     new_indices = np.cumsum(is_covered) - 1
     covered_edges = new_indices[edges[is_covered[edges].all(axis=1)]]
-    return can_order_version_blocks(
+    return can_order_write_groups(
         spans.ends[is_covered].tolist(), spans.starts[is_covered].tolist(), list(map(tuple, covered_edges.tolist()))
     )
 

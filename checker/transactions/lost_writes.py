@@ -16,7 +16,7 @@ import numpy as np
 from ..budget import BudgetMeter
 from ..explain import rules, text_formatting
 from ..explain.classify_worst_violation import find_worst_violation
-from ..explain.first_nonlinearizable_event import find_first_failure
+from ..explain.first_nonlinearizable_event import find_shortest_nonlinearizable_prefix
 from ..history import OK, Op
 from ..models.base import Model
 from ..models.lists import AppendList
@@ -50,7 +50,7 @@ def find_lost_writes(findings: Findings, meter: BudgetMeter) -> Anomaly | None:
         violation = find_worst_violation(model, operations, (), meter)
         if violation.rule != rules.LOST:
             continue
-        read = find_first_failure(model, None, violation.operations, (), meter).impossible
+        read = find_shortest_nonlinearizable_prefix(model, None, violation.operations, (), meter).impossible
         write = _find_missing_write(operations, read, of_lists=of_lists)
         if write is not None:
             examples.append(_lost_write_example(table, key, write, read))

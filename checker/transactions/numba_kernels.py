@@ -337,7 +337,7 @@ def find_earliest_reachable_completions(
     return 0
 
 
-def get_path_state_after_edge(kind: int, state: int, mode: int, base_edges: int) -> int:
+def apply_anti_dependency_limit(kind: int, state: int, mode: int, base_edges: int) -> int:
     """Checks whether a path may continue with an edge of type `kind`, without using too many rw edges.
 
     `state` is a flag that tracks the path's anti-dependency (rw) edges. For example, the mode SINGLE_RW allows one rw
@@ -398,7 +398,7 @@ def find_shortest_path(
                 counters[EDGES_LEFT] -= graph.first_edge[node + 1] - graph.first_edge[node]
                 for edge in range(graph.first_edge[node], graph.first_edge[node + 1]):
                     target = graph.target[edge]
-                    state = get_path_state_after_edge(graph.kind[edge], entry & 1, rule.mode, rule.base_edges)
+                    state = apply_anti_dependency_limit(graph.kind[edge], entry & 1, rule.mode, rule.base_edges)
                     successor = target * 2 + state
                     if state < 0 or graph.component[target] != graph.component[node] or visited[successor] == stamp:
                         continue

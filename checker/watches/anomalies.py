@@ -48,14 +48,14 @@ class WatchAnomaly(NamedTuple):
     """For a gap, "delete" if only deletes were skipped, and otherwise "write". The two point to different bugs."""
 
 
-def describe_change(change: KeyChange) -> str:
+def describe_key_change(change: KeyChange) -> str:
     """Returns a phrase such as "revision 7 (write of 3 to w.1)"."""
     if change.value is None:
         return f"revision {change.revision} (delete of {change.key})"
     return f"revision {change.revision} (write of {format_frozen_value(change.value)} to {change.key})"
 
 
-def describe_completion(op: Op) -> str:
+def describe_process_and_time(op: Op) -> str:
     """Returns a phrase such as "process 3 at 1.250 s"."""
     time = format_invocation_time(op) if op.returned is None else format_completion_time(op)
     return f"process {op.process} {time}"

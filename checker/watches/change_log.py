@@ -16,7 +16,7 @@ from collections.abc import Hashable, Iterator, Sequence
 from ..budget import BudgetMeter
 from ..history import FAIL, Op
 from . import anomalies
-from .anomalies import WatchAnomaly, describe_change, describe_completion
+from .anomalies import WatchAnomaly, describe_key_change, describe_process_and_time
 from .watch_event_types import Delivery, KeyChange, KeyUpdate, Stream
 
 
@@ -74,12 +74,12 @@ class ChangeLog:
             self._add_change(change, candidates.popleft())
             self._observed[change] = stream, receiver
             return
-        delivered = f"{stream.name} delivered {describe_change(change)} to {describe_completion(receiver)}."
+        delivered = f"{stream.name} delivered {describe_key_change(change)} to {describe_process_and_time(receiver)}."
         if change.value is not None and (other := self._latest_by_content.get(content)):
             message = f"{delivered} But that write has revision {other.revision}. {self.describe_evidence(other)}"
             self.anomalies.append(WatchAnomaly(anomalies.DIVERGED, message, [self.get_witness(other), receiver]))
         elif (failed := self._failed.get(content)) and failed.invoked < (receiver.returned or 0):
-            message = f"{delivered} But the store refused that update to {describe_completion(failed)}."
+            message = f"{delivered} But the store refused that update to {describe_process_and_time(failed)}."
             self.anomalies.append(WatchAnomaly(anomalies.REFUSED, message, [failed, receiver]))
         else:
             self.anomalies.append(_describe_invented_event(change, stream, receiver))
@@ -132,13 +132,13 @@ class ChangeLog:
             stream, receiver = self._observed[other]
             delivered, other = other, delivered
         message = (
-            f"{stream.name} delivered {describe_change(delivered)} in place of {describe_change(other)}."
+            f"{stream.name} delivered {describe_key_change(delivered)} in place of {describe_key_change(other)}."
             f" {self.describe_evidence(other)}"
         )
         return WatchAnomaly(anomalies.DIVERGED, message, [self.get_witness(other), receiver])
 
     def describe_evidence(self, change: KeyChange) -> str:
-        witness = describe_completion(self.get_witness(change))
+        witness = describe_process_and_time(self.get_witness(change))
         if change in self._acknowledged:
             return f"The store acknowledged revision {change.revision} to {witness}."
         return f"A watch delivered revision {change.revision} to {witness}."
@@ -184,7 +184,7 @@ def _find_first_deliveries(streams: Sequence[Stream], meter: BudgetMeter) -> dic
 
 def _describe_invented_event(change: KeyChange, stream: Stream, receiver: Op) -> WatchAnomaly:
     message = (
-        f"{stream.name} delivered {describe_change(change)} to {describe_completion(receiver)}."
+        f"{stream.name} delivered {describe_key_change(change)} to {describe_process_and_time(receiver)}."
         " No update that had been requested by then can have made that change."
     )
     return WatchAnomaly(anomalies.INVENTED, message, [receiver])
@@ -204,8 +204,8 @@ def _find_decreasing_revisions(acknowledged: dict[KeyChange, Op]) -> Iterator[Wa
                 highest = completed
         if highest is not None and change.revision <= highest.revision:
             message = (
-                f"the store acknowledged {describe_change(change)} to {describe_completion(op)}."
-                f" Before that update began, it had acknowledged {describe_change(highest)}"
-                f" to {describe_completion(acknowledged[highest])}."
+                f"the store acknowledged {describe_key_change(change)} to {describe_process_and_time(op)}."
+                f" Before that update began, it had acknowledged {describe_key_change(highest)}"
+                f" to {describe_process_and_time(acknowledged[highest])}."
             )
             yield WatchAnomaly(anomalies.REVISION_WENT_BACK, message, [acknowledged[highest], op])

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 from ..budget import BudgetMeter
 from . import anomalies
-from .anomalies import WatchAnomaly, describe_change, describe_completion
+from .anomalies import WatchAnomaly, describe_key_change, describe_process_and_time
 from .change_log import ChangeLog
 from .watch_event_types import Delivery, KeyChange, Stream
 
@@ -26,11 +26,11 @@ def find_stream_anomalies(stream: Stream, log: ChangeLog, meter: BudgetMeter) ->
 def _describe_event(delivery: Delivery) -> str:
     if delivery.change is None:
         return f"a progress notification for revision {delivery.revision}"
-    return describe_change(delivery.change)
+    return describe_key_change(delivery.change)
 
 
 def _describe_delivery(stream: Stream, delivery: Delivery) -> str:
-    return f"{stream.name} delivered {_describe_event(delivery)} to {describe_completion(delivery.op)}."
+    return f"{stream.name} delivered {_describe_event(delivery)} to {describe_process_and_time(delivery.op)}."
 
 
 def _find_misplaced_events(stream: Stream, meter: BudgetMeter) -> Iterator[WatchAnomaly]:
@@ -46,7 +46,7 @@ def _find_misplaced_events(stream: Stream, meter: BudgetMeter) -> Iterator[Watch
             earlier = first_deliveries[change].op
             message = (
                 f"{_describe_delivery(stream, delivery)}"
-                f" It had already delivered that event to {describe_completion(earlier)}."
+                f" It had already delivered that event to {describe_process_and_time(earlier)}."
             )
             yield WatchAnomaly(anomalies.DUPLICATE, message, [earlier, delivery.op])
         elif anomaly := _check_start(stream, delivery) or _check_order(stream, delivery, highest):
@@ -120,7 +120,7 @@ def _describe_gap(
     stream: Stream, log: ChangeLog, skipped: list[KeyChange], previous: Delivery | None, following: Delivery
 ) -> WatchAnomaly:
     example = next((change for change in skipped if change.value is not None), skipped[0])
-    subject = describe_change(example)
+    subject = describe_key_change(example)
     if len(skipped) > 1:
         subject = f"{len(skipped):,} changes, among them {subject}"
     operations = [log.get_witness(example), following.op]
@@ -134,6 +134,6 @@ def _describe_gap(
         kind, cause = anomalies.EARLY_PROGRESS, ""
     message = (
         f"{stream.name} skipped {subject}. {origin} {_describe_event(following)}."
-        f" That event reached {describe_completion(following.op)}. {log.describe_evidence(example)}"
+        f" That event reached {describe_process_and_time(following.op)}. {log.describe_evidence(example)}"
     )
     return WatchAnomaly(kind, message, operations, cause)

@@ -37,7 +37,7 @@ RoundRunner = Callable[[Sequence[CheckStep], Collection[AdapterFinding], Path], 
 """Runs steps on a new cluster in a folder. The steps skip the methods of the given findings."""
 
 
-def run_until_confirmed(
+def run_checks_and_confirm_findings(
     run_round: RoundRunner,
     print_message: Callable[[str], None],
     steps: Sequence[CheckStep],

@@ -124,7 +124,7 @@ def _poll_leaders(fixture: CheckFixture, nodes: Sequence[str]) -> tuple[list[str
     return leaders, errors
 
 
-def check_refusals_during_partition(fixture: CheckFixture, collector: FindingCollector) -> None:
+def check_failed_updates_are_not_applied(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Checks that an update never takes effect after the adapter has reported it as certainly failed (`NotDone`).
 
     An adapter may mistake an ambiguous error of the store, such as "request timed out", for a certain failure. To

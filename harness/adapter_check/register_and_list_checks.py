@@ -58,7 +58,7 @@ class DelayedOperation(NamedTuple):
     """Whether the operation ended before any response could arrive."""
 
 
-def check_registers(fixture: CheckFixture, collector: FindingCollector) -> None:
+def check_register_reads_and_writes(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Checks that a read returns the value that was written to its key, and None for a key that was never written."""
     key = fixture.new_key()
     # The adapter must not match keys by prefix. To test that, write a longer key that starts with `key`.
@@ -134,7 +134,7 @@ def check_compare_and_set(fixture: CheckFixture, collector: FindingCollector) ->
         collector.add_finding("cas", problem, advice, STORE_IS_STALE)
 
 
-def check_lists(fixture: CheckFixture, collector: FindingCollector) -> None:
+def check_list_reads_and_appends(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Checks that `elements` returns each appended element once, in order."""
     key = fixture.new_key()
     if initial := fixture.run_or_raise("elements", key):

@@ -23,9 +23,13 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import (
     CLIENTS_PER_NODE,
     CheckFixture,
 )
-from splitbrain.harness.adapter_check.confirm_findings import RoundRunner, StepGroupResult, run_until_confirmed
+from splitbrain.harness.adapter_check.confirm_findings import (
+    RoundRunner,
+    StepGroupResult,
+    run_checks_and_confirm_findings,
+)
 from splitbrain.harness.adapter_check.findings import AdapterFinding
-from splitbrain.harness.adapter_check.run_steps_on_cluster import ClusterCheckResult, run_steps
+from splitbrain.harness.adapter_check.run_steps_on_cluster import ClusterCheckResult, run_adapter_check_steps
 from splitbrain.harness.adapter_check.step_catalog import STEPS, CheckStep
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cache_directory import cache_folder
@@ -182,7 +186,9 @@ def _run_step_groups(
     groups = [group for group in (gentle_steps, disruptive_steps) if group]
     with ThreadPoolExecutor(len(groups)) as pool:
         futures = [
-            pool.submit(run_until_confirmed, run_round, print_message, group, folder / str(index), cancelled)
+            pool.submit(
+                run_checks_and_confirm_findings, run_round, print_message, group, folder / str(index), cancelled
+            )
             for index, group in enumerate(groups)
         ]
         try:
@@ -220,7 +226,7 @@ def _run_on_new_cluster(
         raise ClusterError(f"{problem}: {error}; see {log_folder}") from error
     try:
         fixture = CheckFixture(cluster, cancelled)
-        result = run_steps(fixture, print_message, steps, confirmed_findings)
+        result = run_adapter_check_steps(fixture, print_message, steps, confirmed_findings)
         result.command = fixture.fetch_start_command()
     finally:
         cluster.close()

@@ -45,7 +45,7 @@ class ClusterCheckResult(msgspec.Struct):
     is_complete: bool = False
 
 
-def run_steps(
+def run_adapter_check_steps(
     fixture: CheckFixture,
     print_message: Callable[[str], None],
     steps: Sequence[CheckStep],

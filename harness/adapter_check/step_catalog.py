@@ -46,9 +46,11 @@ def _has_registers_or_lists(fixture: CheckFixture) -> bool:
 
 
 STEPS = (
-    CheckStep("writing and reading values", register_and_list_checks.check_registers, ("write", "read")),
+    CheckStep(
+        "writing and reading values", register_and_list_checks.check_register_reads_and_writes, ("write", "read")
+    ),
     CheckStep("comparing and setting values", register_and_list_checks.check_compare_and_set, ("cas", "write", "read")),
-    CheckStep("appending to lists", register_and_list_checks.check_lists, ("append", "elements")),
+    CheckStep("appending to lists", register_and_list_checks.check_list_reads_and_appends, ("append", "elements")),
     CheckStep("watching changes", watch_checks.check_watches, ("write", "delete", "watch_changes")),
     CheckStep("trying all other operations", check_operation_results, applies_to=list_supported_operation_sequences),
     CheckStep(
@@ -104,7 +106,7 @@ STEPS = (
     CheckStep("finding the leader", outage_checks.check_single_leader, ("is_leader",), is_disruptive=True),
     CheckStep(
         "cutting nodes off from each other",
-        outage_checks.check_refusals_during_partition,
+        outage_checks.check_failed_updates_are_not_applied,
         needs_network_control=True,
         applies_to=find_write_that_works_on_empty_key,
         is_disruptive=True,

@@ -19,7 +19,7 @@ from splitbrain.harness.adapters.builtin.raft_specific_checks import BUILTIN_HOO
 from splitbrain.harness.adapters.builtin.resolve_node_builds import list_commits_changing_raftnode, resolve_build
 from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
 from splitbrain.harness.adapters.find_store_executables import find_files_in_start_commands
-from splitbrain.harness.adapters.git_builds import Repository, build_sources
+from splitbrain.harness.adapters.git_builds import Repository, build_store_from_source
 from splitbrain.harness.adapters.install_dependencies import LogMessage, install_adapter_libraries
 from splitbrain.harness.adapters.loader import (
     EXIT_USAGE_ERROR,
@@ -266,7 +266,7 @@ def _split_command(command: str) -> list[str]:
         raise UsageError(f"{command!r} is not a command: {error}") from error
 
 
-def compute_store_digest(
+def hash_store_code(
     adapter_name: str, build: str, cluster: str, print_message: LogMessage, options: tuple[str, ...] = ()
 ) -> str:
     """Returns a hash of the code that a campaign tests. Raises the same errors as `prepare_adapter`.
@@ -384,7 +384,9 @@ def _load_and_build(
         _require_build_support(adapter_name, build, loaded)
     if loaded.capabilities.repository:
         make = () if is_image_build else loaded.capabilities.make
-        sources = build_sources(_open_repository(loaded.capabilities, adapter_name), build, make, print_message)
+        sources = build_store_from_source(
+            _open_repository(loaded.capabilities, adapter_name), build, make, print_message
+        )
         choice = msgspec.structs.replace(choice, source=str(sources.folder))
         loaded = _load_in_subprocess(choice)
         loaded.settings["facts"] = {**sources.metadata, **loaded.settings.get("facts", {})}

@@ -47,7 +47,7 @@ from splitbrain.harness.adapters.loader import (
 from splitbrain.harness.adapters.locate_adapter_errors import (
     find_adapter_line_of_thread,
     format_error_with_location,
-    locate_method,
+    locate_method_definition,
 )
 from splitbrain.harness.adapters.message_framing import (
     READ_BYTES,
@@ -247,11 +247,11 @@ class ClientDaemon:
         method = get_member_by_any_alias(self._other_system if call.other else self._system, call.method)
         result = self._group.await_result(method(*node_arguments, *call.arguments), call.timeout_seconds)
         if call.method in COMMAND_LINE_METHODS:
-            return _validate_command_line(result, call.method, locate_method(method))
+            return _validate_command_line(result, call.method, locate_method_definition(method))
         if call.method == "ready":
             return bool(result)
         if call.method == "environment":
-            return _validate_environment(result, locate_method(method))
+            return _validate_environment(result, locate_method_definition(method))
         if call.method == "local_state" and isinstance(result, Mapping):
             return {key: _sort_if_set(value) for key, value in result.items()}
         return result

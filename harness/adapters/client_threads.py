@@ -53,7 +53,11 @@ from splitbrain.harness.adapters.identify_responding_node import (
     read_peer_address,
     record_responding_node,
 )
-from splitbrain.harness.adapters.locate_adapter_errors import find_adapter_line_of_thread, locate_error, locate_method
+from splitbrain.harness.adapters.locate_adapter_errors import (
+    find_adapter_line_of_thread,
+    locate_error,
+    locate_method_definition,
+)
 from splitbrain.harness.adapters.validate_operation_results import (
     UNACKNOWLEDGED,
     find_result_error,
@@ -198,7 +202,7 @@ class ClientGroup:
         # If the traceback ends in the harness, the adapter's method never started, because its parameters do not match
         # the call. Show the user where that method is defined, rather than a line of the harness.
         if location.startswith(CALLER_LOCATIONS):
-            location = f"{locate_method(getattr(self.system, method, None))}, in {method}"
+            location = f"{locate_method_definition(getattr(self.system, method, None))}, in {method}"
         if location not in self._logged_error_locations:
             self._logged_error_locations.add(location)
             traceback.print_exception(error)
@@ -781,7 +785,7 @@ def _describe_method(system: System, request: OperationRequest) -> str:
     program = find_client_program(system)
     if method is None or (program and _method_name(request) in program.operations):
         return f"{_method_name(request)} of the client program"
-    return f"{method.__name__}() ({locate_method(method)})"
+    return f"{method.__name__}() ({locate_method_definition(method)})"
 
 
 def describe_error(error: BaseException) -> str:

@@ -129,7 +129,7 @@ class BuiltSources(msgspec.Struct, frozen=True):
     metadata: dict[str, Any]
 
 
-def build_sources(
+def build_store_from_source(
     repository: Repository, build: str, build_command: Sequence[str], print_message: Callable[[str], None]
 ) -> BuiltSources:
     """Builds the store with `build_command`, and returns the folder with the result.

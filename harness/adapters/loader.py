@@ -37,9 +37,9 @@ from splitbrain.harness.adapters.deprecated_api_aliases import (
 from splitbrain.harness.adapters.locate_adapter_errors import (
     find_adapter_line_of_thread,
     format_error_with_location,
-    locate_method,
+    locate_method_definition,
 )
-from splitbrain.harness.adapters.parse_store_settings import parse_set_options, read_declared_settings
+from splitbrain.harness.adapters.parse_store_settings import parse_store_setting_options, read_declared_settings
 from splitbrain.harness.adapters.randomized_settings import choose_random_setting_values, extract_option_names
 from splitbrain.harness.adapters.roles import RoleDefaults, RoleError, assign_node_names_to_roles, declares_roles
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout, Topology
@@ -310,7 +310,7 @@ def read_capabilities(system: System, role_counts: Mapping[str, int] | None = No
         "uses_first_start": any(b"first_start" in Path(source).read_bytes() for source in _list_source_files(file)),
         "has_per_node_environment": callable(environment),
         "method_locations": {
-            name: locate_method(get_member_by_any_alias(adapter_class, name)) for name in sorted(methods)
+            name: locate_method_definition(get_member_by_any_alias(adapter_class, name)) for name in sorted(methods)
         },
         **_read_optional_declarations(system),
         **_read_role_declarations(system, role_counts or {}),
@@ -457,7 +457,10 @@ def _apply_options_and_prepare(system: System, choice: AdapterChoice) -> LoadRes
     # a setting of that name itself. In that case, use the adapter's default instead of the harness's value.
     if declared_node_counts := read_declared_settings(type(system)).get("node_count"):
         system.settings = {**system.settings, "node_count": declared_node_counts[0]}
-    system.settings = {**system.settings, **parse_set_options((*varied_options, *choice.options), type(system))}
+    system.settings = {
+        **system.settings,
+        **parse_store_setting_options((*varied_options, *choice.options), type(system)),
+    }
     if system.repository and not choice.source:
         # The store is not built yet. Return early, so that the caller can build it and then load the adapter again.
         capabilities = read_capabilities(system, choice.role_counts)

@@ -20,7 +20,7 @@ StackFrames = tuple[tuple[str, int, str], ...]
 """The file, line and function of each frame of a stack, with the innermost frame last."""
 
 
-def locate_method(method: Any) -> str:
+def locate_method_definition(method: Any) -> str:
     """Returns the location of a method's definition, such as "etcd.py:31", or "" if it is not a Python function."""
     code = getattr(inspect.unwrap(method), "__code__", None)
     return f"{Path(code.co_filename).name}:{code.co_firstlineno}" if code else ""

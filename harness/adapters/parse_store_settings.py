@@ -35,7 +35,7 @@ def read_declared_settings(adapter_class: type[System]) -> dict[str, tuple[Any, 
     return declared
 
 
-def parse_set_options(options: Iterable[str], adapter_class: type[System]) -> dict[str, Any]:
+def parse_store_setting_options(options: Iterable[str], adapter_class: type[System]) -> dict[str, Any]:
     """Converts each NAME=VALUE to the type of the setting's default. Raises `UsageError` for a wrong name or value."""
     declared = read_declared_settings(adapter_class)
     settings = {}

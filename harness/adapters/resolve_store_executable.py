@@ -10,7 +10,7 @@ from typing import Any
 from splitbrain.harness.util.errors import UsageError
 
 
-def resolve_program(settings: Mapping[str, Any]) -> dict[str, str]:
+def resolve_store_executable_path(settings: Mapping[str, Any]) -> dict[str, str]:
     """Makes the path in the setting `program` absolute, because each node starts in a folder of its own.
 
     Raises `UsageError` if nodes run on this machine and there is no such program.

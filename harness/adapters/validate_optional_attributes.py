@@ -19,7 +19,7 @@ from typing import Any
 
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.custom_fault_api import CustomFault, CustomFaultDeclaration, CustomFaultStep
-from splitbrain.harness.adapters.locate_adapter_errors import locate_method
+from splitbrain.harness.adapters.locate_adapter_errors import locate_method_definition
 
 EXPECTED_SHAPES: dict[str, tuple[tuple[type, ...], str]] = {
     "varied": ((Mapping,), 'a dict such as {"snapshot_count": (10, 1000)}'),
@@ -167,7 +167,9 @@ def _validate_custom_fault_class(fault_class: type[CustomFault]) -> None:
         try:
             inspect.signature(method).bind("self", *parameters)
         except TypeError as error:
-            raise DeclarationError(f"{subject}, whose method must be {signature} ({locate_method(method)})") from error
+            raise DeclarationError(
+                f"{subject}, whose method must be {signature} ({locate_method_definition(method)})"
+            ) from error
 
 
 def read_log_patterns(adapter: System, name: str) -> list[str]:

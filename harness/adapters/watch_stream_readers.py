@@ -25,7 +25,7 @@ from splitbrain.harness.adapters.validate_operation_results import (
     stringify_bytes_and_big_ints,
 )
 from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress
-from splitbrain.harness.util.thread_safe_structs import make_struct_decoding_thread_safe
+from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
 
 FIRST_REVISION = 1
 # A `watch` operation waits this long for a new event, unless it was told to wait for a specific revision.

@@ -31,7 +31,7 @@ MISLEADING_NODE_CAVEAT = "if a damaged node has diverged, correct responses from
 MAX_LISTED_DAMAGE = 8
 
 
-def corrupted_nodes(log: RunLog, at_ns: float = math.inf) -> set[str]:
+def find_corrupted_nodes(log: RunLog, at_ns: float = math.inf) -> set[str]:
     """Returns the nodes whose disks a bit-rot fault may have corrupted by the time `at_ns`.
 
     Normally, this is every node that a bit-rot fault has hit. But some clusters can tell when a node refuses to start
@@ -48,7 +48,7 @@ def corrupted_nodes(log: RunLog, at_ns: float = math.inf) -> set[str]:
     }
 
 
-def is_file_damage(log: RunLog, step: FaultProgress) -> bool:
+def is_file_damage_event(log: RunLog, step: FaultProgress) -> bool:
     """Returns whether this entry of the fault log reports damage to a real node's file.
 
     If so, `step.evidence["damage"]` describes the damage.
@@ -56,8 +56,8 @@ def is_file_damage(log: RunLog, step: FaultProgress) -> bool:
     return "damage" in step.evidence and log.fault_by_id(step.fault).family == BIT_ROT.name
 
 
-def list_file_damage(log: RunLog) -> list[FaultProgress]:
-    return [step for step in log.fault_steps if is_file_damage(log, step)]
+def list_file_damage_events(log: RunLog) -> list[FaultProgress]:
+    return [step for step in log.fault_steps if is_file_damage_event(log, step)]
 
 
 def describe_file_damage(step: FaultProgress) -> str:

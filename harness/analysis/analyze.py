@@ -24,32 +24,41 @@ from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, che
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import (
-    corrupted_nodes,
-    list_file_damage,
+    find_corrupted_nodes,
+    list_file_damage_events,
     make_note_about_file_damage,
 )
-from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, promised_consistency
+from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, get_required_consistency_model
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first, worst_outcome
-from splitbrain.harness.analysis.liveness import findings_for_missing_final_reads
-from splitbrain.harness.analysis.node_exits import findings_for_node_exits
+from splitbrain.harness.analysis.liveness import check_for_missing_final_reads
+from splitbrain.harness.analysis.node_exits import check_for_unexpected_node_exits
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
+from splitbrain.harness.analysis.raft.compare_persisted_logs import (
+    NOTHING_COMMITTED,
+    DiskComparison,
+    RaftLogs,
+    compare_raft_logs_on_disk,
+)
 from splitbrain.harness.analysis.raft.consensus_properties import (
     MINORITY_WRITE_RULE,
     ConsensusProperty,
     evaluate_consensus_properties,
     find_write_acked_by_minority,
 )
-from splitbrain.harness.analysis.raft.disk_comparison import NOTHING_COMMITTED, DiskComparison, RaftLogs, compare_disks
 from splitbrain.harness.analysis.raft.invariants import RaftCheck, check_raft_events
-from splitbrain.harness.analysis.resource_growth import ResourceCheck, check_resource_growth, needs_resource_check
+from splitbrain.harness.analysis.resource_growth import (
+    ResourceCheck,
+    check_resource_growth,
+    should_check_resource_growth,
+)
 from splitbrain.harness.analysis.run_log import (
     RunLog,
     describe_fault_with_actual_target,
     is_membership_restored,
-    started_faults,
+    list_started_faults,
 )
 from splitbrain.harness.analysis.scan_node_logs import find_logged_errors
-from splitbrain.harness.analysis.verdict_to_findings import findings_from_verdict
+from splitbrain.harness.analysis.verdict_to_findings import convert_verdict_to_findings
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
 from splitbrain.harness.outcome import Check, Outcome
@@ -108,11 +117,13 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
         log.findings += disks.findings
     if ExtraCheck.MAJORITY_WRITES in extra_checks and (evidence := find_write_acked_by_minority(log)):
         log.findings.append(Finding(Outcome.VIOLATION, Check.INVARIANT, MINORITY_WRITE_RULE, evidence=evidence))
-    log.findings += find_logged_errors(log, [*log.findings_of_checks(Check.ASSERTION), *findings_for_node_exits(log)])
+    log.findings += find_logged_errors(
+        log, [*log.findings_of_checks(Check.ASSERTION), *check_for_unexpected_node_exits(log)]
+    )
 
     criteria = evaluate_pass_criteria(log)
     resources = None
-    if needs_resource_check(log.plan):
+    if should_check_resource_growth(log.plan):
         resources = check_resource_growth(log.resource_samples, log.plan)
         criteria += resources.criteria
     findings = _collect_findings(log, raft, criteria, verdicts)
@@ -174,7 +185,7 @@ def _compare_node_disks(log: RunLog, raft: RaftCheck) -> tuple[DiskComparison | 
     if log.node_data_dir is None or log.findings_of_checks(Check.INVARIANT):
         return None, []
     committed = raft.committed if is_membership_restored(log) else NOTHING_COMMITTED
-    return compare_disks(log.node_data_dir, committed, sorted(corrupted_nodes(log)))
+    return compare_raft_logs_on_disk(log.node_data_dir, committed, sorted(find_corrupted_nodes(log)))
 
 
 def _collect_findings(
@@ -183,7 +194,7 @@ def _collect_findings(
     """Gathers the findings of all checks, and sorts them by outcome with the worst first."""
     infrastructure_errors = log.findings_of_checks(Check.INFRASTRUCTURE_ERROR)
     liveness_failures = log.findings_of_checks(Check.LIVENESS)
-    exits = findings_for_node_exits(log)
+    exits = check_for_unexpected_node_exits(log)
 
     findings = _history_findings_by_time(log, verdicts)
     findings += log.findings_of_checks(Check.ASSERTION, Check.INVARIANT)
@@ -199,7 +210,7 @@ def _collect_findings(
     # user interrupting the run.
     if not infrastructure_errors and not log.interrupted:
         findings += liveness_failures
-    findings += findings_for_missing_final_reads(log, exited_nodes={finding.node for finding in exits})
+    findings += check_for_missing_final_reads(log, exited_nodes={finding.node for finding in exits})
 
     # If a failure ended the run early, report only that failure. Do not also complain that the run tested too little.
     was_cut_short = (
@@ -224,7 +235,7 @@ def _history_findings_by_time(log: RunLog, verdicts: dict[str, Verdict]) -> list
     return [
         finding
         for workload in sorted(verdicts, key=first_impossible_index)
-        for finding in findings_from_verdict(log, workload, verdicts[workload])
+        for finding in convert_verdict_to_findings(log, workload, verdicts[workload])
     ]
 
 
@@ -288,7 +299,7 @@ def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding
         findings = [Finding(Outcome.VIOLATION, Check.CONTROL), *findings]
     if _has_lost_unsynced_names(log):
         findings = [*findings, Finding(Outcome.VIOLATION, Check.CONTROL, subject=UNSYNCED_NAMES)]
-    if file_damage := list_file_damage(log):
+    if file_damage := list_file_damage_events(log):
         findings = [*findings, make_note_about_file_damage(file_damage)]
     return findings
 
@@ -303,7 +314,9 @@ def _has_lost_unsynced_names(log: RunLog) -> bool:
 def _pass_finding(log: RunLog) -> Finding:
     """Returns the finding for a run that passed. It names the checked guarantees and summarizes the faults."""
     workloads = log.plan.workloads
-    guarantees = " and ".join(dict.fromkeys(promised_consistency(name, log.plan.promises) for name in workloads))
+    guarantees = " and ".join(
+        dict.fromkeys(get_required_consistency_model(name, log.plan.promises) for name in workloads)
+    )
     evidence = _summarize_faults_of_passed_run(log)
     if log.failed_starts:
         evidence = f"{join_with_and(sorted(log.failed_starts))} ended, and started again; {evidence}"
@@ -314,7 +327,7 @@ def _pass_finding(log: RunLog) -> Finding:
 def _summarize_faults_of_passed_run(log: RunLog) -> str:
     if not log.schedule:
         return "the run had no faults"
-    faults = "every fault" if len(started_faults(log)) == len(log.schedule) else "every fault that started"
+    faults = "every fault" if len(list_started_faults(log)) == len(log.schedule) else "every fault that started"
     if log.baseline_end_ns:
         return f"{faults} took effect and recovered"
     # Do not claim that every fault took effect, because a run with `--faults chaos` can pass even if some did not.

@@ -57,7 +57,7 @@ def is_failed_operation(completion: Completion) -> bool:
     return not any(attempt.succeeded or attempt.error in CAS_REJECTIONS for attempt in completion.attempts)
 
 
-def most_frequent_errors(failed_operations: Iterable[FailedOperation]) -> list[ClientError]:
+def list_most_frequent_errors(failed_operations: Iterable[FailedOperation]) -> list[ClientError]:
     """Returns the errors that clients got most often.
 
     If the adapter has raised programming errors, the most frequent one is always included. Messages that differ only in

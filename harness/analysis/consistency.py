@@ -12,7 +12,7 @@
 | an isolation level | transactions satisfy that level, and acknowledged transactions are durable |
 
 Two kinds of workload have their own rules instead: watches (`checker/watches/`), and workloads with user-defined
-invariants (`workloads/invariant_check.py`).
+invariants (`workloads/check_user_invariants.py`).
 
 A store may promise an isolation level while a workload has no transactions. `harness/adapters/consistency_levels.py`
 then picks another model from the table.
@@ -35,8 +35,8 @@ from splitbrain.harness.adapters.consistency_levels import (
 )
 from splitbrain.harness.analysis.check_final_reads import LATE_UPDATE, check_final_state, find_incomplete_final_read
 from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.check_user_invariants import check_invariants
 from splitbrain.workloads.generator import is_read
-from splitbrain.workloads.invariant_check import check_invariants
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 LINEARIZABLE = "linearizable"
@@ -59,12 +59,12 @@ HistoryChecker = Callable[[History, Model], Verdict]
 """Checks a history against a model, within a budget that the caller has chosen."""
 
 
-def check_with_step_budget(history: History, model: Model) -> Verdict:
+def check_history_with_step_budget(history: History, model: Model) -> Verdict:
     """Checks a history within a fixed number of search steps, so that the verdict is the same on every machine."""
     return check(history, model, STEP_BUDGET)
 
 
-def promised_consistency(workload: str, store_consistency: str) -> str:
+def get_required_consistency_model(workload: str, store_consistency: str) -> str:
     """Returns the consistency model that a workload's history must satisfy on a store with `store_consistency`."""
     definition = WORKLOADS[workload]
     if definition.eventual:
@@ -81,7 +81,7 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
         return check_invariants(
             declaration, history, {op.invoked for op in history if op.invoke_index in final_indexes}
         )
-    consistency = promised_consistency(workload, store_consistency)
+    consistency = get_required_consistency_model(workload, store_consistency)
     if consistency == WATCH_GUARANTEES:
         return _check_events(events, WORKLOADS[workload].judge(), check)
     check_linearizability = partial(_check_linearizability, workload, consistency, check)

@@ -35,7 +35,7 @@ VALUE_PATTERNS = (
 )
 
 
-def violation_signatures(findings: Sequence[Finding]) -> tuple[str, ...]:
+def compute_violation_signatures(findings: Sequence[Finding]) -> tuple[str, ...]:
     """Returns a short label (signature) for each distinct violation in a run, such as `stale-read/follower`.
 
     Likely root causes come first. If nodes broke protocol invariants, only the first label is returned, because the
@@ -44,16 +44,16 @@ def violation_signatures(findings: Sequence[Finding]) -> tuple[str, ...]:
     """
     violations = [finding for finding in sort_root_causes_first(findings) if finding.is_store_failure]
     if violations and violations[0].check == Check.INVARIANT:
-        return (finding_signature(violations[0]),)
-    return tuple(dict.fromkeys(map(finding_signature, violations)))
+        return (compute_finding_signature(violations[0]),)
+    return tuple(dict.fromkeys(map(compute_finding_signature, violations)))
 
 
-def finding_signature(finding: Finding) -> str:
+def compute_finding_signature(finding: Finding) -> str:
     """Returns the signature of a single finding, such as `stale-read/follower`."""
     if finding.check in {Check.INVARIANT, Check.HISTORY}:
         parts = [normalize_rule_name(finding.rule), finding.part]
     elif finding.check == Check.ASSERTION:
-        parts = [str(finding.check), mask_variable_parts(finding.rule)]
+        parts = [str(finding.check), mask_run_specific_values(finding.rule)]
     else:
         parts = [str(finding.check), finding.rule, finding.part]
     return "/".join(part for part in parts if part)
@@ -68,7 +68,7 @@ def normalize_rule_name(rule: str) -> str:
     return CANONICAL_RULES.get(rule, rule)
 
 
-def mask_variable_parts(message: str) -> str:
+def mask_run_specific_values(message: str) -> str:
     """Replaces the names, numbers and values in the message of an assertion with `#`, as they differ between runs."""
     # The message may already contain `#` from an earlier call of this function. Turn every number and every `#` into
     # "0" first, so that the patterns below handle both alike.

@@ -56,7 +56,7 @@ def sum_faults_by_role(counts_of_runs: Sequence[FaultsByRole]) -> FaultsByRole:
     return totals
 
 
-def describe_roles_never_hit(faults_by_role: FaultsByRole) -> list[str]:
+def describe_roles_missed_by_faults(faults_by_role: FaultsByRole) -> list[str]:
     """Returns a report line for each kind of node (role), naming the run's fault types that never hit that kind.
 
     For example, the line "cache, by kill faults" means that no cache node was ever killed. A role that was hit by every

@@ -11,12 +11,15 @@ The store is blamed only if every other cause is ruled out:
 from __future__ import annotations
 
 from splitbrain.harness.adapters.detect_adapter_bugs import PROGRAMMING_ERROR_ADVICE
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import corrupted_nodes, make_finding_for_corrupted_node
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import (
+    find_corrupted_nodes,
+    make_finding_for_corrupted_node,
+)
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.look_up_preceding_faults import describe_last_crash
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
-from splitbrain.harness.analysis.run_log import RunLog, started_faults
+from splitbrain.harness.analysis.run_log import RunLog, list_started_faults
 from splitbrain.harness.analysis.scan_node_logs import find_error_of_unresponsive_node
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
@@ -24,7 +27,7 @@ from splitbrain.harness.util.text import format_count
 from splitbrain.workloads.catalog import WORKLOADS
 
 
-def findings_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
+def check_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
     """Returns findings for the reads at the end of the run that got no response.
 
     Nodes in `exited_nodes` are already reported for their exit, so their silence needs no second finding.
@@ -38,7 +41,7 @@ def findings_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> lis
         )
         return [Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)]
     unresponsive = {node for _, node in log.unresponsive_nodes}
-    corrupted = corrupted_nodes(log)
+    corrupted = find_corrupted_nodes(log)
     # A node whose disk was corrupted on purpose is allowed to stop responding, but the other nodes must still serve
     # every key. `unread_keys` lists the keys that no node has served. If there are any, one corrupted node does not
     # explain the failure.
@@ -99,7 +102,7 @@ def _had_fair_chance_to_recover(log: RunLog) -> bool:
     if log.findings_of_checks(Check.INFRASTRUCTURE_ERROR) or log.worst_stall_ns >= MAX_HARNESS_STALL_NS:
         return False
     healed = {step.fault for step in log.fault_steps if step.phase == FaultPhase.HEAL_CONFIRMED}
-    return all(fault.id in healed for fault in started_faults(log))
+    return all(fault.id in healed for fault in list_started_faults(log))
 
 
 def _describe_missing_reads(log: RunLog) -> str:

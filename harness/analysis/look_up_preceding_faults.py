@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import corrupted_nodes
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import find_corrupted_nodes
 from splitbrain.harness.analysis.run_log import (
     MEMBERSHIP_FAULT_TYPES,
     RunLog,
@@ -41,7 +41,7 @@ def is_exit_justified_by_fault(log: RunLog, node: str, at_ns: int) -> bool:
     A node may exit at any time after its disk was corrupted. It may also exit during or shortly after a clock skew, or
     a fault that removes it from the cluster.
     """
-    if node in corrupted_nodes(log, at_ns):
+    if node in find_corrupted_nodes(log, at_ns):
         return True
     grace_start_ns = at_ns - round(EXCUSE_GRACE_NS * log.time_scale)
     for fault in log.schedule:

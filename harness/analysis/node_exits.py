@@ -15,7 +15,10 @@ import re
 
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import corrupted_nodes, make_finding_for_corrupted_node
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import (
+    find_corrupted_nodes,
+    make_finding_for_corrupted_node,
+)
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.look_up_preceding_faults import (
@@ -46,7 +49,7 @@ def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
     assertion = classify_exit(event.fields.get("code"), event.fields.get("last_lines", []))
     # Do not count a failed assertion if a fault has corrupted the node's files. Many stores stop that way when they
     # read damaged data.
-    if assertion and event.node not in corrupted_nodes(log, now_ns):
+    if assertion and event.node not in find_corrupted_nodes(log, now_ns):
         log.findings.append(_failed_assertion_finding(event, assertion))
     elif not event.fields.get("starts_again") or _is_exit_caused_by_host(event):
         log.findings.append(_permanent_exit_finding(log, event))
@@ -60,7 +63,7 @@ def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
             log.failed_starts[event.node] = node_exit
 
 
-def findings_for_node_exits(log: RunLog) -> list[Finding]:
+def check_for_unexpected_node_exits(log: RunLog) -> list[Finding]:
     """Returns a finding for each node that crashed while it served, or that exited and did not serve again."""
     unresponsive = {node for _, node in log.unresponsive_nodes}
     exits = {node: failed for node, failed in log.failed_starts.items() if node in unresponsive} | log.crashes
@@ -94,7 +97,7 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
     crash = find_last_crash_fault(log, node, at_ns)
     if stayed_down and crash is not None and crash.parameters.get("phase") == NodePhase.FIRST_START:
         lines.append(FIRST_START_ADVICE)
-    if node in corrupted_nodes(log, at_ns):
+    if node in find_corrupted_nodes(log, at_ns):
         return make_finding_for_corrupted_node(node, lines, at_ns)
     signature = _exit_signature(node_exit)
     return Finding(Outcome.VIOLATION, Check.EXIT, part=signature, node=node, evidence="\n".join(lines), at_ns=at_ns)

@@ -40,8 +40,8 @@ from splitbrain.harness.analysis.detect_leader_failover import (
 from splitbrain.harness.analysis.run_log import (
     RunLog,
     describe_fault_with_actual_target,
-    phases_by_fault,
-    started_faults,
+    list_started_faults,
+    map_faults_to_lifecycle_phases,
 )
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import CHAOS
@@ -108,7 +108,7 @@ def _criteria_with_baseline(log: RunLog) -> list[PassCriterion]:
     criteria += _aimed_fault_criteria(log).values()
     criteria += _interrupted_type_criteria(log).values()
     interrupted_ids = find_interrupted_custom_faults(log)
-    for fault in started_faults(log):
+    for fault in list_started_faults(log):
         if fault.id not in interrupted_ids:
             criteria.append(_fault_phase_criterion(log, fault, FaultPhase.TOOK_EFFECT, "took effect"))
         criteria.append(_fault_phase_criterion(log, fault, FaultPhase.HEAL_CONFIRMED, "recovered"))
@@ -121,11 +121,13 @@ def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
     # With `--faults chaos`, faults overlap, so a fault may find that another fault has already taken down all its
     # targets. It then does nothing, and there is nothing for the cluster to recover from.
     without_live_targets = {step.fault for step in log.fault_steps if step.evidence.get("targets_down")}
-    for fault in started_faults(log):
+    for fault in list_started_faults(log):
         if fault.id not in without_live_targets:
             criteria.append(_fault_phase_criterion(log, fault, FaultPhase.HEAL_CONFIRMED, "recovered"))
     if log.schedule:
-        effective_count = sum(FaultPhase.TOOK_EFFECT in phases for phases in phases_by_fault(log).values())
+        effective_count = sum(
+            FaultPhase.TOOK_EFFECT in phases for phases in map_faults_to_lifecycle_phases(log).values()
+        )
         criteria.append(_minimum_count_criterion("faults that took effect", 1, effective_count, "use another --seed"))
     return criteria
 
@@ -153,7 +155,7 @@ def find_criteria_needing_longer_run(log: RunLog) -> dict[PassCriterion, str]:
 
 def _can_still_pass(log: RunLog) -> bool:
     interrupted_ids = find_interrupted_custom_faults(log)
-    for fault_id, phases in phases_by_fault(log).items():
+    for fault_id, phases in map_faults_to_lifecycle_phases(log).items():
         if fault_id in interrupted_ids and FaultPhase.HEAL_CONFIRMED in phases:
             continue
         healed_without_effect = FaultPhase.HEAL_CONFIRMED in phases and FaultPhase.TOOK_EFFECT not in phases
@@ -161,10 +163,10 @@ def _can_still_pass(log: RunLog) -> bool:
             return False
     if any(is_final and not criterion.met for criterion, is_final in _criteria_for_load_under_faults(log)):
         return False
-    return not list_unmet_criteria_before_faults(log)
+    return not check_enough_ops_succeeded_before_faults(log)
 
 
-def list_unmet_criteria_before_faults(log: RunLog) -> list[PassCriterion]:
+def check_enough_ops_succeeded_before_faults(log: RunLog) -> list[PassCriterion]:
     """Checks that each kind of operation succeeded often enough before the first fault. Returns the failed checks."""
     return [criterion for criterion in _baseline_load_criteria(log) if not criterion.met]
 
@@ -193,7 +195,7 @@ def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
     To keep the report short, the result lists only the types for which some fault did not start.
     """
-    started_ids = {fault.id for fault in started_faults(log)}
+    started_ids = {fault.id for fault in list_started_faults(log)}
     missed_by_type: dict[str, list[Fault]] = {}
     for fault in log.schedule:
         if fault.id not in started_ids:
@@ -232,7 +234,7 @@ def _explain_skipped_fault(log: RunLog, fault: Fault) -> str | None:
 
 def _aimed_fault_criteria(log: RunLog) -> dict[str, PassCriterion]:
     """Checks that each fault for which the user named a target, as in `--faults kill:cache`, has taken effect."""
-    topology, phases = log.plan.topology, phases_by_fault(log)
+    topology, phases = log.plan.topology, map_faults_to_lifecycle_phases(log)
     if log.plan.scheduled_faults:
         return {}
     effective_variants = Counter(
@@ -522,7 +524,7 @@ def _election_criteria(log: RunLog) -> list[PassCriterion]:
     The minimum is half the number of kills that hit the leader, rounded down, but at least one. For example, three
     kills need one election, and four kills need two.
     """
-    started_ids = {fault.id for fault in started_faults(log)}
+    started_ids = {fault.id for fault in list_started_faults(log)}
     # List all scheduled kills of the leader, even those that a slow run never got to. With an empty list, no election
     # would be required, so the run could pass without ever replacing a leader. Leave out a kill only if it was waiting
     # for an event that never happened.

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import corrupted_nodes
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import find_corrupted_nodes
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog, is_membership_restored
 from splitbrain.harness.outcome import Check, Outcome
@@ -38,7 +38,7 @@ def select_nodes_to_compare(log: RunLog, unhealed: Collection[str]) -> list[str]
     """Returns the nodes that must hold the same data now. The list is empty until all faults have healed."""
     if unhealed or not is_membership_restored(log):
         return []
-    excluded = {*corrupted_nodes(log), *log.refused_starts, *(node for _, node in log.unresponsive_nodes)}
+    excluded = {*find_corrupted_nodes(log), *log.refused_starts, *(node for _, node in log.unresponsive_nodes)}
     return [node for node in log.plan.node_ids if node not in excluded]
 
 
@@ -69,7 +69,7 @@ class ReplicaComparison:
     def run_round(self, now_ns: int) -> None:
         """Reads all replicas once and compares them. Sets `summary` when no more rounds are needed."""
         states = {node: state for node in self._nodes if (state := self._read_replica(node)) is not None}
-        differences = find_differences(states)
+        differences = find_keys_where_replicas_differ(states)
         if differences and not self._contains_client_keys(states):
             self.summary = "the replicas could not be compared: `local_state` returns no key that the clients used"
             return
@@ -118,7 +118,7 @@ class ReplicaComparison:
         return f"{agreement}; {failure}" if failure else agreement
 
 
-def find_differences(states: Mapping[str, Mapping[str, Any]]) -> Differences:
+def find_keys_where_replicas_differ(states: Mapping[str, Mapping[str, Any]]) -> Differences:
     """Returns the keys on which the states differ. A missing key equals one whose value is None."""
     differences = {}
     for key in sorted({key for state in states.values() for key in state}):

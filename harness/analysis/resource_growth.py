@@ -73,7 +73,7 @@ class ResourceCheck(msgspec.Struct, frozen=True):
     criteria: list[PassCriterion] = msgspec.field(name="floors")
 
 
-def needs_resource_check(plan: Plan) -> bool:
+def should_check_resource_growth(plan: Plan) -> bool:
     """Returns whether the run must check that the nodes' memory and disk usage stay bounded."""
     has_snapshots = SNAPSHOT.name in map(parse_fault_type_from_name, plan.faults)
     return cluster_capabilities(plan.cluster).measures_resources and has_snapshots and plan.seconds >= MIN_RUN_SECONDS

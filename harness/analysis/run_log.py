@@ -24,7 +24,7 @@ from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSumm
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, describe_fault, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.targets import find_role_of_fault
+from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.nodes.extract_node_errors import OutputSpan
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.topology import RoleLayout
@@ -167,7 +167,7 @@ class RunLog(msgspec.Struct):
         return max(((term, node) for elected_ns, node, term in elections if elected_ns < at_ns), default=(0, ""))
 
     def role_of_fault(self, fault: Fault) -> RoleLayout:
-        return find_role_of_fault(fault, self.plan.topology)
+        return find_role_targeted_by_fault(fault, self.plan.topology)
 
     def fault_by_id(self, fault_id: str) -> Fault:
         return next(fault for fault in self.schedule if fault.id == fault_id)
@@ -218,12 +218,12 @@ def create_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, in
     )
 
 
-def schedule_with_actual_fault_times(log: RunLog) -> tuple[Fault, ...]:
+def build_fault_schedule_for_replay(log: RunLog) -> tuple[Fault, ...]:
     """Returns the fault schedule for replaying this run. Delayed faults get their actual start and end times."""
     if not log.faults_delayed:
         return log.schedule
     faults = []
-    for fault in started_faults(log):
+    for fault in list_started_faults(log):
         times = {phase: step.at for phase, step in log.steps_by_phase(fault.id).items()}
         if isinstance(fault.at, Trigger) or isinstance(fault.until, Trigger):
             faults.append(fault)
@@ -294,7 +294,7 @@ def _has_live_leader_in_role(log: RunLog, role: RoleLayout) -> bool:
     )
 
 
-def started_faults(log: RunLog) -> list[Fault]:
+def list_started_faults(log: RunLog) -> list[Fault]:
     """Returns the scheduled faults, except those that never started, for example because their trigger never fired."""
     not_reached_ids = {step.fault for step in log.fault_steps if step.phase == FaultPhase.NOT_REACHED}
     return [fault for fault in log.schedule if fault.id not in not_reached_ids]
@@ -316,7 +316,7 @@ def is_membership_restored(log: RunLog) -> bool:
 
     Until then, it is unknown which nodes form a majority.
     """
-    phases = phases_by_fault(log)
+    phases = map_faults_to_lifecycle_phases(log)
     for fault in log.schedule:
         reached = phases.get(fault.id, set())
         was_installed = fault.family in MEMBERSHIP_FAULT_TYPES and FaultPhase.INSTALLED in reached
@@ -325,7 +325,7 @@ def is_membership_restored(log: RunLog) -> bool:
     return True
 
 
-def phases_by_fault(log: RunLog) -> dict[str, set[FaultPhase]]:
+def map_faults_to_lifecycle_phases(log: RunLog) -> dict[str, set[FaultPhase]]:
     """Maps each fault's id to the phases that it has gone through, such as "took effect" and "healed"."""
     phases: dict[str, set[FaultPhase]] = {}
     for step in log.fault_steps:

@@ -25,16 +25,16 @@ from splitbrain.harness.analysis.consistency import (
     LINEARIZABLE,
     SESSION_CONSISTENCY_LEVELS,
     explain_other_invalid_keys,
-    promised_consistency,
+    get_required_consistency_model,
 )
-from splitbrain.harness.analysis.failure_signature import mask_variable_parts
+from splitbrain.harness.analysis.failure_signature import mask_run_specific_values
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
-from splitbrain.workloads.invariant_check import INVARIANTS_HOLD, MODEL_NAME
+from splitbrain.workloads.check_user_invariants import INVARIANTS_HOLD, MODEL_NAME
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 
@@ -46,7 +46,7 @@ class ServedOperation(NamedTuple):
     end_ns: int
 
 
-def findings_from_verdict(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
+def convert_verdict_to_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
     """Converts the checker's verdict on one workload's history into findings. A valid history yields none."""
     if verdict.verdict == "unknown":
         evidence = verdict.reason
@@ -72,7 +72,7 @@ def _broken_invariant_findings(workload: str, verdict: Verdict) -> Iterator[Find
             Outcome.VIOLATION,
             Check.HISTORY,
             rule=rules.BROKEN_INVARIANT,
-            part=assertion["template"] or mask_variable_parts(assertion["message"]),
+            part=assertion["template"] or mask_run_specific_values(assertion["message"]),
             subject=workload,
             promise=INVARIANTS_HOLD,
             node=assertion["node"],
@@ -90,7 +90,7 @@ def _watch_findings(workload: str, verdict: Verdict) -> Iterator[Finding]:
 
 
 def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
-    consistency = promised_consistency(workload, log.plan.promises)
+    consistency = get_required_consistency_model(workload, log.plan.promises)
     main_rule, main_evidence = _violated_rule(verdict), verdict.explanation or verdict.reason
     verdict_by_rule: dict[str, Verdict] = {}
     if consistency not in SESSION_CONSISTENCY_LEVELS:

@@ -274,7 +274,7 @@ class CampaignResults:
             else:
                 signature_counts.append({bucket.signature: 1})
         buckets_by_cause: dict[int, list[FailureBucket]] = {}
-        for bucket, cause in zip(buckets, cluster_failures_by_cause(signature_counts), strict=True):
+        for bucket, cause in zip(buckets, group_failures_by_similar_symptoms(signature_counts), strict=True):
             buckets_by_cause.setdefault(cause, []).append(bucket)
         return sorted(map(FailureGroup, buckets_by_cause.values()), key=lambda group: (-group.run_count, group.id))
 
@@ -289,7 +289,7 @@ class CampaignResults:
         return wilson_interval(min(group.run_count, total_runs), total_runs)
 
 
-def cluster_failures_by_cause(failures: Sequence[Mapping[str, int]]) -> list[int]:
+def group_failures_by_similar_symptoms(failures: Sequence[Mapping[str, int]]) -> list[int]:
     """Groups failures that have similar symptoms, and returns the group number of each failure.
 
     Each failure is a count of its symptoms, such as {"stale-read/follower": 3}. The method is hierarchical clustering

@@ -11,7 +11,7 @@ from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.failure_groups import GroupStatus
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
-from splitbrain.harness.failures.shrink_sim import shrink_simulated_run
+from splitbrain.harness.failures.shrink_simulated_failure import shrink_simulated_run
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 

@@ -130,7 +130,7 @@ def _format_replay_counts(replays: RealClusterReplays | None) -> str:
     return f"{replays.same} of {replays.times}"
 
 
-def describe_measurement_dates(detections: Sequence[Detection]) -> str:
+def format_date_range_and_python_versions(detections: Sequence[Detection]) -> str:
     """Returns a text such as "2026-12-01 to 2026-12-03 with Python 3.11.2"."""
     dates = sorted({detection.date for detection in detections})
     pythons = sorted({detection.python for detection in detections})

@@ -21,8 +21,8 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT, hash_source_files
-from splitbrain.harness.adapters.catalog import compute_store_digest
-from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.adapters.catalog import hash_store_code
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
 from splitbrain.harness.campaigns.campaign_folder import open_campaign_folder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
@@ -146,7 +146,9 @@ def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> Camp
     """
 
     def find_new_signatures(cell_index: int, run: RunResult) -> list[str]:
-        signatures = [report.results.qualify_signature(cell_index, name) for name in violation_signatures(run.findings)]
+        signatures = [
+            report.results.qualify_signature(cell_index, name) for name in compute_violation_signatures(run.findings)
+        ]
         return [
             name
             for name in signatures
@@ -179,7 +181,7 @@ def _compute_campaign_digest(cells: Sequence[Cell], progress: ProgressReporter) 
     targets = sorted({(cell.plan.system, cell.plan.build, cell.plan.cluster, cell.plan.options) for cell in cells})
     store_digests = []
     for system, build, cluster, options in targets:
-        store_digest = compute_store_digest(system, build, cluster, progress.print_message, options)
+        store_digest = hash_store_code(system, build, cluster, progress.print_message, options)
         store_digests.append((system, build, cluster, options, store_digest))
     for cell in cells:
         require_file_descriptors(cell.plan)

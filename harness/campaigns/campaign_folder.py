@@ -24,7 +24,7 @@ from splitbrain.harness.campaigns.journal import (
 )
 from splitbrain.harness.run_dir import create_unique_folder
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.files import format_path_as_text, lock_folder
+from splitbrain.harness.util.files import format_path_as_valid_unicode, lock_folder
 from splitbrain.harness.util.progress import ProgressReporter
 
 
@@ -40,7 +40,7 @@ def open_campaign_folder(
 ) -> tuple[Path, CampaignMetadata]:
     """Returns the folder and metadata of a resumed or new campaign. The folder stays locked until `locks` is closed."""
     link = out / campaign.name
-    known_failures_file = format_path_as_text((file.parent / campaign.known).absolute())
+    known_failures_file = format_path_as_valid_unicode((file.parent / campaign.known).absolute())
     budget_seconds = parse_duration_seconds(campaign.time, "time")
     if not fresh and (metadata := _lock_resumable_campaign(link.resolve(), digest, progress, locks)):
         # Unlike the other settings, the time budget and the path of the list of known failures may change before a
@@ -58,7 +58,7 @@ def open_campaign_folder(
     metadata = CampaignMetadata(
         version=METADATA_VERSION,
         campaign=campaign.name,
-        file=format_path_as_text(file),
+        file=format_path_as_valid_unicode(file),
         digest=digest,
         began=f"{now:%Y-%m-%d %H:%M:%S}",
         revision=working_tree["revision"] or "",

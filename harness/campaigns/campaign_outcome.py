@@ -26,7 +26,7 @@ from splitbrain.harness.campaigns.journal import CampaignMetadata
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.counterexample import faults_active_at_violation
+from splitbrain.harness.reports.counterexample import list_faults_active_at_violation
 from splitbrain.harness.reports.run_loader import read_run
 
 
@@ -151,7 +151,7 @@ def _read_faults_active_at_violation(run_folder: str) -> list[str]:
         return []
     try:
         run = read_run(Path(run_folder))
-        faults = faults_active_at_violation(run)
+        faults = list_faults_active_at_violation(run)
     except (OSError, ValueError):
         return []
     # A name such as `isolate-leader` would be misleading for a store without a leader, so it becomes `isolate`.

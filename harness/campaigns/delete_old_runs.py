@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Retention
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER, METADATA_FILE, list_campaign_folders
@@ -109,5 +109,5 @@ def _inspect_run_folder(folder: Path) -> _DeletableRun | None:
         return None
     signature = None
     if stored.outcome == Outcome.VIOLATION:
-        signature = f"{stored.plan.system}: {'; '.join(violation_signatures(stored.findings))}"
+        signature = f"{stored.plan.system}: {'; '.join(compute_violation_signatures(stored.findings))}"
     return _DeletableRun(folder, started, size_bytes, signature)

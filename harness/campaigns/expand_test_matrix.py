@@ -23,8 +23,8 @@ from splitbrain.harness.config.plan import (
     FIELDS_DRAWN_BY_CHAOS,
     Plan,
     copy_plan_with_workloads,
-    mark_explicit_fields,
     parse_seed_range,
+    record_settings_given_by_user,
 )
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import describe_non_default_fields
@@ -199,7 +199,7 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
             **numeric_fields,
         )
         plan = copy_plan_with_workloads(plan, _split_comma_list(rebase_file_paths(workloads, base, Path())))
-        yield mark_explicit_fields(plan, explicit_fields)
+        yield record_settings_given_by_user(plan, explicit_fields)
 
 
 def _make_cell_with_seeds(matrix: Matrix, plan: Plan, folder_name: str) -> Cell:

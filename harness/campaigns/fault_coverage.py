@@ -12,7 +12,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import NodePhase, PointSummary
 from splitbrain.harness.reports.fault_coverage_grid import CoverageMap, build_fault_coverage_grid
 from splitbrain.harness.reports.faults_per_node_role_table import RoleTable, build_role_table
-from splitbrain.harness.runner.run_result import RunResult, sum_faults_of_conclusive_runs
+from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
 from splitbrain.harness.search.tried_fault_counts import SearchTotals
 from splitbrain.harness.util.text import format_count
@@ -28,7 +28,7 @@ def sum_fault_coverage_by_store(results: CampaignResults) -> dict[str, CoverageM
     return {store: combine_run_coverage(runs) for store, runs in runs_by_store.items()}
 
 
-def build_role_tables_by_store(results: CampaignResults) -> dict[str, RoleTable]:
+def tabulate_node_fault_coverage_by_store(results: CampaignResults) -> dict[str, RoleTable]:
     """Returns a table for each store that shows which faults have hit each kind of node, such as "app" or "db".
 
     Only conclusive runs are counted. Stores that do not declare kinds of node (roles) are left out.
@@ -36,7 +36,7 @@ def build_role_tables_by_store(results: CampaignResults) -> dict[str, RoleTable]
     return {
         store: table
         for store, runs in _group_runs_by_store(results, lambda run: bool(run.roles)).items()
-        if (table := build_role_table(runs[-1].roles, sum_faults_of_conclusive_runs(runs)))
+        if (table := build_role_table(runs[-1].roles, count_faults_in_conclusive_runs(runs)))
     }
 
 

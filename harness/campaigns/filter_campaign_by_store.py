@@ -11,7 +11,7 @@ from splitbrain.harness.campaigns.config import Campaign
 from splitbrain.harness.util.errors import require_known_name
 
 
-def select_systems(campaign: Campaign, names: Sequence[str]) -> Campaign:
+def restrict_campaign_to_systems(campaign: Campaign, names: Sequence[str]) -> Campaign:
     """Returns a campaign with only the `[[matrix]]` entries of these systems. Raises `UsageError` for an unknown name.
 
     The system names are appended to the campaign's name. So each selection of systems has its own results folder, and

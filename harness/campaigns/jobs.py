@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failure_signature import finding_signature, violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.analysis.findings import Finding, format_outcome_counts
 from splitbrain.harness.campaigns.seed_search import (
     combine_seed_outcomes,
@@ -30,7 +30,7 @@ from splitbrain.harness.config.rerun_command import format_rerun_command_outside
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.format_findings import format_reason
+from splitbrain.harness.reports.format_findings import format_finding_as_line
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
@@ -180,18 +180,18 @@ def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[s
     for row in rows:
         if row.signatures and row.signatures[0] not in variants:
             scenario = generate_scenario(replace(plan, seed=row.seed))
-            variants[row.signatures[0]] = count_failures_across_timing_seeds(scenario, row.signatures[0])
+            variants[row.signatures[0]] = count_symptoms_under_varied_timing(scenario, row.signatures[0])
     return variants
 
 
-def count_failures_across_timing_seeds(scenario: Scenario, signature: str) -> dict[str, int]:
+def count_symptoms_under_varied_timing(scenario: Scenario, signature: str) -> dict[str, int]:
     """Simulates a failing scenario several more times with different timing, and counts how often each symptom occurs.
 
     A symptom is a label such as `stale-read/follower`. The counts include the original run, whose symptom was
     `signature`.
 
-    One bug can show different symptoms, depending on the timing. `cluster_failures_by_cause` uses the counts to
-    recognize which symptoms belong to the same bug.
+    One bug can show different symptoms, depending on the timing. `group_failures_by_similar_symptoms` uses the counts
+    to recognize which symptoms belong to the same bug.
     """
     counts = Counter([signature])
     for salt in VARIANT_SALTS:
@@ -208,7 +208,7 @@ def _simulate_signatures_with_salt(scenario: Scenario, salt: int) -> tuple[str, 
         simulation = simulate(replace(scenario, salt=salt))
     except Exception:  # noqa: BLE001 - a variant that cannot be simulated says nothing about the failure
         return ()
-    return violation_signatures(simulation.analysis.findings)
+    return compute_violation_signatures(simulation.analysis.findings)
 
 
 def format_one_message_per_violation_type(findings: Sequence[Finding]) -> dict[str, str]:
@@ -216,8 +216,8 @@ def format_one_message_per_violation_type(findings: Sequence[Finding]) -> dict[s
 
     Likely root causes come first. If several violations have the same type, the message of the first one is used.
     """
-    reasons = {finding_signature(finding): format_reason(finding) for finding in reversed(findings)}
-    return {signature: reasons[signature] for signature in violation_signatures(findings)}
+    reasons = {compute_finding_signature(finding): format_finding_as_line(finding) for finding in reversed(findings)}
+    return {signature: reasons[signature] for signature in compute_violation_signatures(findings)}
 
 
 def convert_run_to_seed_result(record: RunResult) -> SeedResult:

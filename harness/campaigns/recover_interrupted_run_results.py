@@ -28,7 +28,7 @@ from splitbrain.harness.config.rerun_command import format_rerun_command_outside
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.format_findings import format_reasons
+from splitbrain.harness.reports.format_findings import format_findings_as_lines
 from splitbrain.harness.reports.run_loader import list_elections, read_run
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.util.progress import ProgressReporter
@@ -148,7 +148,7 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
         outcome=analysis.outcome,
         explanation=analysis.explanation,
         findings=findings,
-        reasons=format_reasons(findings),
+        reasons=format_findings_as_lines(findings),
     ).to_run_result(folder)
 
 

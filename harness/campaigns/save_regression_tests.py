@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.checker.terminal_escaping import escape_single_line
-from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
 from splitbrain.harness.campaigns.journal import read_campaign_metadata
 from splitbrain.harness.campaigns.recover_interrupted_run_results import read_stored_run
@@ -18,7 +18,7 @@ from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, load_replay_source
 from splitbrain.harness.failures.rewrite_scenario_file_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.search.allowed_faults import uses_search_history
+from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.stats import DEFAULT_RUNS_TO_REPRODUCE, runs_needed_to_reproduce
@@ -69,7 +69,7 @@ def choose_regressions_file(run: Path) -> Path:
     return Path(REGRESSIONS_FILE)
 
 
-def add_regression(source: Path, file: Path) -> str:
+def save_failure_as_regression_test(source: Path, file: Path) -> str:
     """Adds a failure to a regressions file, and returns the added text, or "" if the file already has that failure.
 
     `source` is the folder of a run, a folder that `shrink` has written, or a scenario file.
@@ -113,10 +113,12 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
     # The regression test normally consists of just the run's seed and options. But some runs choose their faults based
     # on what earlier runs have tried, so the same seed would now give different faults. For such a run, the test uses a
     # scenario file instead.
-    if not uses_search_history(stored.plan) and (matrix := _convert_command_to_matrix(shlex.split(stored.command))):
+    if not should_track_faults_across_runs(stored.plan) and (
+        matrix := _convert_command_to_matrix(shlex.split(stored.command))
+    ):
         for key in {"systems", "workloads"} & matrix.keys():
             matrix[key] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[key]]
-        return _RegressionEntry("matrix", matrix, " ".join(violation_signatures(stored.findings)))
+        return _RegressionEntry("matrix", matrix, " ".join(compute_violation_signatures(stored.findings)))
     scenario = load_replay_source(Path(), str(run)).scenario
     scenario_file = file.with_name(f"{run.name}.json")
     write_atomically(scenario_file, encode_portable_scenario(scenario, file.parent).decode())

@@ -27,9 +27,9 @@ from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, f
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.failures.worker_pool import create_worker_pool
+from splitbrain.harness.failures.simulation_process_pool import create_worker_pool
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.runner.run_result import RunResult, make_run_result, result_from_analysis
+from splitbrain.harness.runner.run_result import RunResult, make_run_result, make_run_result_from_analysis
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import ProgressReporter
@@ -145,7 +145,7 @@ def simulate_seed(plan: Plan, coverage: Coverage | None = None) -> RunResult:
     started = time.perf_counter()
     scenario = generate_scenario(plan)
     simulation = simulate(scenario, coverage=coverage)
-    result = result_from_analysis(scenario, simulation.log, simulation.analysis, format_run_command(plan))
+    result = make_run_result_from_analysis(scenario, simulation.log, simulation.analysis, format_run_command(plan))
     result.reasons, result.findings = result.reasons[:MAX_REASONS_PER_RUN], result.findings[:MAX_REASONS_PER_RUN]
     result.wall_seconds = round(time.perf_counter() - started, 4)
     return result

@@ -24,7 +24,7 @@ from splitbrain.harness.clusters.process_node import append_newline_if_missing
 from splitbrain.harness.clusters.signal_container_process import ContainerProcess
 from splitbrain.harness.containers.container_launch import (
     ContainerLaunch,
-    build_container_launch,
+    build_container_launch_settings,
     read_image_environment,
 )
 from splitbrain.harness.containers.container_options import ContainerOptions
@@ -33,7 +33,7 @@ from splitbrain.harness.containers.docker_engine import (
     DockerNetwork,
     Engine,
     format_engine_error,
-    labels_for_run,
+    make_docker_labels_for_run,
     remove_container,
 )
 from splitbrain.harness.containers.images import Image
@@ -213,7 +213,7 @@ class ContainerNodeRuntime:
                 # SIGKILL for a container's main process kills the whole container.
                 # SIGSTOP and SIGCONT affect only one process, so they are sent to every process of the container.
                 if number in {signal.SIGSTOP, signal.SIGCONT}:
-                    tree.signal_tree(self.pid, number)
+                    tree.signal_process_tree(self.pid, number)
             except (HostError, PermissionError):
                 # Sending the signal directly has failed, so from now on all signals go through Docker.
                 self._close_process_handle()
@@ -245,7 +245,7 @@ class ContainerNodeRuntime:
         If the container's process is not visible from here, Docker is asked. Raises `APIError` if that request fails.
         """
         if self._process:
-            return tree.is_tree_stopped(self.pid)
+            return tree.is_process_tree_stopped(self.pid)
         return bool(self._engine.api.inspect_container(self._container_id)["State"]["Paused"])
 
     def process_ids(self) -> set[int]:
@@ -279,7 +279,7 @@ def _create_node_container(engine: Engine, spec: ContainerSpec) -> str:
     options = spec.options or _choose_default_options(spec)
     launch = ContainerLaunch(program.command, dict(program.environment), {})
     if spec.is_node:
-        launch = build_container_launch(
+        launch = build_container_launch_settings(
             program.command,
             {**read_image_environment(engine, spec.image.id), **program.environment},
             run_as=program.run_as if os.getuid() == 0 else "",
@@ -302,7 +302,7 @@ def _create_node_container(engine: Engine, spec: ContainerSpec) -> str:
         command=list(launch.command[1:]),
         environment=launch.environment,
         name=f"{NAME_PREFIX}{spec.run_id}-{'' if spec.is_node else 'one-shot-'}{program.name}",
-        labels=labels_for_run(spec.run_id),
+        labels=make_docker_labels_for_run(spec.run_id),
         host_config=host_config,
         networking_config=api.create_networking_config({spec.network.name: endpoint}),
         **options.container,

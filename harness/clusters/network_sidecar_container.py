@@ -20,7 +20,7 @@ from splitbrain.harness.containers.docker_engine import (
     NAME_PREFIX,
     Engine,
     format_engine_error,
-    labels_for_run,
+    make_docker_labels_for_run,
     remove_container,
 )
 from splitbrain.harness.net.network_rpc_client import RemoteNetwork
@@ -74,7 +74,7 @@ class SidecarNetwork(RemoteNetwork):
             entrypoint=["python3", "-m", "splitbrain.harness.net.netns.bridge_control_server"],
             command=arguments,
             name=f"{NAME_PREFIX}{run_id}-helper",
-            labels=labels_for_run(run_id),
+            labels=make_docker_labels_for_run(run_id),
             user="0:0",
             stdin_open=True,
             environment={"PYTHONPATH": "/splitbrain/libraries:/splitbrain/beside"},

@@ -100,12 +100,12 @@ class ProcessNodeRuntime:
 
     def send_signal(self, number: signal.Signals) -> None:
         if self._process and self._process.poll() is None:
-            signalled_pids = tree.signal_tree(self.pid, number)
+            signalled_pids = tree.signal_process_tree(self.pid, number)
             if number == signal.SIGKILL:
                 self._killed_pids = signalled_pids
 
     def is_stopped(self) -> bool:
-        return tree.is_tree_stopped(self.pid)
+        return tree.is_process_tree_stopped(self.pid)
 
     def process_ids(self) -> set[int]:
         if not self.pid or self.exit_status() is not None:

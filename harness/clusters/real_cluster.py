@@ -45,7 +45,7 @@ from splitbrain.harness.clusters.resource_monitor import ResourceMonitor, Resour
 from splitbrain.harness.containers.docker_engine import format_engine_error
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
-from splitbrain.harness.faults.targets import find_role_of_fault
+from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET, ProcessHandle
 from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.nodes.cluster_node import (
@@ -373,7 +373,9 @@ class RealCluster:
         self.client_processes.submit(request)
 
     def inject(self, fault: Fault) -> None:
-        self.nemesis.inject(fault, self._leader_trackers[find_role_of_fault(fault, self.topology).name].leaders)
+        self.nemesis.inject(
+            fault, self._leader_trackers[find_role_targeted_by_fault(fault, self.topology).name].leaders
+        )
 
     def heal(self, fault: str) -> None:
         self.nemesis.heal(fault)

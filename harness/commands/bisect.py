@@ -38,7 +38,7 @@ Examples:
 """
 
 
-def run_cli_command(
+def find_first_bad_commit(
     good: Annotated[str, typer.Option(help="A revision without the failure, such as HEAD~20.")],
     bad: Annotated[str, typer.Option(help="A later revision with the failure, such as HEAD.")],
     run: Annotated[

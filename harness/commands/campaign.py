@@ -17,8 +17,11 @@ from splitbrain.harness.campaigns.config import parse_duration_seconds, read_cam
 from splitbrain.harness.campaigns.executors.dask import DaskPool
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, WorkerPool
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummary
-from splitbrain.harness.campaigns.fault_coverage import build_role_tables_by_store, sum_fault_coverage_by_store
-from splitbrain.harness.campaigns.filter_campaign_by_store import select_systems
+from splitbrain.harness.campaigns.fault_coverage import (
+    sum_fault_coverage_by_store,
+    tabulate_node_fault_coverage_by_store,
+)
+from splitbrain.harness.campaigns.filter_campaign_by_store import restrict_campaign_to_systems
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
 from splitbrain.harness.campaigns.upload import check_destination_writable, upload_campaign
 from splitbrain.harness.commands.terminal_output import (
@@ -29,7 +32,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_verdict,
 )
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.fault_coverage_text import coverage_headline
+from splitbrain.harness.reports.fault_coverage_text import format_fault_coverage_headline
 from splitbrain.harness.run_dir import ResultsWriteError, relative_to_cwd
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
@@ -68,7 +71,7 @@ JobsOption = Annotated[
 ]
 
 
-def run_cli_command(
+def run_test_campaign(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The campaign's file, such as campaigns/smoke.toml.")],
     out: ResultsOption = "results",
     fresh: Annotated[
@@ -99,7 +102,7 @@ def run_cli_command(
         raise UsageError("--jobs is for runs on this machine, so it cannot be combined with --workers")
     campaign = read_campaign(file)
     if system is not None:
-        campaign = select_systems(campaign, [name.strip() for name in system.split(",")])
+        campaign = restrict_campaign_to_systems(campaign, [name.strip() for name in system.split(",")])
     timeout_seconds = parse_duration_seconds(campaign.timeout, "timeout")
     progress = make_progress_reporter()
     results_folder = Path(out).absolute()
@@ -161,9 +164,10 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
         print_lines_with_label("compared", comparison.summary_line)
     coverage_maps = sum_fault_coverage_by_store(report.results)
     print_lines_with_label(
-        "coverage", *(f"{store}: {coverage_headline(coverage)}" for store, coverage in coverage_maps.items())
+        "coverage",
+        *(f"{store}: {format_fault_coverage_headline(coverage)}" for store, coverage in coverage_maps.items()),
     )
-    role_tables = build_role_tables_by_store(report.results)
+    role_tables = tabulate_node_fault_coverage_by_store(report.results)
     print_lines_with_label(
         "never hit", *(f"{store}: {line}" for store, table in role_tables.items() for line in table.never_hit)
     )

@@ -17,19 +17,20 @@ from msgspec.structs import replace
 
 from splitbrain.checker import Budget, History, HistoryError, Interrupted, Model, ModelError, Verdict
 from splitbrain.checker.check_history_file import (
-    add_ignored_input_from_original_file,
     check_file,
     parse_memory_size,
     read_history,
     recheck_whole_file,
+    record_input_dropped_by_conversion,
     resolve_model,
 )
-from splitbrain.checker.follow_growing_file import FollowOptions, follow_file
+from splitbrain.checker.follow_growing_file import FollowOptions, check_growing_history_file
 from splitbrain.checker.formats.convert import rename_fields_reserved_by_harness
 from splitbrain.checker.formats.find_history_files import list_unread_files
 from splitbrain.checker.terminal_escaping import escape_single_line
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, promised_consistency
-from splitbrain.harness.commands.check_command_options import (
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
+from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
+from splitbrain.harness.commands.history_checker_options import (
     AllowTornTailOption,
     CheckBudgetOption,
     CheckSettings,
@@ -53,8 +54,7 @@ from splitbrain.harness.commands.check_command_options import (
     require_positive_options,
     validate_check_settings,
 )
-from splitbrain.harness.commands.check_progress import CheckProgressDisplay
-from splitbrain.harness.commands.check_run_folder import (
+from splitbrain.harness.commands.recheck_saved_run import (
     HISTORY_FILE,
     HistoryToCheck,
     describe_violation_not_visible_in_history,
@@ -74,7 +74,7 @@ from splitbrain.harness.commands.terminal_output import (
 from splitbrain.harness.reports.format_findings import split_explanation_into_short_lines
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.files import format_path_as_text
+from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import EscapingConsole
 from splitbrain.harness.util.text import format_count
@@ -117,7 +117,7 @@ class _FileCheckResult(NamedTuple):
     page: Path | None = None
 
 
-def run_cli_command(
+def check_recorded_histories(
     files: Annotated[list[Path], typer.Argument(metavar="FILE", help="Histories, or folders of runs.")],
     model: ModelOption = None,
     workload: Annotated[str | None, typer.Option(help="Check only this workload.")] = None,
@@ -221,7 +221,7 @@ def _check_several_histories(histories: list[HistoryToCheck], settings: CheckSet
     verdicts: list[str] = []
     interrupted = has_unreadable_file = False
     for file, workload in histories:
-        identity = {"file": format_path_as_text(file)}
+        identity = {"file": format_path_as_valid_unicode(file)}
         if workload is not None:
             identity["workload"] = workload
         try:
@@ -252,7 +252,7 @@ def _check_several_histories(histories: list[HistoryToCheck], settings: CheckSet
 def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _FileCheckResult:
     """Imports a history into a new folder below `out`, checks it, and writes its report there."""
     # The report's libraries take a second to import, and most checks do not need them.
-    from splitbrain.harness.runner.import_external_history import import_history, write_imported_report
+    from splitbrain.harness.runner.import_external_history import import_history, write_report_for_imported_history
 
     with _add_file_name_to_errors(file, settings):
         # The history is converted to the report's format, and the converted copy is checked. But the conversion drops
@@ -268,7 +268,7 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
     checked_consistency = LINEARIZABLE
     try:
         if run_consistency_model is not None and settings.workload is not None:
-            checked_consistency = promised_consistency(settings.workload, run_consistency_model)
+            checked_consistency = get_required_consistency_model(settings.workload, run_consistency_model)
             result = _check_and_print_warnings(file, settings)
         else:
             result = _check_converted_copy(copy, file, original, settings)
@@ -278,7 +278,7 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
     try:
         rename_fields_reserved_by_harness(folder.path / HISTORY_FILE)
         command_line = shlex.join([PROGRAM, *sys.argv[1:]])
-        page = write_imported_report(folder, file, result.verdict, checked_consistency, command_line)
+        page = write_report_for_imported_history(folder, file, result.verdict, checked_consistency, command_line)
     except Exception as error:
         # The check itself has succeeded, so its verdict is returned even if the HTML report cannot be written.
         logger.exception("the report of %s could not be written", file)
@@ -294,7 +294,7 @@ def _check_converted_copy(copy: Path, file: Path, original: History, settings: C
     """
     result = _check_and_print_warnings(copy, replace(settings, format=copy.suffix[1:]), original_file=file)
     with _add_file_name_to_errors(file, settings):
-        add_ignored_input_from_original_file(
+        record_input_dropped_by_conversion(
             result.verdict, original, settings.budget, settings.initial_value, settings.model_options
         )
     for warning in original.warnings:
@@ -385,7 +385,7 @@ def _check_growing_file(file: Path, settings: CheckSettings, display: CheckProgr
         model = resolve_model(settings.model_name, settings.initial_value, settings.model_options)
     idle_seconds = settings.follow_idle_seconds or 0.0
     options = FollowOptions(file, model, settings.workload, idle_seconds, allow_torn_tail=settings.allow_torn_tail)
-    verdict = follow_file(options, settings.budget, display.show_follow_progress)
+    verdict = check_growing_history_file(options, settings.budget, display.show_follow_progress)
     return recheck_whole_file(file, verdict, model, settings.workload, settings.budget)
 
 

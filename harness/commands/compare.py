@@ -50,8 +50,8 @@ from splitbrain.harness.config.plan import (
     ADAPTER_CHECK_SKIPPED_WARNING,
     Plan,
     copy_plan_with_workloads,
-    mark_explicit_fields,
     parse_seed_range,
+    record_settings_given_by_user,
 )
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.outcome import Outcome
@@ -106,7 +106,7 @@ TargetDifferenceOption = Annotated[
 ]
 
 
-def run_cli_command(
+def compare_store_builds(
     context: typer.Context,
     a: Annotated[str, typer.Argument(metavar="A", help="The baseline build, as in `run --build`.")],
     b: Annotated[str, typer.Argument(metavar="B", help="The build that may be better or worse.")],
@@ -140,7 +140,7 @@ def run_cli_command(
         out=str(Path(out).absolute()),
         skip_adapter_check=skip_adapter_check,
     )
-    plan = mark_explicit_fields(
+    plan = record_settings_given_by_user(
         copy_plan_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )
     if rate is None:

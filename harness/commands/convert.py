@@ -15,7 +15,7 @@ from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.commands.terminal_output import JsonOption, print_json, print_notice, print_plain
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.harness.util.files import format_path_as_text
+from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.text import format_count
 
 
@@ -46,7 +46,7 @@ Examples:
 """
 
 
-def run_cli_command(
+def convert_history_format(
     source: Annotated[Path, typer.Argument(metavar="SOURCE", help="The history to convert.")],
     target: Annotated[
         Path,
@@ -83,10 +83,10 @@ def run_cli_command(
     if json:
         print_json(
             {
-                "source": format_path_as_text(source),
-                "target": format_path_as_text(target),
+                "source": format_path_as_valid_unicode(source),
+                "target": format_path_as_valid_unicode(target),
                 **msgspec.structs.asdict(conversion),
-                "files": [format_path_as_text(file) for file in conversion.files],
+                "files": [format_path_as_valid_unicode(file) for file in conversion.files],
             }
         )
         return

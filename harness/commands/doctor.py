@@ -52,7 +52,7 @@ class DoctorCheck(msgspec.Struct, frozen=True):
     fault_type: str = msgspec.field(default="", name="family")
 
 
-def run_cli_command(json: JsonOption = False) -> None:
+def diagnose_machine_support(json: JsonOption = False) -> None:
     progress = SilentProgress() if json else make_progress_reporter()
     checks = [
         DoctorCheck("python", works=True, message=f"{platform.python_version()}, {os.cpu_count()} processors"),

@@ -51,7 +51,7 @@ EXIT_NOT_REPRODUCED = 3
 MEASUREMENT_BUDGET_SECONDS = 240.0  # The time limit for the runs that measure how often a failure occurs on real nodes.
 
 
-def run_cli_command(
+def export_failing_run(
     run: FailingRunArgument,
     file: Annotated[
         str,

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.campaigns.save_regression_tests import add_regression, choose_regressions_file
+from splitbrain.harness.campaigns.save_regression_tests import choose_regressions_file, save_failure_as_regression_test
 from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, print_json, print_plain
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE
 from splitbrain.harness.run_dir import find_run_folder, relative_to_cwd
@@ -27,7 +27,7 @@ Examples:
 """
 
 
-def run_cli_command(
+def keep_failure_as_regression_test(
     run: Annotated[
         str,
         typer.Argument(metavar="RUN", help="The run's folder or name, `latest-violation`, or the output of `shrink`."),
@@ -45,7 +45,7 @@ def run_cli_command(
 ) -> None:
     source = Path(run) if _is_shrink_output(Path(run)) else find_run_folder(Path(results), run)
     file = to or choose_regressions_file(source)
-    added_text = add_regression(source, file)
+    added_text = save_failure_as_regression_test(source, file)
     if json:
         print_json({"file": str(file), "added": added_text})
         return

@@ -93,7 +93,7 @@ class _UnreachableNode(msgspec.Struct):
     error: str
 
 
-def run_cli_command(
+def send_key_value_request(
     subcommand: Annotated[str, typer.Argument(metavar="COMMAND", help="One of the commands above.")],
     arguments: Annotated[list[str] | None, typer.Argument(metavar="ARGUMENT", help="The command's arguments.")] = None,
     endpoints: Annotated[str | None, typer.Option(metavar="n1=URL,...", help="The addresses of the nodes.")] = None,

@@ -26,7 +26,7 @@ from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.visualiser import render_visualiser
-from splitbrain.harness.reports.visualiser_chapters import Chapter, Walkthrough, build_run_animation_chapters
+from splitbrain.harness.reports.visualiser_chapters import Chapter, Walkthrough, build_step_by_step_animation
 from splitbrain.harness.run_dir import require_writable_results_dir
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
@@ -169,7 +169,7 @@ LESSONS = (
 )
 
 
-def run_cli_command(out: ResultsOption = "results", json: JsonOption = False) -> None:
+def write_raft_lessons_page(out: ResultsOption = "results", json: JsonOption = False) -> None:
     folder, progress = Path(out), make_progress_reporter()
     require_writable_results_dir(folder)
     chapters = []
@@ -191,7 +191,7 @@ def simulate_raft_tutorial_example(lesson: Lesson) -> Chapter:
         with TemporaryDirectory(prefix="splitbrain-") as folder:
             scenario = lesson.make_scenario(seed)
             record = run_scenario(replace(scenario, plan=replace(scenario.plan, out=folder)), SilentProgress())
-            chapters = build_run_animation_chapters(read_run(Path(record.run))).chapters
+            chapters = build_step_by_step_animation(read_run(Path(record.run))).chapters
         matching = [chapter for chapter in chapters if lesson.chapter_title_part in chapter.title]
         has_leader = any(f"election of {lesson.required_leader}" in chapter.title.lower() for chapter in chapters)
         if matching and has_leader:

@@ -10,18 +10,18 @@ from rich.markup import escape
 from rich.table import Column, Table
 
 from splitbrain.checker import MODELS
-from splitbrain.harness.adapters.builtin.resolve_node_builds import planted_bugs
+from splitbrain.harness.adapters.builtin.resolve_node_builds import list_planted_bugs
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
 from splitbrain.harness.campaigns.bug_detection_stats import (
     COLUMN_HEADINGS,
-    describe_measurement_dates,
     format_bug_detection_row,
+    format_date_range_and_python_versions,
     read_bug_detection_stats,
 )
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import CHAOS
-from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES, all_variants_of
+from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES, list_all_fault_variants
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.workloads.catalog import WORKLOADS
@@ -50,7 +50,7 @@ ListEntry = dict[str, str | list[str]]
 """One listed item. Its keys are the keys in `--json`, and the labels in the text output."""
 
 
-def run_cli_command(
+def print_available_choices(
     category: Annotated[
         str, typer.Argument(metavar="LIST", help="systems, workloads, faults, bugs or models.", show_default=False)
     ] = "",
@@ -100,7 +100,7 @@ def _print_detection_table(*, json: bool) -> None:
     console = make_stdout_console()
     console.print(table)
     method = "medians of several searches in the simulator, each on one core"
-    console.print(f"Measured {describe_measurement_dates(detections)}; {method}.", style="dim")
+    console.print(f"Measured {format_date_range_and_python_versions(detections)}; {method}.", style="dim")
 
 
 def _list_systems() -> list[ListEntry]:
@@ -120,7 +120,7 @@ def _list_faults() -> list[ListEntry]:
         description = fault_type.description
         if not fault_type.schedule_policy:
             description = f"only with --cluster sim --faults chaos: {description}"
-        kinds = list(all_variants_of(fault_type.name) or [fault_type.name])
+        kinds = list(list_all_fault_variants(fault_type.name) or [fault_type.name])
         entries.append({"name": fault_type.name, "says": description, "kinds": kinds})
     entries.insert(len(SCHEDULABLE_TYPES), {"name": CHAOS, "says": CHAOS_DESCRIPTION, "kinds": list(STRATEGIES)})
     return entries
@@ -139,7 +139,7 @@ def _list_planted_bugs() -> list[ListEntry]:
             else "the simulator, or a run that is made for it",
             "command": bug.command.replace("./splitbrain", PROGRAM),
         }
-        for bug in sorted(planted_bugs(), key=lambda bug: not bug.bare)
+        for bug in sorted(list_planted_bugs(), key=lambda bug: not bug.bare)
     ]
 
 

@@ -33,7 +33,7 @@ TEMPLATE_KINDS = ("system",)
 SKELETON_FOLDER = ADAPTERS_FOLDER / "skeleton"
 
 
-def run_cli_command(
+def create_starter_adapter(
     kind: Annotated[str, typer.Argument(metavar="system", help="What to create: the adapter of a system.")],
     name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the file, without .py.")] = "",
     client: Annotated[

@@ -16,7 +16,12 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.client_templates import write_client_template
 from splitbrain.harness.commands.terminal_output import print_plain
 from splitbrain.harness.compose.docker_compose_cli import ComposeSource
-from splitbrain.harness.compose.guess_roles import RoleGuess, guess_dashboards, guess_roles, guess_run_once_services
+from splitbrain.harness.compose.guess_roles import (
+    RoleGuess,
+    guess_monitoring_and_admin_services,
+    guess_roles,
+    guess_run_once_services,
+)
 from splitbrain.harness.compose.load_project import load_project
 from splitbrain.harness.compose.project_model import Project
 from splitbrain.harness.compose.service_images import ImageDefaults, find_service_image
@@ -105,7 +110,7 @@ def _describe_compose_project(given_files: Sequence[Path], adapter_path: Path) -
     profiles = tuple(filter(None, os.environ.get("COMPOSE_PROFILES", "").split(",")))
     source = ComposeSource(files, profiles)
     complete = load_project(source)
-    reasons_to_skip = dict.fromkeys(guess_dashboards(complete.project), "it seems to be a dashboard")
+    reasons_to_skip = dict.fromkeys(guess_monitoring_and_admin_services(complete.project), "it seems to be a dashboard")
     reasons_to_skip |= {name: "; ".join(errors) for name, errors in complete.errors_by_service.items()}
     if reasons_to_skip.keys() >= complete.project.services.keys():
         complete.require_supported()

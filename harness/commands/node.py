@@ -51,7 +51,7 @@ NODE_OPTION_BY_SECRET = {
 }
 
 
-def run_cli_command(
+def start_playground_cluster(
     nodes: Annotated[int, typer.Option("--nodes", "--cluster", help="Number of nodes.")] = 3,
     build: Annotated[
         str, typer.Option(help="The version to start: current, git:REVISION, or bug:NAME (see `list bugs`).")

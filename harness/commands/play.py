@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.demos.game_web_app import create_play_app
+from splitbrain.harness.demos.game_web_app import create_game_web_app
 from splitbrain.harness.web.server import serve_until_interrupted
 
 HELP = """Play with a simulated cluster of the built-in Raft store in the browser.
@@ -23,11 +23,13 @@ leader.
 """
 
 
-def run_cli_command(
+def serve_fault_injection_game(
     build: Annotated[
         str, typer.Option(help="The version of the built-in store: current, or bug:NAME (see `list bugs`).")
     ] = "current",
     nodes: Annotated[int, typer.Option(min=1, max=9, help="Number of nodes.")] = 5,
     port: Annotated[int, typer.Option(min=0, max=65535, help="The port to listen on.")] = 8801,
 ) -> None:
-    serve_until_interrupted(create_play_app(build, nodes), "127.0.0.1", port, "open {} in a browser (Ctrl-C ends it)")
+    serve_until_interrupted(
+        create_game_web_app(build, nodes), "127.0.0.1", port, "open {} in a browser (Ctrl-C ends it)"
+    )

@@ -9,7 +9,7 @@ from pathlib import Path
 from rich.markup import escape
 from rich.table import Column, Table
 
-from splitbrain.harness.analysis.fault_counts_per_node_role import describe_roles_never_hit
+from splitbrain.harness.analysis.fault_counts_per_node_role import describe_roles_missed_by_faults
 from splitbrain.harness.analysis.findings import (
     EXIT_STATUS,
     Finding,
@@ -27,14 +27,14 @@ from splitbrain.harness.commands.terminal_output import (
 )
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.correctness_rule_descriptions import find_violated_rule
 from splitbrain.harness.reports.fault_coverage_text import format_fault_coverage_lines
 from splitbrain.harness.reports.format_findings import describe_failure_signature, format_finding_for_terminal
-from splitbrain.harness.reports.rule_descriptions import find_violated_rule
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
 from splitbrain.harness.reports.violation_causes import explain_violation_causes
 from splitbrain.harness.run_dir import relative_to_cwd
-from splitbrain.harness.runner.run_result import RunResult, sum_faults_of_conclusive_runs
+from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs
 from splitbrain.harness.sim.coverage.counters import Coverage, build_coverage_table_rows
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count, join_with_and
@@ -68,7 +68,7 @@ def print_run_result(
     print_lines_with_label("operations", ", ".join(f"{count} {type_}" for type_, count in record.operations.items()))
     print_client_errors(record.client_errors, record.outcome)
     if with_roles:
-        print_roles_never_hit([record])
+        print_fault_coverage_gaps([record])
     if record.coverage and with_coverage:
         print_lines_with_label("coverage", *format_fault_coverage_lines(record.coverage, record.crash_points))
     if with_properties:
@@ -78,14 +78,14 @@ def print_run_result(
     _print_pages_and_commands(record)
 
 
-def print_roles_never_hit(records: Sequence[RunResult]) -> None:
+def print_fault_coverage_gaps(records: Sequence[RunResult]) -> None:
     """Prints which node roles were never hit by which fault types, so that the user knows what a pass did not test.
 
     Prints nothing if no run has passed.
     """
     if not any(record.outcome == Outcome.PASS for record in records):
         return
-    lines = describe_roles_never_hit(sum_faults_of_conclusive_runs(records))
+    lines = describe_roles_missed_by_faults(count_faults_in_conclusive_runs(records))
     if lines and len(records) > 1:
         lines.append(f"(counted over all {len(records)} runs)")
     print_lines_with_label("never hit", *lines)
@@ -151,7 +151,7 @@ def print_results_of_runs(records: Sequence[RunResult]) -> None:
     print_verdict(
         worst_outcome(outcomes), f"{format_count(len(records), 'run')}: {format_outcome_counts(outcomes)}", details
     )
-    print_roles_never_hit(records)
+    print_fault_coverage_gaps(records)
 
 
 def print_simulator_coverage(coverage: Coverage, *, list_probes: bool) -> None:

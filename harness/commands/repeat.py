@@ -117,7 +117,7 @@ class ClaimResult(msgspec.Struct):
     command: str = ""
 
 
-def run_cli_command(
+def reproduce_published_report(
     report: Annotated[
         str, typer.Argument(metavar="REPORT", help="The name of a report, or a TOML file.", show_default=False)
     ] = "",

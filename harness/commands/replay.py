@@ -51,7 +51,7 @@ Examples:
 """
 
 
-def run_cli_command(
+def replay_saved_run(
     run: Annotated[
         str,
         typer.Argument(

@@ -8,9 +8,9 @@ import msgspec
 
 from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, RunArgument, print_json, print_plain
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.export_csv_and_parquet import write_csv_and_parquet_tables
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
-from splitbrain.harness.reports.write_run_tables import write_tables
 from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
@@ -25,7 +25,9 @@ Examples:
 """
 
 
-def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False) -> None:
+def regenerate_run_report(
+    run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False
+) -> None:
     folder = find_run_folder(Path(out), run)
     if not (folder / "history.jsonl").exists() and (folder / "report.html").exists():
         raise UsageError(
@@ -33,7 +35,7 @@ def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results",
         )
     try:
         metadata = msgspec.json.decode((folder / "run.json").read_bytes(), type=dict[str, object])
-        write_tables(folder)
+        write_csv_and_parquet_tables(folder)
     except JSON_DECODE_ERRORS as error:
         raise UsageError(f"{folder / 'run.json'} is damaged, so no report can be written: {error}") from error
     outcome = metadata.get("outcome", Outcome.INCONCLUSIVE)

@@ -16,11 +16,11 @@ from splitbrain.harness.adapters.consistency_levels import parse_consistency_mod
 from splitbrain.harness.adapters.validate_operation_results import OPENING_BALANCE
 from splitbrain.harness.analysis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.campaigns.seed_search import keep_violation_if_rerun_passed, search_for_failing_seed
-from splitbrain.harness.commands.budget_option import parse_budget_seconds
+from splitbrain.harness.commands.parse_time_budget import parse_budget_seconds
 from splitbrain.harness.commands.print_run_results import (
     exit_status_for_runs,
+    print_fault_coverage_gaps,
     print_results_of_runs,
-    print_roles_never_hit,
     print_run_result,
     print_simulator_coverage,
 )
@@ -72,12 +72,12 @@ from splitbrain.harness.config.plan import (
     MAX_SEEDS,
     Plan,
     copy_plan_with_workloads,
-    mark_explicit_fields,
     parse_seed_range,
+    record_settings_given_by_user,
 )
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
-from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
+from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
@@ -115,7 +115,7 @@ Examples:
 BANK_DEMO_OPTIONS = {"workload", "story", "json"}
 
 
-def run_cli_command(
+def run_store_test(
     context: typer.Context,
     system: SystemOption = DEFAULT_PLAN.system,
     build: BuildOption = DEFAULT_PLAN.build,
@@ -173,7 +173,7 @@ def run_cli_command(
         stop_at_violation=stop_at_violation,
         skip_adapter_check=skip_adapter_check,
     )
-    plan = mark_explicit_fields(
+    plan = record_settings_given_by_user(
         copy_plan_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )
     plan = validate_plan(load_fault_schedule_into_plan(plan, schedule) if schedule else plan)
@@ -241,7 +241,7 @@ def _run_series_and_exit(
     else:
         for record in records:
             print_run_result(record, with_roles=False)
-        print_roles_never_hit(records)
+        print_fault_coverage_gaps(records)
     if outcome == Outcome.VIOLATION and budget_seconds is not None and not (keep_going or json):
         print_plain("To look for further bugs after a violation, add --keep-going.")
     raise typer.Exit(exit_status_for_runs(records))

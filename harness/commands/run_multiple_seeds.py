@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.fork_server_client import FORK_SERVER
@@ -60,6 +60,6 @@ def group_violations(results: Sequence[RunResult]) -> dict[str, list[int]]:
     """Returns which runs had which type of violation, such as {"stale-read/follower": [1, 4]}. Runs count from 1."""
     groups: dict[str, list[int]] = {}
     for number, result in enumerate(results, 1):
-        for signature in violation_signatures(result.findings):
+        for signature in compute_violation_signatures(result.findings):
             groups.setdefault(signature, []).append(number)
     return groups

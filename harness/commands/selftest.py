@@ -11,5 +11,5 @@ HELP = "Run the tests of Splitbrain itself; needs a clone. The arguments are pas
 CONTEXT_SETTINGS = {"ignore_unknown_options": True, "allow_extra_args": True}
 
 
-def run_cli_command() -> None:
+def run_project_tests() -> None:
     raise UsageError("the tests are not installed: run ./splitbrain selftest in a clone of the repository")

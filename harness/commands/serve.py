@@ -25,7 +25,7 @@ Examples:
 """
 
 
-def run_cli_command(
+def serve_results_over_http(
     out: ResultsOption = "results",
     host: Annotated[str, typer.Option(help="The address to listen on.")] = "127.0.0.1",
     port: Annotated[int, typer.Option(min=0, max=65535, help="The port to listen on. 0 means any free port.")] = 8800,

@@ -8,7 +8,7 @@ from pathlib import Path
 from rich.markup import escape
 from rich.table import Column, Table
 
-from splitbrain.harness.analysis.fault_counts_per_node_role import describe_roles_never_hit
+from splitbrain.harness.analysis.fault_counts_per_node_role import describe_roles_missed_by_faults
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
@@ -21,6 +21,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_verdict,
 )
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.correctness_rule_descriptions import find_violated_rule
 from splitbrain.harness.reports.counterexample import (
     CounterexampleRow,
     build_counterexample_table_rows,
@@ -28,7 +29,6 @@ from splitbrain.harness.reports.counterexample import (
 )
 from splitbrain.harness.reports.fault_coverage_text import summarize_faults_tried_so_far
 from splitbrain.harness.reports.outcome_explanation import explain_outcome, get_recorded_run_outcome
-from splitbrain.harness.reports.rule_descriptions import find_violated_rule
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.violation_causes import explain_violation_causes
 from splitbrain.harness.run_dir import find_run_folder, relative_to_cwd
@@ -50,7 +50,9 @@ Examples:
 MAX_PRINTED_OPERATIONS = 12
 
 
-def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False) -> None:
+def print_saved_run_summary(
+    run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False
+) -> None:
     folder = find_run_folder(Path(out), run)
     try:
         files = read_run(folder)
@@ -80,7 +82,7 @@ def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results",
         print_lines_with_label("the rule", f"{rule.statement} ({rule.source})")
     print_client_errors(files.client_errors, outcome)
     if outcome == Outcome.PASS:
-        print_lines_with_label("never hit", *describe_roles_never_hit(files.metadata.get("faults_by_role", {})))
+        print_lines_with_label("never hit", *describe_roles_missed_by_faults(files.metadata.get("faults_by_role", {})))
     if coverage := files.coverage:
         print_lines_with_label("coverage", *summarize_faults_tried_so_far(coverage))
     _print_counterexample(build_counterexample_table_rows(files))

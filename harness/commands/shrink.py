@@ -11,7 +11,7 @@ from typing import Annotated, NoReturn
 import msgspec
 import typer
 
-from splitbrain.harness.commands.budget_option import parse_budget_seconds
+from splitbrain.harness.commands.parse_time_budget import parse_budget_seconds
 from splitbrain.harness.commands.terminal_output import (
     EXIT_INTERRUPTED,
     FailingRunArgument,
@@ -23,8 +23,11 @@ from splitbrain.harness.driver.scenario import encode_scenario
 from splitbrain.harness.failures.bug_report import adapter_folder, write_bug_report
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, ReplaySource, load_replay_source
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.shrink_real import find_or_reproduce_failed_run, shrink_real_run
-from splitbrain.harness.failures.shrink_sim import ShrinkResult, shrink_simulated_run
+from splitbrain.harness.failures.shrink_real_cluster_failure import (
+    find_or_reproduce_failed_run,
+    shrink_real_cluster_run,
+)
+from splitbrain.harness.failures.shrink_simulated_failure import ShrinkResult, shrink_simulated_run
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
 from splitbrain.harness.run_dir import require_writable_results_dir
 from splitbrain.harness.util.errors import UsageError
@@ -59,7 +62,7 @@ DEFAULT_REAL_BUDGET_SECONDS = 600.0
 DEFAULT_SIMULATED_BUDGET_SECONDS = 120.0
 
 
-def run_cli_command(
+def shrink_failing_run(
     run: FailingRunArgument,
     out: Annotated[
         str,
@@ -123,7 +126,7 @@ def write_bug_report_and_exit(
         periods = (plan.baseline_ns, plan.faults_end_ns, plan.faults_end_ns)
         scenario = replace_scenario_fields(scenario, operations=None, periods=periods)
     scratch_folder = results.absolute() / f"shrink-{os.getpid()}"
-    result, example_run = shrink_real_run(
+    result, example_run = shrink_real_cluster_run(
         scenario, failed_run, scratch_folder, budget_seconds, make_progress_reporter(), only_measure=only_measure
     )
     folder = write_bug_report(result.scenario, example_run, Path(out) if out else None)

@@ -42,7 +42,9 @@ FailingRunArgument = Annotated[
 
 def print_json(value: object) -> None:
     """Writes a value to standard output as JSON."""
-    text = terminal_escaping.escape_json_controls(msgspec.json.format(msgspec.json.encode(value), indent=2).decode())
+    text = terminal_escaping.escape_json_control_characters(
+        msgspec.json.format(msgspec.json.encode(value), indent=2).decode()
+    )
     # GitHub Actions would interpret "##[" in the output as a command. So the second "#" is written as a JSON escape,
     # which a JSON parser turns back into "#".
     text = text.replace("##[", "#\\u0023[")

@@ -64,7 +64,7 @@ Examples:
 """
 
 
-def run_cli_command(
+def list_or_mark_campaign_failures(
     campaign: Annotated[
         str, typer.Argument(metavar="CAMPAIGN", help="The name or folder of a campaign. Default: the latest one.")
     ] = "",

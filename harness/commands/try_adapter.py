@@ -42,7 +42,7 @@ EXIT_ADAPTER_WRONG = 4
 NODE_COUNT_HINT = "the check ended early. If the store needs a different number of nodes, pass --nodes"
 
 
-def run_cli_command(
+def check_adapter_conformance(
     context: typer.Context,
     system: Annotated[
         str, typer.Argument(metavar="ADAPTER", help="The file of your adapter, or a name from `list systems`.")

@@ -31,7 +31,9 @@ Examples:
 """
 
 
-def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False) -> None:
+def write_run_visualisation(
+    run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False
+) -> None:
     folder = find_run_folder(Path(out), run)
     page = folder / VISUALISER_FILE
     if page.is_file() and not any(folder.glob("nodes/*/*")):

@@ -32,7 +32,7 @@ Examples:
 DEFAULT_SCHEDULER_PORT = 8786
 
 
-def run_cli_command(
+def serve_remote_campaign_jobs(
     address: Annotated[str, typer.Argument(metavar="ADDRESS", help="The address of the scheduler.")] = "",
     scheduler: Annotated[
         bool, typer.Option("--scheduler", help="Start the scheduler here instead of a worker.")

@@ -17,7 +17,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose.plan_mounts import PlannedMount, Storage, plan_mounts
 from splitbrain.harness.compose.project_containers import Deployment, Instance
 from splitbrain.harness.compose.project_model import FileDefinition, FileReference
-from splitbrain.harness.containers.docker_engine import Engine, labels_for_run, remove_container
+from splitbrain.harness.containers.docker_engine import Engine, make_docker_labels_for_run, remove_container
 
 MAX_COPIED_BYTES = 2_000_000_000
 DEFAULT_FILE_MODE = 0o444
@@ -162,7 +162,7 @@ class RunMounts:
             container = engine.api.create_container(
                 self._deployment.images[instance.service].image.id,
                 entrypoint=["never-started"],
-                labels=labels_for_run(run_id),
+                labels=make_docker_labels_for_run(run_id),
                 host_config=engine.api.create_host_config(mounts=volumes, network_mode="none", userns_mode="host"),
             )
             remove_container(engine, container["Id"])
@@ -178,7 +178,7 @@ def chown_folders_to_current_user(engine: Engine, python_image: str, run_id: str
         python_image,
         entrypoint=["python3", "-c", CHOWN_SCRIPT, str(os.getuid()), str(os.getgid())],
         user="0:0",
-        labels=labels_for_run(run_id),
+        labels=make_docker_labels_for_run(run_id),
         host_config=engine.api.create_host_config(
             mounts=mounts, network_mode="none", userns_mode="host", security_opt=["label=disable"]
         ),

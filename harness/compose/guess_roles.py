@@ -65,7 +65,7 @@ class RoleGuess(msgspec.Struct, frozen=True):
     expects_restart: bool = False
 
 
-def guess_dashboards(project: Project) -> list[str]:
+def guess_monitoring_and_admin_services(project: Project) -> list[str]:
     """Returns the monitoring and admin services, such as Grafana, unless another service depends on them."""
     candidates = [name for name, service in project.services.items() if DASHBOARD.search(f"{name} {service.image}")]
     needed = {

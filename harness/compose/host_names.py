@@ -54,7 +54,7 @@ def list_hosts_entries(deployment: Deployment, addresses: Mapping[Instance, str]
     ]
 
 
-def list_links_and_extra_hosts(
+def list_service_specific_hosts_entries(
     deployment: Deployment, service: Service, addresses: Mapping[Instance, str]
 ) -> Iterator[tuple[str, str]]:
     """Yields (name, address) for the names that only this service knows: its `links` and `extra_hosts`."""
@@ -100,18 +100,20 @@ def replace_addresses(text: str, replacements: Mapping[str, str]) -> str:
     return IPV4_ADDRESS.sub(lambda match: replacements.get(match[0], match[0]), text)
 
 
-def list_fixed_addresses(project: Project) -> set[str]:
+def list_static_ips(project: Project) -> set[str]:
     services = project.services.values()
     return {attachment.ipv4_address for service in services for attachment in service.network_attachments} - {""}
 
 
-def find_fixed_addresses_in_files(project: Project, service: Service, compose_files: Collection[Path]) -> Iterator[str]:
+def find_static_ips_in_mounted_files(
+    project: Project, service: Service, compose_files: Collection[Path]
+) -> Iterator[str]:
     """Yields an error message for each mounted file that contains a container's fixed `ipv4_address`.
 
     Containers get different addresses in a run. Splitbrain does not edit the user's files, so the address in such a
     file would be wrong.
     """
-    fixed_addresses = list_fixed_addresses(project)
+    fixed_addresses = list_static_ips(project)
     for path in list_mounted_files(project, service):
         if path in compose_files or path.name == ".env" or path.stat().st_size > MAX_SEARCHED_FILE_BYTES:
             continue

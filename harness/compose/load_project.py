@@ -12,7 +12,7 @@ from splitbrain.harness.compose.docker_compose_cli import (
     read_compose_env_variable,
     resolve_compose_file,
 )
-from splitbrain.harness.compose.host_names import find_fixed_addresses_in_files, list_fixed_addresses
+from splitbrain.harness.compose.host_names import find_static_ips_in_mounted_files, list_static_ips
 from splitbrain.harness.compose.project_model import FileDefinition, Project, Service
 from splitbrain.harness.compose.unsupported_keys import find_unsupported_keys
 from splitbrain.harness.util.errors import UsageError, require_known_name
@@ -66,10 +66,10 @@ def load_project(source: ComposeSource, skipped: Collection[str] = ()) -> Loaded
     )
     notes += unsupported.notes
     errors_by_service = dict(unsupported.errors_by_service)
-    if list_fixed_addresses(project):
+    if list_static_ips(project):
         notes.append("each run has other addresses, which replace `ipv4_address` in commands and variables")
         for name, service in project.services.items():
-            for problem in find_fixed_addresses_in_files(project, service, source.files):
+            for problem in find_static_ips_in_mounted_files(project, service, source.files):
                 errors_by_service.setdefault(name, []).append(problem)
     return LoadedProject(source, project, notes, errors_by_service)
 

@@ -14,7 +14,7 @@ from splitbrain.harness.compose.host_names import (
     choose_hostname,
     list_host_names,
     list_hosts_entries,
-    list_links_and_extra_hosts,
+    list_service_specific_hosts_entries,
     map_static_ips_to_assigned_ips,
     replace_addresses,
 )
@@ -110,7 +110,7 @@ class ServiceTranslator:
         return replace_addresses(text, self._address_replacements)
 
     def _translate_name_resolution(self, service: Service) -> dict[str, Any]:
-        private_entries = list_links_and_extra_hosts(self._deployment, service, self.addresses)
+        private_entries = list_service_specific_hosts_entries(self._deployment, service, self.addresses)
         entries = [*private_entries, *self.hosts_entries, *self._other_hosts.items()]
         is_isolated = not service.dns
         return {

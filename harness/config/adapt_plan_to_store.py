@@ -22,13 +22,13 @@ from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     NODE_KILLING_TYPES,
     SCHEDULABLE_TYPES,
-    all_variants_of,
     expand_short_fault_name,
+    list_all_fault_variants,
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.compound.catalog import (
-    compound_faults_needing_leader,
     expand_compound_fault_name,
+    list_compound_faults_needing_leader,
 )
 from splitbrain.harness.faults.disk_errors import DISK
 from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target, has_target_role_or_node
@@ -172,7 +172,7 @@ def _require_faults_fit_nodes(plan: Plan, faults: Sequence[str], capabilities: A
         fault_type, colon, rest = name.partition(":")
         if fault_type not in (*SCHEDULABLE_TYPES, *plan.custom_faults):
             continue
-        if plan.roles or (colon and rest not in all_variants_of(fault_type)):
+        if plan.roles or (colon and rest not in list_all_fault_variants(fault_type)):
             expand_fault_name_per_target(name, topology)
             _require_adapter_supports_fault(plan, name, capabilities)
 
@@ -261,7 +261,7 @@ def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: A
 
     Raises `UsageError` if a requested fault needs a leader and the store has none.
     """
-    if not capabilities.has_leader and (names := compound_faults_needing_leader(faults)):
+    if not capabilities.has_leader and (names := list_compound_faults_needing_leader(faults)):
         raise UsageError(
             f"the adapter of {plan.system} has no method `is_leader`, which {join_with_and(names)} faults need"
         )

@@ -6,7 +6,7 @@ import resource
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.process.fd_limit import raise_file_limit
+from splitbrain.harness.process.fd_limit import raise_open_file_limit
 from splitbrain.harness.util.text import format_count
 
 # Every process needs some descriptors for libraries, pipes and logs.
@@ -19,7 +19,7 @@ def require_file_descriptors(plan: Plan) -> None:
     """Increases this process's limit on open files. Raises `ClusterError` if the limit is still too low for the run."""
     if plan.cluster == "sim":
         return
-    raise_file_limit()
+    raise_open_file_limit()
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = _estimate_needed_descriptors(plan)
     if limit != resource.RLIM_INFINITY and limit < needed:

@@ -7,7 +7,7 @@ from random import Random
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import FAULT_NAMES_BY_KIND
-from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, all_variants_of, expand_short_fault_name
+from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, expand_short_fault_name, list_all_fault_variants
 from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target
 from splitbrain.harness.faults.schedule_targeted_faults import build_scheduling_rules_for_fault_type
 from splitbrain.harness.topology import Topology
@@ -29,7 +29,7 @@ def build_fault_from_name(
     if fault_type not in fault_types:
         qualified_names = " or ".join(FAULT_NAMES_BY_KIND[fault_type])
         raise UsageError(f"several fault types have the kind {name!r}: choose {qualified_names}")
-    if rest and rest not in all_variants_of(fault_type):
+    if rest and rest not in list_all_fault_variants(fault_type):
         expand_fault_name_per_target(full_name, topology)
     policy = build_scheduling_rules_for_fault_type(fault_type, [full_name], topology)
     nodes = topology.node_ids

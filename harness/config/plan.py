@@ -13,7 +13,7 @@ from splitbrain.harness.config.node_counts import NodeCounts
 from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file, workload_source_file
 from splitbrain.harness.faults.catalog import (
     SCHEDULABLE_TYPES,
-    all_variants_of,
+    list_all_fault_variants,
 )
 from splitbrain.harness.topology import RoleLayout, Topology, generate_node_names, make_uniform_topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
@@ -30,9 +30,9 @@ CHAOS = "chaos"
 FIELDS_DRAWN_BY_CHAOS = ("nodes", "seconds", "rate", "concurrency")
 # Maps each short fault name, such as "isolate", to its full names, such as "partition:isolate".
 FAULT_NAMES_BY_KIND = {
-    kind: [f"{fault_type}:{kind}" for fault_type in SCHEDULABLE_TYPES if kind in all_variants_of(fault_type)]
+    kind: [f"{fault_type}:{kind}" for fault_type in SCHEDULABLE_TYPES if kind in list_all_fault_variants(fault_type)]
     for owning_type in SCHEDULABLE_TYPES
-    for kind in all_variants_of(owning_type)
+    for kind in list_all_fault_variants(owning_type)
 }
 
 MIN_RUN_SECONDS = 10.0
@@ -256,7 +256,7 @@ def parse_seed_range(text: str, option: str = "--seeds") -> range:
     return range(int(first), int(last) + 1)
 
 
-def mark_explicit_fields(plan: Plan, fields_set_by_user: Collection[str]) -> Plan:
+def record_settings_given_by_user(plan: Plan, fields_set_by_user: Collection[str]) -> Plan:
     """Records which settings the user has given explicitly, so that they are kept even if they equal their defaults.
 
     Other settings may still change: `--faults chaos` chooses the number of nodes and the load at random, and the

@@ -34,7 +34,7 @@ from splitbrain.harness.faults.catalog import (
     SCHEDULABLE_TYPES,
     SIM_CHAOS_TYPES,
     TIMED_SIM_CHAOS_TYPES,
-    all_variants_of,
+    list_all_fault_variants,
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.crash import CRASH
@@ -137,7 +137,7 @@ def _validate_named_faults(plan: Plan) -> None:
             continue
         if colon:
             require_known_name("fault", fault_type, SCHEDULABLE_TYPES)
-            if kind not in all_variants_of(fault_type):
+            if kind not in list_all_fault_variants(fault_type):
                 _validate_aimed_fault(plan, name)
             continue
         require_known_name("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
@@ -192,7 +192,9 @@ def _validate_chaos_faults(plan: Plan) -> None:
         is_exclusion = name.startswith("-") and name[1:] in drawn_types
         fault_type, _, rest = name.partition(":")
         may_be_aimed = (
-            plan.cluster != "sim" and fault_type in drawn_types and rest not in {"", *all_variants_of(fault_type)}
+            plan.cluster != "sim"
+            and fault_type in drawn_types
+            and rest not in {"", *list_all_fault_variants(fault_type)}
         )
         if may_be_aimed:
             _validate_aimed_fault(plan, name)

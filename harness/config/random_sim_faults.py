@@ -52,7 +52,7 @@ FOLLOW_UP_PROBABILITY = 0.2
 KILL_THEN_POWER_CUT_PROBABILITY = 0.15
 
 
-def last_fault_end_ns(run_seconds: float) -> int:
+def compute_fault_end_deadline_ns(run_seconds: float) -> int:
     """Returns the time by which all faults must have ended in a run of this length."""
     return round(run_seconds * SECOND - FAULT_FREE_END_NS)
 
@@ -137,7 +137,7 @@ def draw_event_triggered_faults(
     follow_up_delay_ns = rng.choice(FOLLOW_UP_DELAYS_NS)
     follow_up_duration_ns = rng.choice(FAULT_DURATIONS_NS)
 
-    deadline_ns = last_fault_end_ns(run_seconds)
+    deadline_ns = compute_fault_end_deadline_ns(run_seconds)
     sampler = TRIGGERED_FAULT_SAMPLERS.get(sampler_name) or partial(_sample_fault_of_type, sampler_name)
     faults = []
     for number in range(1, FAULTS_PER_SERIES + 1):
@@ -199,7 +199,7 @@ def draw_background_packet_faults(rng: Random, node_ids: NodeIds, run_seconds: f
         return []
     parameters = {"order": node_ids, **rates}
     # The bad network is modelled as a fault, so that it ends with the other faults and the cluster can recover.
-    return [Fault("rough", "packets", "packets", ("all",), parameters, 0, last_fault_end_ns(run_seconds))]
+    return [Fault("rough", "packets", "packets", ("all",), parameters, 0, compute_fault_end_deadline_ns(run_seconds))]
 
 
 def draw_timed_faults(

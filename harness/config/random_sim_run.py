@@ -33,11 +33,11 @@ from splitbrain.harness.config.random_sim_environment import (
 from splitbrain.harness.config.random_sim_faults import (
     FAULTS_PER_SERIES,
     TRIGGER_EVENT_STRIDES,
+    compute_fault_end_deadline_ns,
     draw_background_packet_faults,
     draw_event_triggered_faults,
     draw_faults_forcing_snapshot_install,
     draw_timed_faults,
-    last_fault_end_ns,
 )
 from splitbrain.harness.faults.catalog import FAULT_TYPES, TIMED_SIM_CHAOS_TYPES
 from splitbrain.harness.faults.fault_type import shuffled_copy
@@ -217,7 +217,7 @@ def _draw_lying_disk_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     """
     chaos = _draw_storm_run(rng, overrides)
     node_ids = _make_node_ids(chaos.nodes)
-    end_ns = last_fault_end_ns(chaos.seconds)
+    end_ns = compute_fault_end_deadline_ns(chaos.seconds)
     lying_node = rng.choice(node_ids)
     faults = [Fault("lie", LYING_FSYNC.name, LYING_FSYNC.name, (lying_node,), {"order": node_ids}, 0, end_ns)]
     for number in range(1, FAULTS_PER_SERIES + 1):
@@ -286,7 +286,7 @@ def _adapt_faults_to_leases(rng: Random, chaos: ChaosConfig, lease_drift: int) -
     Lease bugs show when a leader is replaced soon after its last heartbeat, so faults that cause this are added too.
     """
     node_ids = _make_node_ids(chaos.nodes)
-    end_ns = last_fault_end_ns(chaos.seconds)
+    end_ns = compute_fault_end_deadline_ns(chaos.seconds)
     faults = [fault for fault in chaos.faults if fault.family != "clock"]
     for node in node_ids:
         if rng.random() < CLOCK_RATE_FAULT_PROBABILITY:

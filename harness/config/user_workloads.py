@@ -92,7 +92,7 @@ def workload_source_file(name: str) -> str | None:
     return _source_files_by_workload.get(name)
 
 
-def locate_error_in_files(files: Collection[str], error: BaseException) -> str | None:
+def find_traceback_location_in_files(files: Collection[str], error: BaseException) -> str | None:
     """Returns the innermost traceback location that lies in one of these files, or None if there is none."""
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename in files]
     if not frames:

@@ -37,7 +37,7 @@ def read_image_environment(engine: Engine, image_id: str) -> dict[str, str]:
     return {name: value for name, _, value in (assignment.partition("=") for assignment in assignments)}
 
 
-def build_container_launch(
+def build_container_launch_settings(
     command: Sequence[str],
     environment: Mapping[str, str],
     *,

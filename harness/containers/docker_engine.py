@@ -102,7 +102,7 @@ def format_engine_error(error: Exception) -> str:
     return message.splitlines()[-1]
 
 
-def labels_for_run(run: str) -> dict[str, str]:
+def make_docker_labels_for_run(run: str) -> dict[str, str]:
     """Returns the labels for a container or network that this process creates for `run`."""
     return {LABEL_RUN: run, LABEL_OWNER: format_owner_process_label(os.getpid()), LABEL_MACHINE: pid_namespace_id()}
 
@@ -210,7 +210,7 @@ def create_network(engine: Engine, run: str) -> DockerNetwork:
                 driver="bridge",
                 options={"com.docker.network.bridge.name": interface},
                 ipam=IPAMConfig(pool_configs=[IPAMPool(subnet=str(subnet), gateway=str(subnet[1]))]),
-                labels=labels_for_run(run),
+                labels=make_docker_labels_for_run(run),
                 check_duplicate=True,
             )
         except APIError as error:
@@ -255,7 +255,7 @@ def start_idle_container_to_keep_bridge(engine: Engine, image: str, run: str, ne
         image,
         entrypoint=["sleep", "infinity"],
         name=f"{NAME_PREFIX}{run}-bridge",
-        labels=labels_for_run(run),
+        labels=make_docker_labels_for_run(run),
         network=network.name,
         cap_drop=["ALL"],
     )

@@ -17,7 +17,12 @@ from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.debian_rootfs import ROOTFS_RECIPE, build_rootfs
-from splitbrain.harness.containers.docker_engine import Engine, format_engine_error, labels_for_run, remove_container
+from splitbrain.harness.containers.docker_engine import (
+    Engine,
+    format_engine_error,
+    make_docker_labels_for_run,
+    remove_container,
+)
 
 ANSI_COLOUR_CODE = re.compile(r"\x1b\[[0-9;]*m")
 BUILD_PROGRESS_PREFIXES = (" --->", "Step ", "Removing ")
@@ -64,7 +69,7 @@ def run_in_image(
     container = engine.containers.create(
         image,
         list(arguments),
-        labels=labels_for_run(f"ask-{secrets.token_hex(4)}"),
+        labels=make_docker_labels_for_run(f"ask-{secrets.token_hex(4)}"),
         network_mode="none",
         cap_drop=["ALL"],
         **overrides,
@@ -82,20 +87,20 @@ def get_docker_cpu_architecture(engine: Engine) -> str:
     return str(engine.version()["Arch"])
 
 
-def package_image_tag(repository: str, packages: Sequence[str]) -> str:
-    """Returns the tag under which `ensure_package_image` stores the image of these packages."""
+def compute_image_tag_for_debian_packages(repository: str, packages: Sequence[str]) -> str:
+    """Returns the tag under which `ensure_image_from_debian_packages` stores the image of these packages."""
     digest = hashlib.sha256(f"{ROOTFS_RECIPE} {sorted(packages)}".encode()).hexdigest()
     return f"{repository}:{digest[:12]}"
 
 
-def ensure_package_image(
+def ensure_image_from_debian_packages(
     engine: Engine, repository: str, packages: Sequence[str], report_progress: ProgressReporter
 ) -> str:
     """Builds an image from Debian packages unless the engine has it, and returns its tag.
 
     Raises `ClusterError` if the image cannot be built for this engine.
     """
-    tag = package_image_tag(repository, packages)
+    tag = compute_image_tag_for_debian_packages(repository, packages)
     if has_image(engine, tag):
         return tag
     host_machine = platform.machine()

@@ -29,10 +29,10 @@ from splitbrain.harness.containers.images import (
     MACHINES_BY_DOCKER_ARCHITECTURE,
     ProgressReporter,
     build_image,
-    ensure_package_image,
+    compute_image_tag_for_debian_packages,
+    ensure_image_from_debian_packages,
     get_docker_cpu_architecture,
     has_image,
-    package_image_tag,
 )
 from splitbrain.harness.containers.reproducible_tar import ReproducibleTar
 from splitbrain.harness.set_up_virtualenv import extract_error_line, find_package_installers
@@ -60,7 +60,7 @@ def ensure_node_image(source_root: Path, report_progress: ProgressReporter, engi
     lock_path = source_root / LOCK_FILE
     if not lock_path.is_file():
         lock_path = PROJECT_ROOT / LOCK_FILE
-    requirements = extract_node_requirements(lock_path.read_text(encoding="utf-8"))
+    requirements = extract_pip_requirements_for_node_image(lock_path.read_text(encoding="utf-8"))
     tag = f"{NODE_REPOSITORY}:{hash_image_build_inputs(source_root, requirements)}"
     if has_image(engine, tag):
         return tag
@@ -75,7 +75,7 @@ def ensure_node_image(source_root: Path, report_progress: ProgressReporter, engi
     return tag
 
 
-def extract_node_requirements(lock_text: str) -> str:
+def extract_pip_requirements_for_node_image(lock_text: str) -> str:
     """Returns the entries of a lock file that pin `NODE_LIBRARIES`. Raises `ClusterError` if one is missing."""
     entries = []
     for entry in re.split(r"\n(?=[A-Za-z0-9])", lock_text):
@@ -109,14 +109,14 @@ def _read_node_sources(source_root: Path) -> Iterator[tuple[str, bytes]]:
 
 def _ensure_base_image(engine: Engine, report_progress: ProgressReporter) -> str:
     """Returns the tag of a base image. If the engine has none, pulls one, or else builds one from Debian packages."""
-    for tag in (REGISTRY_BASE_IMAGE, package_image_tag(BASE_REPOSITORY, PYTHON_PACKAGES)):
+    for tag in (REGISTRY_BASE_IMAGE, compute_image_tag_for_debian_packages(BASE_REPOSITORY, PYTHON_PACKAGES)):
         if has_image(engine, tag):
             return tag
     pull_error = _try_pull_image(REGISTRY_BASE_IMAGE)
     if pull_error is None:
         return REGISTRY_BASE_IMAGE
     try:
-        return ensure_package_image(engine, BASE_REPOSITORY, PYTHON_PACKAGES, report_progress)
+        return ensure_image_from_debian_packages(engine, BASE_REPOSITORY, PYTHON_PACKAGES, report_progress)
     except ClusterError as error:
         raise ClusterError(
             f"{REGISTRY_BASE_IMAGE} could not be pulled ({pull_error}), and no base image could be built from Debian"

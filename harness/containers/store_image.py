@@ -22,7 +22,7 @@ from splitbrain.harness.containers.images import (
     Image,
     ProgressReporter,
     build_image,
-    ensure_package_image,
+    ensure_image_from_debian_packages,
     has_image,
     import_rootfs_as_image,
     resolve_image_id,
@@ -85,7 +85,9 @@ def _build_dockerfile_image(dockerfile: Path, report_progress: ProgressReporter,
 def _ensure_store_package_image(packages: Sequence[str], report_progress: ProgressReporter, engine: Engine) -> Image:
     package_list = ", ".join(packages)
     try:
-        tag = ensure_package_image(engine, PACKAGES_REPOSITORY, [*packages, PYTHON_PACKAGE], report_progress)
+        tag = ensure_image_from_debian_packages(
+            engine, PACKAGES_REPOSITORY, [*packages, PYTHON_PACKAGE], report_progress
+        )
     except ClusterError as error:
         raise ClusterError(
             f"no image could be built from the Debian packages {package_list}: {error};"

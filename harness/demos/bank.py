@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS, OPENING_BALANCE
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_with_step_budget, check_workload_history
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_history_with_step_budget, check_workload_history
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.sim.env.environment_parameters import Conditions, DiskConditions
@@ -72,7 +72,7 @@ def run_bank_demo(build: str) -> BankDemoResult:
     recorder, history = _simulate_with_required_leader(build)
     completions = sorted(filter(_is_withdrawal_completion, history), key=lambda event: event["worker"])
     paid = sum(event["value"]["amount"] for event in completions if event["type"] == "ok")
-    verdict = check_workload_history(BANK_WORKLOAD, history, LINEARIZABLE, check_with_step_budget).verdict
+    verdict = check_workload_history(BANK_WORKLOAD, history, LINEARIZABLE, check_history_with_step_budget).verdict
     steps = (
         *_describe_elections_and_requests(recorder),
         *_describe_withdrawal_entries(recorder.entries),

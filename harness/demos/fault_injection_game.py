@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.log_dump import format_command
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_with_step_budget, check_workload_history
+from splitbrain.harness.adapters.builtin.dump_raft_logs import format_log_entry_command
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_history_with_step_budget, check_workload_history
 from splitbrain.harness.cluster import ClusterReport, Completion, Fault, FaultProgress
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.fault_phase import FaultPhase
@@ -128,7 +128,7 @@ class Game:
 
     def check_linearizability(self) -> tuple[str, str]:
         """Returns the checker's verdict on the history so far, and its explanation."""
-        verdict = check_workload_history(WORKLOAD, self._history, LINEARIZABLE, check_with_step_budget)
+        verdict = check_workload_history(WORKLOAD, self._history, LINEARIZABLE, check_history_with_step_budget)
         return verdict.verdict, verdict.explanation or verdict.reason
 
     def _append_to_history(self, op: Op, worker: Worker) -> None:
@@ -199,4 +199,4 @@ class Game:
                 labels_by_term = self._entry_labels.setdefault(index, {})
                 if entry.term in labels_by_term:
                     break
-                labels_by_term[entry.term] = format_command(entry.command)
+                labels_by_term[entry.term] = format_log_entry_command(entry.command)

@@ -102,7 +102,7 @@ def _advance_to_next_event(game: Game) -> list[VisualiserStep]:
     return []
 
 
-def create_play_app(build: str, nodes: int) -> Starlette:
+def create_game_web_app(build: str, nodes: int) -> Starlette:
     """Returns the web application. Raises `ClusterError` if the simulator cannot run the build."""
     sessions = GameSessions(build, nodes)
 

@@ -14,13 +14,13 @@ from random import Random
 
 import msgspec
 
-from splitbrain.harness.disk.data_folder_copy import DataFolderCopy
+from splitbrain.harness.disk.data_folder_backup import DataFolderCopy
 from splitbrain.harness.disk.file_damage import (
     DamageKind,
     FileDamage,
-    count_data_bytes,
+    count_nonzero_bytes,
     find_nonzero_byte_at_fraction,
-    has_data,
+    has_nonzero_bytes,
     iter_changed_block_offsets,
     plan_bit_flip,
     plan_reverting_block_to_old_data,
@@ -103,7 +103,7 @@ class DamageChooser(msgspec.Struct, frozen=True):
         """
         if request.kind is DamageKind.OLD_BLOCK:
             return self._choose_among(request, lambda path: bool(self._list_changed_blocks(path)))
-        return self._choose_among(request, has_data)
+        return self._choose_among(request, has_nonzero_bytes)
 
     def choose_flip_before_tail(self, request: DamageRequest) -> ChosenDamage | None:
         """Plans a bit flip in the first half of a large file. Returns None if all files are too small.
@@ -153,4 +153,4 @@ class DamageChooser(msgspec.Struct, frozen=True):
 
 
 def _is_large(path: Path) -> bool:
-    return count_data_bytes(path) >= LARGE_FILE_BYTES
+    return count_nonzero_bytes(path) >= LARGE_FILE_BYTES

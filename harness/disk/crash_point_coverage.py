@@ -130,7 +130,7 @@ FAILING_PHASE_WEIGHT_FACTOR = 8
 SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH = 3
 
 
-def syscall_of_crash_point(point: str) -> str:
+def parse_syscall_from_crash_point(point: str) -> str:
     """Returns the system call of a crash point, for example "sync" for `sync wal/*.wal`."""
     return point.partition(" ")[0]
 
@@ -218,7 +218,7 @@ class PhaseRecord(msgspec.Struct):
         scratch_points = set()
         for point, record in self.points.items():
             create_point = point.replace("unlink", "create", 1)
-            if syscall_of_crash_point(point) == "unlink" and record.previous_point == create_point:
+            if parse_syscall_from_crash_point(point) == "unlink" and record.previous_point == create_point:
                 scratch_points |= {create_point, point}
         return scratch_points
 
@@ -232,7 +232,7 @@ class PhaseRecord(msgspec.Struct):
     def count_selection(self, attempt: CrashAttempt) -> None:
         """Counts one crash attempt in this phase, such as restarting. Phases with few attempts are chosen first."""
         fault_kind = parse_fault_kind_from_crash_method(attempt.method)
-        if any(syscall_of_crash_point(point) == WRITE_CALL for point in attempt.seen):
+        if any(parse_syscall_from_crash_point(point) == WRITE_CALL for point in attempt.seen):
             fault_kind = WRITE_CALL
         selections = 1 if attempt.fired_at else SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH
         self.selection_counts[fault_kind] = self.selection_counts.get(fault_kind, 0) + selections
@@ -353,7 +353,7 @@ class CrashChoice(msgspec.Struct, frozen=True):
         """
         if point in self.avoid:
             return None
-        return self.methods.get(point) or self.methods.get(syscall_of_crash_point(point))
+        return self.methods.get(point) or self.methods.get(parse_syscall_from_crash_point(point))
 
 
 def choose_crash_at_next_syscall(phase: NodePhase, methods: Sequence[str]) -> CrashChoice:
@@ -437,7 +437,7 @@ class CrashCoverage:
         known_points = self._phase_record(phase).points
         inherited_points = self._find_inherited_points(phase)
         all_points = (*known_points, *sorted(inherited_points))
-        candidates = [point for point in all_points if syscall_of_crash_point(point) in call_kinds]
+        candidates = [point for point in all_points if parse_syscall_from_crash_point(point) in call_kinds]
         extra_costs = self._record.violation_costs(phase)
         for point in inherited_points.intersection(candidates):
             extra_costs[point] += INHERITED_POINT_COST
@@ -536,7 +536,11 @@ def _find_cheapest_method(
     tries = record.tries if record else {}
 
     def price_method(method: str) -> PricedMethod:
-        cost = METHOD_COSTS[method][syscall_of_crash_point(point)] + extra_cost + REPEAT_COST * tries.get(method, 0)
+        cost = (
+            METHOD_COSTS[method][parse_syscall_from_crash_point(point)]
+            + extra_cost
+            + REPEAT_COST * tries.get(method, 0)
+        )
         if any(other != method and parse_fault_kind_from_crash_method(other) in KILLING_FAULT_KINDS for other in tries):
             cost += OTHER_METHOD_TRIED_COST
         return PricedMethod(method, cost)

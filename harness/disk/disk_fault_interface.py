@@ -12,8 +12,8 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.harness.disk.crash_point_coverage import syscall_of_crash_point
-from splitbrain.harness.util.thread_safe_structs import make_struct_decoding_thread_safe
+from splitbrain.harness.disk.crash_point_coverage import parse_syscall_from_crash_point
+from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
 
 
 class SyncFault(msgspec.Struct, frozen=True):
@@ -65,7 +65,7 @@ class TrapSpec(msgspec.Struct, frozen=True):
             return None
         if point in self.avoid or self.only not in {None, point}:
             return None
-        return self.modes.get(point) or self.modes.get(syscall_of_crash_point(point)) or self.mode
+        return self.modes.get(point) or self.modes.get(parse_syscall_from_crash_point(point)) or self.mode
 
 
 def crash_point_matches_glob(point: str, pattern: str) -> bool:

@@ -111,11 +111,11 @@ def iter_changed_block_offsets(path: Path, earlier_copy: Path) -> Iterator[int]:
             yield offset
 
 
-def has_data(path: Path) -> bool:
+def has_nonzero_bytes(path: Path) -> bool:
     return any(True for _ in _iter_blocks_with_data(path))
 
 
-def count_data_bytes(path: Path) -> int:
+def count_nonzero_bytes(path: Path) -> int:
     """Returns the number of bytes in the file that are not zero."""
     return sum(len(block) - block.count(0) for _, block in _iter_blocks_with_data(path))
 
@@ -125,7 +125,7 @@ def find_nonzero_byte_at_fraction(path: Path, fraction: float) -> int:
 
     Only nonzero bytes are counted. For example, a `fraction` of 0.5 gives the middle one of them.
     """
-    total = count_data_bytes(path)
+    total = count_nonzero_bytes(path)
     bytes_to_skip = min(int(fraction * total), total - 1)
     for offset, block in _iter_blocks_with_data(path):
         data_byte_count = len(block) - block.count(0)

@@ -28,7 +28,7 @@ from splitbrain.harness.disk.sync_syscalls import OPEN_SYSCALLS, SyncEffect, fin
 from splitbrain.harness.disk.syscall_arguments import build_proc_fd_path
 from splitbrain.harness.disk.track_synced_data import DurableState, PowerCutLosses
 from splitbrain.harness.process.event_loop import EventLoop, Timer
-from splitbrain.harness.process.fd_limit import raise_file_limit
+from splitbrain.harness.process.fd_limit import raise_open_file_limit
 from splitbrain.harness.process.rpc_server import STATUS_REPLY_ID, RpcCall, RpcReply, RpcServer
 from splitbrain.harness.process.seccomp import WRITE_SYSCALLS, SeccompListener, SystemCall
 
@@ -335,5 +335,5 @@ class DiskDaemon(RpcServer):
 
 def main() -> None:
     # The daemon keeps every file of the node open, which may exceed the default descriptor limit.
-    raise_file_limit()
+    raise_open_file_limit()
     DiskDaemon(socket.socket(fileno=os.dup(0))).serve_until_disconnected()

@@ -35,7 +35,7 @@ from splitbrain.harness.disk.durable_directory_entries import (
 )
 from splitbrain.harness.disk.sparse_files import BLOCK_BYTES
 from splitbrain.harness.disk.synced_file_copy import DurableFile
-from splitbrain.harness.util.files import format_path_as_text
+from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.units import MILLISECOND
 
 # Two changes of a directory within this time may get the same modification time.
@@ -301,7 +301,9 @@ class DurableState:
             lost_block_count=sum(lost_block_counts),
             sync_count=self._sync_count,
             reverted_name_count=len({path for path, _ in links_before ^ links_after}),
-            damaged_paths=[format_path_as_text(str(path)) for path in dict.fromkeys(damaged_paths)][:MAX_LOST_PATHS],
+            damaged_paths=[format_path_as_valid_unicode(str(path)) for path in dict.fromkeys(damaged_paths)][
+                :MAX_LOST_PATHS
+            ],
         )
 
     def _choose_journaled_names(self, rng: Random | None) -> FileTree:

@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import corrupted_nodes
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import find_corrupted_nodes
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.poll_cluster_events import poll_cluster, wait_before_retry
 from splitbrain.harness.driver.submit_client_operations import invoke_operation
@@ -35,7 +35,7 @@ def await_watchers(loop: LoopState) -> None:
         return
     loop.progress.print_message("waiting until all watchers have received the last change")
     worker_by_node = {loop.home_node_of(worker): worker for worker in loop.workers}
-    damaged_nodes = corrupted_nodes(log)
+    damaged_nodes = find_corrupted_nodes(log)
     # Test the healthy nodes first, and nodes with damaged files last. The loop below stops as soon as one watch is
     # stuck, which is likely on a damaged node.
     nodes = sorted(loop.nodes_expected_to_serve(), key=lambda node: node in damaged_nodes)
@@ -53,7 +53,7 @@ def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
     If its watch requests keep failing, the node that serves them is recorded as unresponsive.
     """
     result = _run_watch(loop, worker, op, round(OLD_STREAM_TIMEOUT_NS * loop.log.time_scale))
-    is_damaged = loop.home_node_of(worker) in corrupted_nodes(loop.log)
+    is_damaged = loop.home_node_of(worker) in find_corrupted_nodes(loop.log)
     deadline_ns = loop.new_recovery_deadline()
     while result is None or result["next"] <= op.value["until"]:
         if loop.log.has_node_failure:

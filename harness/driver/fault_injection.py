@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import msgspec
 
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import describe_file_damage, is_file_damage
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import describe_file_damage, is_file_damage_event
 from splitbrain.harness.analysis.run_log import describe_fault_with_actual_target, has_live_leader
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, parse_fault_type_from_name
-from splitbrain.harness.faults.schedule import generate_extra_fault, update_fault_parameters
+from splitbrain.harness.faults.schedule import generate_extra_fault_for_coverage, update_fault_parameters
 from splitbrain.harness.faults.schedule_targeted_faults import build_scheduling_rules_for_fault_type
 from splitbrain.harness.faults.triggers import EndFault, FaultScheduler, MissedFault, SchedulerAction, StartFault
 
@@ -48,7 +48,7 @@ def end_or_cancel_remaining_faults(loop: LoopState) -> None:
         _apply_scheduler_action(loop, action, loop.elapsed_ns())
 
 
-def start_extra_fault_in_extended_run(loop: LoopState, name: str) -> None:
+def inject_extra_fault_for_coverage(loop: LoopState, name: str) -> None:
     """Starts one more fault now, in a run that has been extended because it has tested too little.
 
     `name` is either a fault type such as `kill`, or a type with a role such as `kill:cache`. For a plain type, the
@@ -62,7 +62,9 @@ def start_extra_fault_in_extended_run(loop: LoopState, name: str) -> None:
     policy = build_scheduling_rules_for_fault_type(
         fault_type, plan.faults if name == fault_type else [name], plan.topology
     )
-    fault = generate_extra_fault(plan.seed, fault_type, policy, number, plan.node_ids, now_ns, log.time_scale)
+    fault = generate_extra_fault_for_coverage(
+        plan.seed, fault_type, policy, number, plan.node_ids, now_ns, log.time_scale
+    )
     if isinstance(fault.until, int) and now_ns + fault.until < 2 * loop.latest_end_ns:
         fault = msgspec.structs.replace(fault, until=min(fault.until, loop.latest_end_ns))
         log.schedule = (*log.schedule, fault)
@@ -126,7 +128,7 @@ def record_fault_phase_change(loop: LoopState, step: FaultProgress) -> None:
         # A replay must repeat the fault's choices, such as the system call at which it killed a node.
         loop.log.schedule = update_fault_parameters(loop.log.schedule, step.fault, chosen_parameters)
     _record_fault_step(loop, step)
-    if is_file_damage(loop.log, step):
+    if is_file_damage_event(loop.log, step):
         loop.progress.print_message(describe_file_damage(step))
     loop.fault_scheduler.record_fault_progress(step)
     if step.phase in FINAL_PHASES:

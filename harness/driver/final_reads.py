@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, promised_consistency
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
 from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, select_nodes_to_compare
 from splitbrain.harness.cluster import ANY_NODE
 from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, FINAL_TIMEOUT_FACTOR, LoopState, ReadId
@@ -78,7 +78,7 @@ def _may_return_stale_state(op: Op, store_consistency: str) -> bool:
         return False
     if workload.invariants is not None:
         return store_consistency != LINEARIZABLE
-    return promised_consistency(op.workload, store_consistency) != LINEARIZABLE
+    return get_required_consistency_model(op.workload, store_consistency) != LINEARIZABLE
 
 
 def drain_queues(loop: LoopState) -> None:

@@ -5,7 +5,7 @@
 | module | job |
 |---|---|
 | `loop_state.py` | the state that all parts share |
-| `load_phases.py` | the baseline without faults, the load under faults, and the extension of a run |
+| `run_workload_phases.py` | the baseline without faults, the load under faults, and the extension of a run |
 | `verify_cluster_recovery.py` | healing all faults, and waiting for the cluster to recover |
 | `final_reads.py` | reading every key at every node, and comparing the replicas |
 | `await_watchers.py` | waiting until all watchers have received the last change |
@@ -28,14 +28,14 @@ from splitbrain.harness.driver.await_watchers import await_watchers
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
 from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, drain_queues, run_final_reads
 from splitbrain.harness.driver.handle_node_events import REQUIRED_EVENT_KINDS, handle_node_event
-from splitbrain.harness.driver.load_phases import (
-    extend_run_until_pass_criteria_met,
-    run_baseline,
+from splitbrain.harness.driver.loop_state import LoopState
+from splitbrain.harness.driver.recorder import Recording
+from splitbrain.harness.driver.run_workload_phases import (
+    extend_run_if_coverage_too_low,
+    run_fault_free_baseline,
     run_load,
     run_load_until_fault_finishes,
 )
-from splitbrain.harness.driver.loop_state import LoopState
-from splitbrain.harness.driver.recorder import Recording
 from splitbrain.harness.driver.verify_cluster_recovery import check_recovery, heal_all_faults, record_liveness_failure
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.triggers import FaultScheduler, warn_if_trigger_delay_too_short
@@ -137,10 +137,10 @@ def run_loop(loop: LoopState) -> None:
     try:
         if not _start_run(loop):
             return
-        run_baseline(loop)
+        run_fault_free_baseline(loop)
         run_load(loop, until_ns=loop.end_ns)
         run_load_until_fault_finishes(loop)
-        extend_run_until_pass_criteria_met(loop)
+        extend_run_if_coverage_too_low(loop)
         heal_all_faults(loop)
         if loop.log.stopped_at_violation:
             return

@@ -9,7 +9,7 @@ import msgspec
 
 from splitbrain.harness.adapters.identify_responding_node import RESPONDERS_FILE
 from splitbrain.harness.analysis.raft.invariants import find_event_files
-from splitbrain.harness.analysis.resource_growth import needs_resource_check
+from splitbrain.harness.analysis.resource_growth import should_check_resource_growth
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.run_dir import RunFolder
 
@@ -50,7 +50,7 @@ def load_history_into_run_log(folder: RunFolder, log: RunLog) -> None:
     """Adds the inputs of the analysis to the run log: the history, and the locations of the nodes' events and data."""
     log.history = read_json_lines(folder.path / "history.jsonl")
     log.responders = {line["op"]: line["node"] for line in read_json_lines(folder.path / RESPONDERS_FILE)}
-    if needs_resource_check(log.plan):
+    if should_check_resource_growth(log.plan):
         log.resource_samples = read_json_lines(folder.path / "cluster.jsonl")
     try:
         log.node_events = find_event_files(folder.path / "nodes")

@@ -12,7 +12,7 @@ import msgspec
 
 from splitbrain.harness.adapters.builtin.resolve_node_builds import get_simulator_overrides_for_bug
 from splitbrain.harness.analysis.findings import Failure
-from splitbrain.harness.analysis.run_log import RunLog, schedule_with_actual_fault_times
+from splitbrain.harness.analysis.run_log import RunLog, build_fault_schedule_for_replay
 from splitbrain.harness.cluster import Fault, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.config.random_sim_run import generate_random_sim_run
@@ -133,7 +133,7 @@ def build_replay_scenario(scenario: Scenario, log: RunLog, failure: Failure | No
         operations = extract_operations_to_replay(log.history)
     has_schedule_changed = log.extended_ns or log.faults_delayed or log.crash_visits
     if has_schedule_changed:
-        scenario = msgspec.structs.replace(scenario, faults=schedule_with_actual_fault_times(log))
+        scenario = msgspec.structs.replace(scenario, faults=build_fault_schedule_for_replay(log))
     if log.extended_ns:
         plan = msgspec.structs.replace(scenario.plan, seconds=(scenario.plan.end_ns + log.extended_ns) / SECOND)
         periods = log.baseline_end_ns, log.faults_end_ns, log.planned_faults_end_ns

@@ -7,21 +7,21 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from splitbrain.checker.terminal_escaping import escape_controls
+from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
-from splitbrain.harness.analysis.failure_signature import finding_signature
+from splitbrain.harness.analysis.failure_signature import compute_finding_signature
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.find_faults_that_caused_violation import select_primary_violation
-from splitbrain.harness.failures.replay import ensure_report_page
+from splitbrain.harness.failures.replay import render_html_report_if_missing
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE
 from splitbrain.harness.failures.rewrite_scenario_file_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.faults.catalog import describe_fault
+from splitbrain.harness.reports.correctness_rule_descriptions import find_violated_rule
 from splitbrain.harness.reports.format_findings import describe_failure_signature
 from splitbrain.harness.reports.outcome_explanation import explain_outcome
-from splitbrain.harness.reports.rule_descriptions import find_violated_rule
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.run_dir import create_unique_folder
 from splitbrain.harness.util.program_name import PROGRAM_NAME, VERSION
@@ -69,9 +69,11 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
     folder.mkdir(parents=True, exist_ok=True)
 
     (folder / SCENARIO_FILE).write_bytes(encode_portable_scenario(scenario, folder))
-    page = ensure_report_page(failed_run).read_text(encoding="utf-8")
+    page = render_html_report_if_missing(failed_run).read_text(encoding="utf-8")
     (folder / REPORT_FILE).write_text(RELATIVE_LINK_PATTERN.sub(r"\1", page), encoding="utf-8")
-    title = _collapse_to_one_line(describe_failure_signature(f"{plan.target_name}: {finding_signature(violation)}"))
+    title = _collapse_to_one_line(
+        describe_failure_signature(f"{plan.target_name}: {compute_finding_signature(violation)}")
+    )
     _write_pytest_file(folder, title, scenario)
 
     instructions = f"`{_format_replay_command(scenario)}{build_option}` in this folder"
@@ -93,7 +95,7 @@ def _make_folder_name(store: str, violation: Finding) -> str:
 
 
 def _collapse_to_one_line(text: str) -> str:
-    return " ".join(escape_controls(text).split())
+    return " ".join(escape_control_characters(text).split())
 
 
 def _count_replays_needed(scenario: Scenario) -> int:

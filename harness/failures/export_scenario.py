@@ -24,9 +24,9 @@ from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import (
     convert_sim_faults_to_real_faults,
     is_failure_reproduced,
 )
-from splitbrain.harness.failures.failure_summary import simulate_with_events, summarize_scenario
-from splitbrain.harness.failures.replace_fault_times_with_triggers import generate_trigger_variants
-from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRate
+from splitbrain.harness.failures.failure_summary import simulate_and_record_events, simulate_and_summarize_failure
+from splitbrain.harness.failures.replace_fault_times_with_triggers import generate_fault_timing_variants
+from splitbrain.harness.failures.shrink_metrics import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.format_fault_descriptions import describe_trigger
@@ -83,7 +83,7 @@ def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter
         UsageError: The scenario does not fail in the simulator, so there is no failure to reproduce.
         ClusterError: The scenario's build cannot be simulated.
     """
-    simulation = simulate_with_events(scenario)
+    simulation = simulate_and_record_events(scenario)
     failure = simulation.run.failure
     if failure is None:
         raise UsageError(
@@ -94,7 +94,7 @@ def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter
     schedule = convert_sim_faults_to_real_faults(scenario.faults, scenario.plan.nodes)
     with_fixed_times = make_simulation_resemble_real_cluster(scenario, cluster, schedule.faults)
     rate_with_fixed_times = measure_failure_rate(with_fixed_times, failure)
-    variants_per_fault = [list(generate_trigger_variants(fault, simulation)) for fault in schedule.faults]
+    variants_per_fault = [list(generate_fault_timing_variants(fault, simulation)) for fault in schedule.faults]
     with_triggers, rate_with_triggers = _choose_best_triggers(with_fixed_times, variants_per_fault, failure, progress)
     failing_scenario = _find_failing_salt(with_triggers, failure)
     return ExportResult(
@@ -154,7 +154,7 @@ def _find_failing_salt(scenario: Scenario, failure: Failure) -> Scenario | None:
         failures = _simulate_for_failures(candidate)
         if is_failure_reproduced(failure, failures):
             candidate = replace_scenario_fields(candidate, failure=failures[0])
-            return replace_scenario_fields(candidate, summary=summarize_scenario(candidate))
+            return replace_scenario_fields(candidate, summary=simulate_and_summarize_failure(candidate))
     return None
 
 

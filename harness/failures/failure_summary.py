@@ -20,7 +20,7 @@ from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
 from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count
-from splitbrain.harness.reports.format_findings import format_reason
+from splitbrain.harness.reports.format_findings import format_finding_as_line
 from splitbrain.harness.sim.run import SimulatedRun, simulate
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import WORKLOADS
@@ -80,7 +80,7 @@ class TracedSimulation(msgspec.Struct):
         return sorted(events, key=lambda event: event[0])
 
 
-def simulate_with_events(scenario: Scenario) -> TracedSimulation:
+def simulate_and_record_events(scenario: Scenario) -> TracedSimulation:
     """Simulates a scenario, and keeps the protocol events that its nodes write."""
     lines: list[bytes] = []
     run = simulate(scenario, save_events=lambda _, text: lines.extend(text.splitlines()))
@@ -93,16 +93,16 @@ def simulate_with_events(scenario: Scenario) -> TracedSimulation:
     return TracedSimulation(run, sorted(events, key=lambda event: event["t"]))
 
 
-def summarize_scenario(scenario: Scenario) -> tuple[str, ...]:
+def simulate_and_summarize_failure(scenario: Scenario) -> tuple[str, ...]:
     """Simulates the scenario and returns its summary, which ends with the violation. A passing run has no summary."""
-    return summarize_simulation(scenario.faults, simulate_with_events(scenario))
+    return summarize_simulation(scenario.faults, simulate_and_record_events(scenario))
 
 
 def summarize_simulation(faults: Sequence[Fault], simulation: TracedSimulation) -> tuple[str, ...]:
     run = simulation.run
     if run.failure is None:
         return ()
-    violation = format_reason(run.analysis.findings[0]).removeprefix("safety: ").splitlines()[0]
+    violation = format_finding_as_line(run.analysis.findings[0]).removeprefix("safety: ").splitlines()[0]
     events = [
         *_summarize_node_events(simulation.events),
         *_summarize_operations(run.history),

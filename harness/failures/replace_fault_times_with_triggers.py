@@ -51,7 +51,7 @@ class _NodeEventTriggers(NamedTuple):
     on_any_node: Trigger
 
 
-def generate_trigger_variants(fault: Fault, simulation: TracedSimulation) -> Iterator[Fault]:
+def generate_fault_timing_variants(fault: Fault, simulation: TracedSimulation) -> Iterator[Fault]:
     """Yields copies of the fault with different timing, such as "start 3 ms after the 2nd election".
 
     The copies that are most likely to reproduce the failure on real nodes come first. Those that start at a fixed time

@@ -41,16 +41,16 @@ from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.export_csv_and_parquet import write_csv_and_parquet_tables
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
-from splitbrain.harness.reports.write_run_tables import write_tables
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run import run_scenario
-from splitbrain.harness.runner.run_result import RunResult, make_run_result, result_from_analysis
+from splitbrain.harness.runner.run_result import RunResult, make_run_result, make_run_result_from_analysis
 from splitbrain.harness.runner.simulate_git_revision import (
     is_build_from_other_git_revision,
     run_json_command_with_git_revision,
 )
-from splitbrain.harness.search.allowed_faults import uses_search_history
+from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
@@ -169,7 +169,7 @@ def _simulate_in_memory(scenario: Scenario, command: str) -> RunResult:
         run = simulate(scenario)
     except Exception as error:  # noqa: BLE001 - A node of another revision may raise anything. Later runs must go on.
         return make_run_result(scenario.plan, Outcome.INFRASTRUCTURE, [f"{type(error).__name__}: {error}"], command)
-    return result_from_analysis(scenario, run.log, run.analysis, command)
+    return make_run_result_from_analysis(scenario, run.log, run.analysis, command)
 
 
 def replay_on_real_cluster(
@@ -244,7 +244,7 @@ def format_command_to_repeat_run(plan: Plan, run_folder: Path, original_command:
     This is usually the original command. But if that command chooses its faults by what earlier runs have tried, it
     would choose other faults the next time, so a `replay` command is returned instead.
     """
-    if uses_search_history(plan):
+    if should_track_faults_across_runs(plan):
         return shlex.join([PROGRAM, "replay", relative_to_cwd(run_folder), "--cluster", plan.cluster])
     return original_command
 
@@ -341,7 +341,7 @@ def _raise_if_run_failed(result: RunResult, run_label: str) -> None:
     if result.is_interrupted:
         raise KeyboardInterrupt
     if result.outcome == Outcome.VIOLATION:
-        lines = [result.reasons[0], f"{run_label}; its report: {ensure_report_page(Path(result.run))}"]
+        lines = [result.reasons[0], f"{run_label}; its report: {render_html_report_if_missing(Path(result.run))}"]
         if result.adapter_check_skipped:
             lines.append(ADAPTER_CHECK_SKIPPED_WARNING)
         raise AssertionError(escape_for_terminal("\n".join(lines)))
@@ -349,11 +349,11 @@ def _raise_if_run_failed(result: RunResult, run_label: str) -> None:
         raise ClusterError(escape_for_terminal(result.reasons[0]))
 
 
-def ensure_report_page(run_folder: Path) -> Path:
+def render_html_report_if_missing(run_folder: Path) -> Path:
     """Returns the path of a run's HTML report, and renders the report first if the run was made without one."""
     page = run_folder / "report.html"
     if not page.is_file():
-        write_tables(run_folder)
+        write_csv_and_parquet_tables(run_folder)
         write_counterexample(run_folder)
         write_report(run_folder)
     return page

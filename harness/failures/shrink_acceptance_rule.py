@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRate
+from splitbrain.harness.failures.shrink_metrics import FailureRate
 
 
 class AcceptanceRule:

@@ -1,7 +1,8 @@
 """Generates smaller or simpler variants of a scenario, as pure functions.
 
-`shrink_sim.py` decides whether a variant still fails. Everything in a scenario is data, and each simulated link, disk
-and client has its own random stream. So removing one part changes the rest of the run as little as possible.
+`shrink_simulated_failure.py` decides whether a variant still fails. Everything in a scenario is data, and each
+simulated link, disk and client has its own random stream. So removing one part changes the rest of the run as little as
+possible.
 """
 
 from __future__ import annotations

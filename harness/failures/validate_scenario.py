@@ -34,7 +34,7 @@ from splitbrain.harness.disk.file_damage import DamageKind
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.recorder import TIMELINE_EVENT_KINDS
 from splitbrain.harness.driver.scenario import MAX_KEY_BYTES, Scenario
-from splitbrain.harness.faults.bitrot import BIT_ROT, can_damage_any_file
+from splitbrain.harness.faults.bitrot import BIT_ROT, can_corrupt_arbitrary_file
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.fault_type import FaultType, NumberParameter
@@ -244,7 +244,7 @@ def _find_fault_problems(
         else:
             yield from _expect_one_of(f"{path}.targets", target, (*nodes, *SYMBOLIC_TARGETS))
     yield from _find_common_parameter_problems(f"{path}.parameters", fault, nodes)
-    if fault_type is BIT_ROT and can_damage_any_file(fault):
+    if fault_type is BIT_ROT and can_corrupt_arbitrary_file(fault):
         yield from _find_file_damage_problems(path, fault)
     if fault_type:
         yield from _find_type_specific_parameter_problems(f"{path}.parameters", fault, fault_type)

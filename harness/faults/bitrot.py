@@ -18,7 +18,7 @@ from typing import Any
 
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.disk.choose_file_to_damage import ANY_FILE, LARGE_FILE_BYTES
-from splitbrain.harness.disk.data_folder_copy import list_regular_files
+from splitbrain.harness.disk.data_folder_backup import list_regular_files
 from splitbrain.harness.disk.file_damage import DamageKind, FileDamage, file_size_without_trailing_zeros, plan_bit_flip
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
@@ -51,7 +51,7 @@ REAL_ONLY_KINDS = (DamageKind.TRUNCATION.value, DamageKind.OLD_BLOCK.value)
 MAX_SEED = 2**31
 
 
-def can_damage_any_file(fault: Fault) -> bool:
+def can_corrupt_arbitrary_file(fault: Fault) -> bool:
     """Returns whether a file corruption fault may hit any of the node's files, instead of only the largest one.
 
     Schedules that earlier releases saved contain bit flips without the parameter `file`. To replay as they ran, these
@@ -61,7 +61,7 @@ def can_damage_any_file(fault: Fault) -> bool:
 
 
 def _run_real_bit_rot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    if can_damage_any_file(lifecycle.fault):
+    if can_corrupt_arbitrary_file(lifecycle.fault):
         damage_node_files(lifecycle, ctx, targets)
     else:
         _flip_bit_in_largest_file(lifecycle, ctx, ctx.nodes[targets.nodes[0]])

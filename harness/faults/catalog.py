@@ -113,13 +113,13 @@ def expand_short_fault_name(name: str) -> str:
 
     Returns any other name unchanged.
     """
-    owners = [fault_type for fault_type in SCHEDULABLE_TYPES if name in all_variants_of(fault_type)]
+    owners = [fault_type for fault_type in SCHEDULABLE_TYPES if name in list_all_fault_variants(fault_type)]
     if len(owners) == 1 and name not in SCHEDULABLE_TYPES:
         return f"{owners[0]}:{name}"
     return name
 
 
-def default_variants_of(fault_type: str) -> tuple[str, ...]:
+def list_default_fault_variants(fault_type: str) -> tuple[str, ...]:
     """Returns the variants, such as the `leader` of `kill:leader`, that run if the user names only the fault type."""
     policy = FAULT_TYPES[fault_type].schedule_policy
     if policy is None:
@@ -127,12 +127,12 @@ def default_variants_of(fault_type: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*policy.variants, *policy.long_run_variants)))
 
 
-def all_variants_of(fault_type: str) -> tuple[str, ...]:
+def list_all_fault_variants(fault_type: str) -> tuple[str, ...]:
     """Returns all variants that the user can name for a fault type, including the opt-in ones."""
     policy = FAULT_TYPES[fault_type].schedule_policy
     if policy is None:
         return ()
-    return (*default_variants_of(fault_type), *policy.opt_in_variants)
+    return (*list_default_fault_variants(fault_type), *policy.opt_in_variants)
 
 
 def get_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> SchedulePolicy:

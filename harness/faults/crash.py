@@ -33,7 +33,7 @@ from splitbrain.harness.disk.crash_point_coverage import (
     WRITE_CALL,
     CrashChoice,
     NodePhase,
-    syscall_of_crash_point,
+    parse_syscall_from_crash_point,
 )
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
@@ -194,7 +194,8 @@ def _choose_phase_and_points(lifecycle: FaultLifecycle, ctx: FaultContext) -> Cr
 
 def _uses_write_points(fault: Fault) -> bool:
     return (
-        bool(fault.parameters.get("writes")) or syscall_of_crash_point(str(fault.parameters.get("point"))) == WRITE_CALL
+        bool(fault.parameters.get("writes"))
+        or parse_syscall_from_crash_point(str(fault.parameters.get("point"))) == WRITE_CALL
     )
 
 
@@ -247,7 +248,7 @@ def _sample_crash_variant(variant: str, rng: Random, _number: int) -> SampledFau
     return SampledFault(kind, ("one",), parameters)
 
 
-def possible_crash_kinds(excluded_types: Collection[str]) -> list[str]:
+def list_weighted_crash_fault_names(excluded_types: Collection[str]) -> list[str]:
     """Returns the names of the crash faults, such as `crash:power`, that involve none of `excluded_types`.
 
     Faults that should be chosen more often appear several times in the list.

@@ -28,7 +28,7 @@ from splitbrain.harness.disk.choose_file_to_damage import (
     DamageRequest,
     group_matching_files_by_kind,
 )
-from splitbrain.harness.disk.data_folder_copy import DataFolderCopy, list_regular_files
+from splitbrain.harness.disk.data_folder_backup import DataFolderCopy, list_regular_files
 from splitbrain.harness.disk.file_damage import DamageKind, FileDamage
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.disk.crash_point_coverage import NodePhase, parse_fault_kind_from_crash_method
-from splitbrain.harness.util.thread_safe_structs import make_struct_decoding_thread_safe
+from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
 
 
 @make_struct_decoding_thread_safe

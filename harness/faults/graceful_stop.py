@@ -28,9 +28,9 @@ from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are
 from splitbrain.harness.faults.kill import (
     KILL_VARIANTS,
     UNMANAGED_PROCESSES,
-    await_new_processes,
     heal_simulated_kill,
     inject_simulated_kill,
+    wait_for_killed_nodes_to_restart,
 )
 from splitbrain.harness.nodes.cluster_node import CRASH_SIGNALS, ClusterNode
 from splitbrain.harness.util.text import join_with_and
@@ -59,7 +59,7 @@ def _stop_and_restart_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, target
         )
         _await_shutdown(lifecycle, ctx, list_stopped_nodes(), pids)
         lifecycle.wait_for_heal_request()
-    await_new_processes(lifecycle, list_stopped_nodes(), pids)
+    wait_for_killed_nodes_to_restart(lifecycle, list_stopped_nodes(), pids)
 
 
 def _signal_once_serving(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], pids: dict[str, int]) -> None:

@@ -94,7 +94,7 @@ def kill_and_restart_nodes(
                 if node.name in crashed:
                     ctx.on_unexpected_exit(node)
         lifecycle.wait_for_heal_request()
-    await_new_processes(lifecycle, [node for node in nodes if node.name in killed_pids], killed_pids)
+    wait_for_killed_nodes_to_restart(lifecycle, [node for node in nodes if node.name in killed_pids], killed_pids)
 
 
 def _kill_once_running(
@@ -137,7 +137,9 @@ def _describe_exit_status(status: int | None) -> str:
     return f"exited with status {status} just before the signal"
 
 
-def await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode], old_pids: dict[str, int]) -> None:
+def wait_for_killed_nodes_to_restart(
+    lifecycle: FaultLifecycle, killed: Sequence[ClusterNode], old_pids: dict[str, int]
+) -> None:
     """Reports the end of the fault, and waits until each killed node has restarted and accepted a connection."""
     new_pids = {node.name: node.pid for node in killed}
     # Remember each node that has served since its restart, even if it is down again now. The next fault may kill a node
@@ -158,7 +160,7 @@ def await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode]
     lifecycle.await_recovery(probe_all_restarted, describe_restart_timeout, pids=new_pids)
 
 
-def kill_nodes_and_report_step(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
+def kill_nodes_and_log_event(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
     """Kills nodes for a multi-step fault, and logs the kill. Returns the nodes that the caller must restart."""
     # The caller must also restart nodes that exited because of a fault such as a disk error. It must not restart nodes
     # that exited unexpectedly, because the cluster does that automatically.

@@ -20,8 +20,8 @@ from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     NODE_KILLING_TYPES,
     OUTAGE_TYPES,
-    all_variants_of,
-    default_variants_of,
+    list_all_fault_variants,
+    list_default_fault_variants,
 )
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.disk_errors import DISK
@@ -105,7 +105,7 @@ def expand_fault_name_per_target(name: str, topology: Topology) -> list[list[str
         require_known_name(
             f"kind of {fault_type} fault" if aim else f"role, node or kind of {fault_type}", kind, choices
         )
-    kinds = [kind] if kind else list_default_variants_leader_first(fault_type)
+    kinds = [kind] if kind else list_default_fault_kinds_by_priority(fault_type)
     if aim:
         groups = [_list_variants_for_aim(fault_type, kinds, aim, topology)]
     else:
@@ -143,21 +143,23 @@ def list_partitions_between_roles(topology: Topology) -> list[str]:
     return [f"{left.name}{SIDE_SEPARATOR}{right.name}:one" for left, right in combinations(topology.roles, 2)]
 
 
-def list_default_variants_leader_first(fault_type: str) -> list[str]:
+def list_default_fault_kinds_by_priority(fault_type: str) -> list[str]:
     """Returns the subtypes, such as `leader` and `all` for `kill`, that run if the user names only the fault type.
 
     The subtype that hits the leader comes first.
     """
     policy = FAULT_TYPES[fault_type].schedule_policy
     assert policy is not None
-    kinds = sorted(default_variants_of(fault_type), key=lambda kind: kind != policy.leader_variant)
+    kinds = sorted(list_default_fault_variants(fault_type), key=lambda kind: kind != policy.leader_variant)
     if fault_type == PARTITION.name:
         return list(dict.fromkeys([*TARGET_BY_ISOLATION_KIND, *kinds]))
     return kinds
 
 
 def _list_all_kinds(fault_type: str) -> list[str]:
-    return list(dict.fromkeys([*list_default_variants_leader_first(fault_type), *all_variants_of(fault_type)]))
+    return list(
+        dict.fromkeys([*list_default_fault_kinds_by_priority(fault_type), *list_all_fault_variants(fault_type)])
+    )
 
 
 def _expand_partition_between_sides(name: FaultName, topology: Topology) -> list[str]:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
-from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_and_report_step
+from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_and_log_event
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.threads import map_in_threads
 
@@ -183,7 +183,7 @@ class CrashScript:
         self.start_nodes(list(self._ever_killed.values()))
 
     def kill_nodes(self, nodes: Sequence[ClusterNode]) -> None:
-        killed = kill_nodes_and_report_step(self._lifecycle, nodes)
+        killed = kill_nodes_and_log_event(self._lifecycle, nodes)
         for node in killed:
             self._ever_killed[node.name] = node
             self._awaiting_start.add(node.name)

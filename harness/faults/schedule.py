@@ -136,7 +136,7 @@ def generate_schedule(
     return tuple(sorted(faults, key=lambda fault: (_start_time_ns(fault), fault.id)))
 
 
-def generate_extra_fault(
+def generate_extra_fault_for_coverage(
     seed: int,
     fault_type: str,
     policy: SchedulePolicy,

@@ -23,7 +23,7 @@ from splitbrain.harness.topology import RoleLayout, Topology
 ROLE_PARAMETER = "role"
 
 
-def find_role_of_fault(fault: Fault, topology: Topology) -> RoleLayout:
+def find_role_targeted_by_fault(fault: Fault, topology: Topology) -> RoleLayout:
     """Returns the role (group of nodes) that a fault applies to. A target such as `leader` means that role's leader.
 
     If the fault does not name a role, this returns the role of the first node that the fault names. If it names no node

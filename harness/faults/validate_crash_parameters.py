@@ -10,7 +10,7 @@ from splitbrain.harness.disk.crash_point_coverage import (
     CALL_KINDS,
     KILLING_FAULT_KINDS,
     NodePhase,
-    syscall_of_crash_point,
+    parse_syscall_from_crash_point,
 )
 from splitbrain.harness.faults.crash_at_syscall import CRASH_METHODS
 
@@ -85,7 +85,7 @@ def _validate_single_crash(
         if name in crash and crash[name] not in allowed:
             yield InvalidCrashParameter(name_prefix + name, crash[name], f"one of {', '.join(allowed)}")
     point = crash.get("point")
-    if "point" in crash and not (isinstance(point, str) and syscall_of_crash_point(point) in CALL_KINDS):
+    if "point" in crash and not (isinstance(point, str) and parse_syscall_from_crash_point(point) in CALL_KINDS):
         expected = f"a call ({', '.join(CALL_KINDS)}) and a path, such as 'sync wal/*.wal'"
         yield InvalidCrashParameter(name_prefix + "point", point, expected)
     if not isinstance(crash.get("action"), str | None):

@@ -24,7 +24,7 @@ END_OF_OPTIONS = "--"
 NOBODY_ID = 65534
 
 
-def read_account_file(path: str, field_count: int) -> list[list[str]]:
+def parse_passwd_or_group_file(path: str, field_count: int) -> list[list[str]]:
     """Parses /etc/passwd or /etc/group. Returns [] if the container image lacks the file.
 
     Python's `pwd` and `grp` modules are avoided. They would load the image's NSS libraries, which may be incompatible
@@ -38,7 +38,7 @@ def read_account_file(path: str, field_count: int) -> list[list[str]]:
     return [entry for entry in entries if len(entry) == field_count and entry[2].isdecimal()]
 
 
-def find_account(run_as: str, users: list[list[str]], groups: list[list[str]]) -> setuid.Account:
+def resolve_user_and_group(run_as: str, users: list[list[str]], groups: list[list[str]]) -> setuid.Account:
     """Looks up USER or USER:GROUP, each a name or a number, as `docker run --user` does.
 
     Raises `LookupError` if the image has no such user or group.
@@ -71,7 +71,9 @@ def main(arguments: list[str]) -> None:
     account = None
     if run_as:
         try:
-            account = find_account(run_as, read_account_file("/etc/passwd", 7), read_account_file("/etc/group", 4))
+            account = resolve_user_and_group(
+                run_as, parse_passwd_or_group_file("/etc/passwd", 7), parse_passwd_or_group_file("/etc/group", 4)
+            )
         except LookupError as error:
             sys.exit(f"{error}: set `run_as` of the adapter to a user of the image, or to numbers such as 1000:1000")
 

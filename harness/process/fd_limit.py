@@ -7,7 +7,7 @@ import contextlib
 import resource
 
 
-def raise_file_limit() -> None:
+def raise_open_file_limit() -> None:
     """Raises the soft limit on open files to the hard limit, if the system allows that."""
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     # Some systems report an infinite hard limit, but refuse an infinite soft limit.

@@ -26,7 +26,7 @@ import msgspec
 
 from splitbrain.harness.process.event_loop import EventLoop
 from splitbrain.harness.util.errors import HostError
-from splitbrain.harness.util.thread_safe_structs import make_struct_decoding_thread_safe
+from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
 
 # This must fit the largest message: a call that starts a program, with its whole environment.
 MAX_MESSAGE_BYTES = 1 << 20
@@ -71,7 +71,7 @@ def decode_line(line: bytes, message_type: type[Message]) -> Message:
     return msgspec.msgpack.decode(base64.b64decode(line), type=message_type)
 
 
-def run_and_reply(call_id: int, handler: Callable[[], Any], send_reply: Callable[[RpcReply], object]) -> None:
+def serve_rpc_call(call_id: int, handler: Callable[[], Any], send_reply: Callable[[RpcReply], object]) -> None:
     """Runs the handler of a call, and sends its result or its error as the reply."""
     try:
         result = handler()
@@ -83,9 +83,9 @@ def run_and_reply(call_id: int, handler: Callable[[], Any], send_reply: Callable
         send_reply(RpcReply(call_id, result))
 
 
-def run_and_reply_in_thread(call_id: int, handler: Callable[[], Any], send_reply: Callable[[RpcReply], object]) -> Any:
-    """Calls `run_and_reply` in a new thread, so that a slow call such as a probe does not delay a partition."""
-    threading.Thread(target=run_and_reply, args=(call_id, handler, send_reply), daemon=True).start()
+def serve_rpc_call_in_thread(call_id: int, handler: Callable[[], Any], send_reply: Callable[[RpcReply], object]) -> Any:
+    """Calls `serve_rpc_call` in a new thread, so that a slow call such as a probe does not delay a partition."""
+    threading.Thread(target=serve_rpc_call, args=(call_id, handler, send_reply), daemon=True).start()
     return DEFERRED_REPLY
 
 
@@ -148,7 +148,7 @@ class RpcServer:
                 if message_type == socket.SCM_RIGHTS:
                     fds.frombytes(data)
             call = msgspec.msgpack.decode(content, type=RpcCall)
-            run_and_reply(call.call_id, lambda: handle_call(call, fds.tolist()), self.send_reply)
+            serve_rpc_call(call.call_id, lambda: handle_call(call, fds.tolist()), self.send_reply)
             for fd in fds:
                 os.close(fd)
 

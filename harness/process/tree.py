@@ -26,7 +26,7 @@ EXITED_STATES = frozenset({"Z", "X", None})
 STOPPED_OR_EXITED_STATES = EXITED_STATES | {"T", "t", "D"}
 
 
-def signal_tree(root_pid: int, signal_number: int) -> set[int]:
+def signal_process_tree(root_pid: int, signal_number: int) -> set[int]:
     """Sends a signal to a process tree, and returns the ids of the processes that it was sent to.
 
     For SIGKILL, all processes are stopped first, so that none of them can fork in the meantime.
@@ -69,7 +69,7 @@ def has_main_program_exited(init_pid: int) -> bool:
         return False
 
 
-def is_tree_stopped(root_pid: int) -> bool:
+def is_process_tree_stopped(root_pid: int) -> bool:
     """Returns whether a process is stopped and no thread of its descendants can run."""
     if _read_task_state(f"/proc/{root_pid}") != "T":
         return False

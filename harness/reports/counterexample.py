@@ -208,7 +208,7 @@ def describe_violation_context(run: RunFiles) -> list[ContextFact]:
         if broken.node:
             time_and_node += f", at {broken.node}"
         facts.append(ContextFact("Broken at", time_and_node))
-    if active_faults := faults_active_at_violation(run):
+    if active_faults := list_faults_active_at_violation(run):
         facts += [ContextFact("Active fault", _describe_active_fault(fault), fault.family) for fault in active_faults]
     else:
         facts.append(ContextFact("Active fault", _describe_last_ended_fault(run, start_ns)))
@@ -218,7 +218,7 @@ def describe_violation_context(run: RunFiles) -> list[ContextFact]:
     return facts
 
 
-def faults_active_at_violation(run: RunFiles) -> list[RecordedFault]:
+def list_faults_active_at_violation(run: RunFiles) -> list[RecordedFault]:
     interval_ns = _find_violation_interval_ns(run)
     if interval_ns is None:
         return []

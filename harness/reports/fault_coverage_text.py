@@ -38,7 +38,7 @@ def summarize_faults_tried_so_far(coverage: CoverageMap) -> list[str]:
         format_count(totals.elections, "election"),
         format_count(totals.restarts, "restart"),
     ]
-    lines = [coverage_headline(coverage), ", ".join(events)]
+    lines = [format_fault_coverage_headline(coverage), ", ".join(events)]
     for role, role_coverage in coverage.points_by_role.items():
         label = f"crash points of {role}" if role else "crash points"
         lines.append(f"{label}: {_describe_tries(role_coverage.points)}")
@@ -57,7 +57,7 @@ def summarize_faults_tried_so_far(coverage: CoverageMap) -> list[str]:
     return lines
 
 
-def coverage_headline(coverage: CoverageMap) -> str:
+def format_fault_coverage_headline(coverage: CoverageMap) -> str:
     totals = coverage.so_far
     effort = f"{format_duration(totals.seconds)} under load in {format_count(totals.runs, 'run')}"
     if coverage.since_change is not None:

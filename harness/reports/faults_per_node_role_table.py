@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from splitbrain.harness.analysis.fault_counts_per_node_role import FaultsByRole, describe_roles_never_hit
+from splitbrain.harness.analysis.fault_counts_per_node_role import FaultsByRole, describe_roles_missed_by_faults
 from splitbrain.harness.topology import RoleLayout
 
 
@@ -38,7 +38,7 @@ def build_role_table(roles: Sequence[RoleLayout], faults_by_role: FaultsByRole) 
         counts = faults_by_role.get(role.name, {})
         fault_counts = [counts.get(fault_type, 0) for fault_type in fault_types]
         rows.append(RoleRow(role.name, role.nodes, _list_traits(role), fault_counts))
-    return RoleTable(fault_types, rows, describe_roles_never_hit(faults_by_role))
+    return RoleTable(fault_types, rows, describe_roles_missed_by_faults(faults_by_role))
 
 
 def _list_traits(role: RoleLayout) -> list[str]:

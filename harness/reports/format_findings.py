@@ -102,23 +102,23 @@ def _describe_rule_and_role(failure: str) -> str:
     return phrase
 
 
-def format_reason(finding: Finding) -> str:
+def format_finding_as_line(finding: Finding) -> str:
     """Formats a finding, such as a violation, as one line for the list of reasons why a run got its outcome."""
     summary, *details = finding.lines
     return "; ".join([_prefix_with_check(finding, summary), *details])
 
 
-def format_reasons(findings: Iterable[Finding]) -> list[str]:
-    return [format_reason(finding) for finding in findings]
+def format_findings_as_lines(findings: Iterable[Finding]) -> list[str]:
+    return [format_finding_as_line(finding) for finding in findings]
 
 
-def format_headline(finding: Finding) -> str:
+def format_finding_as_headline(finding: Finding) -> str:
     """Formats a finding as a headline. For a violation, it says what happened without a prefix such as `safety:`."""
     if finding.is_broken_user_invariant:
         return finding.lines[0]
     if finding.outcome == Outcome.VIOLATION and finding.evidence:
         return "; ".join(finding.lines)
-    return format_reason(finding)
+    return format_finding_as_line(finding)
 
 
 def format_finding_for_terminal(finding: Finding) -> list[str]:

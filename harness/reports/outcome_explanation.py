@@ -7,10 +7,13 @@ from collections.abc import Sequence
 
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.format_findings import format_headline, format_reason
+from splitbrain.harness.reports.format_findings import format_finding_as_headline, format_finding_as_line
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.sentence_splitting import capitalize_sentence, iter_split_points
-from splitbrain.harness.reports.violation_causes import describe_responding_node, is_user_invariant_violation
+from splitbrain.harness.reports.violation_causes import (
+    describe_node_that_gave_wrong_response,
+    is_user_invariant_violation,
+)
 
 OUTCOME_LABELS: dict[str, str] = {
     Outcome.PASS: "Pass",
@@ -50,7 +53,7 @@ def explain_outcome(run: RunFiles) -> list[str]:
     else:
         anomaly = _split_into_sentences(str(checker_explanation))
     responder = []
-    if responder_sentence := describe_responding_node(run):
+    if responder_sentence := describe_node_that_gave_wrong_response(run):
         responder.append(responder_sentence)
     if root_cause == anomaly:
         return [anomaly[0], *responder, *anomaly[1:]]
@@ -59,14 +62,14 @@ def explain_outcome(run: RunFiles) -> list[str]:
 
 def format_root_cause(findings: Sequence[Finding]) -> str:
     """Returns the headline of the most important finding."""
-    return format_headline(sort_root_causes_first(findings)[0])
+    return format_finding_as_headline(sort_root_causes_first(findings)[0])
 
 
 def format_secondary_findings(run: RunFiles) -> list[str]:
     """Returns the messages of a run's less important findings, which `explain_outcome` leaves out."""
     already_explained = _list_history_findings(run)[:1] if run.invalid_verdict else []
     secondary_findings = sort_root_causes_first(run.findings)[1:]
-    return [format_reason(finding) for finding in secondary_findings if finding not in already_explained]
+    return [format_finding_as_line(finding) for finding in secondary_findings if finding not in already_explained]
 
 
 def _list_history_findings(run: RunFiles) -> list[Finding]:
@@ -76,7 +79,7 @@ def _list_history_findings(run: RunFiles) -> list[Finding]:
 def _explain_root_cause(findings: Sequence[Finding], nodes: Sequence[str]) -> list[str]:
     root_cause = sort_root_causes_first(findings)[0]
     if root_cause.outcome != Outcome.VIOLATION or len(root_cause.lines) == 1:
-        return _split_into_sentences(format_headline(root_cause), nodes)
+        return _split_into_sentences(format_finding_as_headline(root_cause), nodes)
     # A message with several lines may quote a node's log. Splitting it into sentences would distort the quote, so each
     # line is kept whole.
     return _format_whole_lines(root_cause.lines, nodes)

@@ -17,7 +17,7 @@ from urllib.parse import quote
 import msgspec
 import pandas as pd
 
-from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.findings import worst_outcome
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.outcome import Outcome
@@ -26,7 +26,7 @@ from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.util.files import (
     JSON_DECODE_ERRORS,
     JSON_READ_ERRORS,
-    format_path_as_text,
+    format_path_as_valid_unicode,
     lock_folder,
     temporary_path_for,
     write_atomically,
@@ -235,8 +235,8 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
     report_path = folder / "report.html"
     return RunIndexRow(
         outcome=str(outcome) if outcome in tuple(Outcome) else UNFINISHED,
-        campaign=format_path_as_text(folder.parent.name),
-        name=format_path_as_text(folder.name),
+        campaign=format_path_as_valid_unicode(folder.parent.name),
+        name=format_path_as_valid_unicode(folder.name),
         started=format_start_time(folder.name),
         build=_read_build_name(metadata),
         cluster=str(metadata.get("cluster", "")),
@@ -248,9 +248,9 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
         info=counts.get("info", 0),
         wall_seconds=_convert_or_default(metadata.get("wall_seconds"), float, 0.0),
         reason=format_root_cause(findings),
-        kind=" and ".join(violation_signatures(findings)),
+        kind=" and ".join(compute_violation_signatures(findings)),
         command=str(metadata.get("command", "")),
-        run=format_path_as_text(folder.relative_to(results)),
+        run=format_path_as_valid_unicode(folder.relative_to(results)),
         link=quote(os.fsencode(report_path.relative_to(results))) if report_path.is_file() else "",
     )
 

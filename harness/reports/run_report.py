@@ -41,12 +41,12 @@ from splitbrain.harness.reports.templates import (
 )
 from splitbrain.harness.reports.timeline import build_timeline_data
 from splitbrain.harness.reports.violation_causes import (
-    describe_responding_node,
+    describe_node_that_gave_wrong_response,
     explain_violation_causes,
     is_user_invariant_violation,
 )
-from splitbrain.harness.reports.visualiser_chapters import Walkthrough, build_run_animation_chapters
-from splitbrain.harness.util.files import format_path_as_text, write_atomically
+from splitbrain.harness.reports.visualiser_chapters import Walkthrough, build_step_by_step_animation
+from splitbrain.harness.util.files import format_path_as_valid_unicode, write_atomically
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count
 from splitbrain.harness.util.units import SECOND
@@ -94,7 +94,7 @@ def render_report(folder: Path) -> str:
     """
     run = read_run(folder)
     outcome = get_recorded_run_outcome(run)
-    walkthrough = build_run_animation_chapters(run) if outcome == Outcome.VIOLATION else Walkthrough([])
+    walkthrough = build_step_by_step_animation(run) if outcome == Outcome.VIOLATION else Walkthrough([])
     coverage = run.coverage
     subject = Path(run.imported_from).name or f"{_read_build_name(run)}, seed {run.metadata.get('seed')}"
     return render_html_page(
@@ -134,7 +134,7 @@ def write_counterexample(folder: Path) -> Path | None:
         "is_invariant": is_user_invariant_violation(run),
         "context_facts": describe_violation_context(run),
     }
-    causes = filter(None, [describe_responding_node(run), *explain_violation_causes(run)])
+    causes = filter(None, [describe_node_that_gave_wrong_response(run), *explain_violation_causes(run)])
     markdown = render_markdown_document(
         "counterexample.markdown", run=run, verdict=verdict, causes=causes, **shared_variables
     )
@@ -252,7 +252,7 @@ def _format_rerun_command(run: RunFiles) -> str:
     command, which injects the recorded faults.
     """
     if run.coverage is not None and get_recorded_run_outcome(run) == Outcome.VIOLATION:
-        return shlex.join([PROGRAM, "replay", format_path_as_text(os.path.relpath(run.folder))])
+        return shlex.join([PROGRAM, "replay", format_path_as_valid_unicode(os.path.relpath(run.folder))])
     return str(run.metadata.get("command") or "")
 
 
@@ -350,5 +350,7 @@ def _list_file_links(folder: Path) -> list[_FileLink]:
             size = sum(child.stat().st_size for child in path.rglob("*") if child.is_file())
         else:
             size = path.stat().st_size
-        links.append(_FileLink(format_path_as_text(name), quote(os.fsencode(name)), max(1, round(size / KIBIBYTE))))
+        links.append(
+            _FileLink(format_path_as_valid_unicode(name), quote(os.fsencode(name)), max(1, round(size / KIBIBYTE)))
+        )
     return links

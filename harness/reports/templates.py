@@ -19,8 +19,8 @@ from markupsafe import Markup
 
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.fault_coverage_text import (
-    coverage_headline,
     format_duration,
+    format_fault_coverage_headline,
     list_faults_preceding_violations,
 )
 from splitbrain.harness.reports.format_faults import format_fault_targets, format_observed_fault_effects
@@ -96,7 +96,7 @@ def _html_environment() -> jinja2.Environment:
     filters: dict[str, Callable[..., object]] = {
         "code": _format_as_markdown_code,
         "counted": format_count,
-        "coverage_headline": coverage_headline,
+        "coverage_headline": format_fault_coverage_headline,
         "duration": format_duration,
         "elapsed_since": _format_elapsed_time,
         "evidence_lines": format_observed_fault_effects,

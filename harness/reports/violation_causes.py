@@ -103,7 +103,7 @@ def is_user_invariant_violation(run: RunFiles) -> bool:
     return (run.invalid_verdict or {}).get("rule") == rules.BROKEN_INVARIANT
 
 
-def describe_responding_node(run: RunFiles) -> str | None:
+def describe_node_that_gave_wrong_response(run: RunFiles) -> str | None:
     """Returns a sentence that says which node gave the wrong response, and whether that node was the leader.
 
     Returns None if there is no such response, or if an imported history does not name its node.

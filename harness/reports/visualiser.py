@@ -9,7 +9,7 @@ from splitbrain.harness.reports.outcome_explanation import explain_outcome, get_
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
 from splitbrain.harness.reports.templates import compress_json_for_page, render_html_page
-from splitbrain.harness.reports.visualiser_chapters import Walkthrough, build_run_animation_chapters
+from splitbrain.harness.reports.visualiser_chapters import Walkthrough, build_step_by_step_animation
 from splitbrain.harness.util.files import write_atomically
 
 
@@ -18,7 +18,7 @@ def write_visualiser(folder: Path) -> Path:
     run = read_run(folder)
     outcome = get_recorded_run_outcome(run)
     headline = explain_outcome(run)[0] if outcome == Outcome.VIOLATION else ""
-    page = render_visualiser(build_run_animation_chapters(run), "Step by step", folder.name, outcome, headline)
+    page = render_visualiser(build_step_by_step_animation(run), "Step by step", folder.name, outcome, headline)
     return write_atomically(folder / VISUALISER_FILE, page)
 
 

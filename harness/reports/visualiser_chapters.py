@@ -11,11 +11,11 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.correctness_rule_descriptions import RuleDescription, find_violated_rule
 from splitbrain.harness.reports.find_causal_messages import find_causal_messages
-from splitbrain.harness.reports.rule_descriptions import RuleDescription, find_violated_rule
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.violation_causes import explain_violation_causes
-from splitbrain.harness.reports.visualiser_event_filters import ChapterQuery, build_chapter_event_filters
+from splitbrain.harness.reports.visualiser_event_filters import ChapterQuery, build_animation_event_filters
 from splitbrain.harness.reports.visualiser_events import (
     iter_replication_events,
     read_non_replication_events,
@@ -51,14 +51,14 @@ class Walkthrough(msgspec.Struct):
     causes: list[str] = []
 
 
-def build_run_animation_chapters(run: RunFiles) -> Walkthrough:
+def build_step_by_step_animation(run: RunFiles) -> Walkthrough:
     """Builds a run's step-by-step animation, which has one chapter per topic, such as an election.
 
     If the run has a violation, the first chapter shows the violation.
     """
     events, clock_offset_ns = read_non_replication_events(run)
     labels = read_raft_log_entry_descriptions(run.folder)
-    queries = build_chapter_event_filters(run, _sort_by_time(events), labels)
+    queries = build_animation_event_filters(run, _sort_by_time(events), labels)
     events += [event for query in queries for event in query.extra_events]
     if broken := run.broken_invariant:
         events += find_causal_messages(run.folder, broken.node, clock_offset_ns)

@@ -91,7 +91,7 @@ class _LogEntryFilter:
         return is_first_commit
 
 
-def build_chapter_event_filters(
+def build_animation_event_filters(
     run: RunFiles, events: Sequence[VisualiserEvent], labels: EntryLabels
 ) -> list[ChapterQuery]:
     """Returns one event filter for each chapter of a run's animation, in the order of the chapters.

@@ -14,13 +14,13 @@ from typing import Any
 
 from splitbrain.harness.adapter_check.result_cache import check_adapter_unless_cached
 from splitbrain.harness.adapters.catalog import PreparedAdapter
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, promised_consistency
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Cluster, ClusterError, UnsupportedFault
 from splitbrain.harness.clusters.crash_during_first_boot import FirstStart, plan_crash_during_first_boot
 from splitbrain.harness.config.check_open_file_limit import require_file_descriptors
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES, Plan
-from splitbrain.harness.config.user_workloads import locate_error_in_files
+from splitbrain.harness.config.user_workloads import find_traceback_location_in_files
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord
 from splitbrain.harness.driver.loop import create_run_loop_state
 from splitbrain.harness.driver.recorder import FolderRecording
@@ -41,7 +41,7 @@ from splitbrain.harness.search.tried_fault_counts import SearchHistory
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import wait_at_file_barrier
-from splitbrain.workloads.invariant_check import INVARIANTS_HOLD
+from splitbrain.workloads.check_user_invariants import INVARIANTS_HOLD
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 SESSION_OPENERS: dict[str, Callable[[SessionInputs], ClusterSession]] = {
@@ -149,7 +149,7 @@ def _record_run_error(log: RunLog, error: Exception) -> None:
         log.add_infrastructure_error(f"the run could not continue: {error}")
     else:
         logger.error("the run was ended by an error", exc_info=error)
-        location = locate_error_in_files(log.plan.workload_files, error)
+        location = find_traceback_location_in_files(log.plan.workload_files, error)
         source = f"the workload failed ({location})" if location else "internal error"
         log.add_infrastructure_error(f"{source}: {type(error).__name__}: {error}")
 
@@ -214,7 +214,9 @@ def _start_streaming_checks(plan: Plan, folder: RunFolder) -> StreamingChecks:
     # Only workloads that must be linearizable are checked while the run is going on. Under weaker consistency, a stale
     # read may be legal during faults, so it is no reason to stop the run.
     always_required = {LINEARIZABLE, INVARIANTS_HOLD, WATCH_GUARANTEES}
-    workloads = [name for name in plan.workloads if promised_consistency(name, plan.promises) in always_required]
+    workloads = [
+        name for name in plan.workloads if get_required_consistency_model(name, plan.promises) in always_required
+    ]
     return StreamingChecks(folder.path / "history.jsonl", workloads)
 
 

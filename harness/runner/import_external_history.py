@@ -18,9 +18,9 @@ from splitbrain.checker.formats.convert import convert, load_json_serializable_e
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.export_csv_and_parquet import write_csv_and_parquet_tables
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
-from splitbrain.harness.reports.write_run_tables import write_tables
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -65,7 +65,9 @@ def import_history(
     return folder, copy
 
 
-def write_imported_report(folder: RunFolder, file: Path, verdict: Verdict, guarantee: str, command: str) -> Path:
+def write_report_for_imported_history(
+    folder: RunFolder, file: Path, verdict: Verdict, guarantee: str, command: str
+) -> Path:
     """Writes the result files and the report for an imported history. Returns the report's path.
 
     Raises `OSError` if a file cannot be written.
@@ -100,7 +102,7 @@ def write_imported_report(folder: RunFolder, file: Path, verdict: Verdict, guara
             "phase": "reported",
         },
     )
-    write_tables(folder.path)
+    write_csv_and_parquet_tables(folder.path)
     if outcome == Outcome.VIOLATION:
         write_counterexample(folder.path)
     report = write_report(folder.path)

@@ -14,8 +14,8 @@ import msgspec
 
 from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter
 from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
-from splitbrain.harness.analysis.plan_warnings import plan_warnings
 from splitbrain.harness.analysis.run_log import RunLog, create_run_log
+from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.node_counts import map_roles_to_counts
@@ -36,7 +36,7 @@ from splitbrain.harness.runner.simulate_git_revision import (
 )
 from splitbrain.harness.runner.write_results import write_results
 from splitbrain.harness.search import tried_fault_counts_file
-from splitbrain.harness.search.allowed_faults import uses_search_history
+from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.search.extract_tried_faults import summarize_faults_tried_in_run
 from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
 from splitbrain.harness.search.tried_fault_counts import SearchHistory
@@ -78,13 +78,13 @@ def run_plan(
     adapter = _prepare_plan_adapter(plan, default_simulator_parameters(plan), progress, is_new_run=True)
     plan = fit_plan_to_adapter(plan, adapter.capabilities, progress.print_message)
     search_history = None
-    if use_search_memory and uses_search_history(plan):
+    if use_search_memory and should_track_faults_across_runs(plan):
         search_history = tried_fault_counts_file.load_tried_fault_counts(plan)
     # Format the command before the scenario is generated. With `--faults chaos` in the simulator, the scenario's plan
     # holds values drawn from the seed, and `run` refuses some of them as options, such as a run time of three seconds.
     command = command or format_run_command(plan)
     scenario = generate_scenario(plan, search_history)
-    for warning in plan_warnings(plan, scenario.faults):
+    for warning in iter_run_option_warnings(plan, scenario.faults):
         progress.print_message(warning)
     return run_scenario(scenario, progress, argv, command, adapter, report=report, search_history=search_history)
 

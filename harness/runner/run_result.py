@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.client_errors import ClientError, most_frequent_errors
+from splitbrain.harness.analysis.client_errors import ClientError, list_most_frequent_errors
 from splitbrain.harness.analysis.fault_counts_per_node_role import (
     FaultsByRole,
     count_faults_by_role,
@@ -24,7 +24,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.format_findings import format_reasons
+from splitbrain.harness.reports.format_findings import format_findings_as_lines
 from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.units import SECOND
@@ -103,12 +103,12 @@ def make_interrupted_result(plan: Plan) -> RunResult:
     return result
 
 
-def result_from_analysis(scenario: Scenario, log: RunLog, analysis: RunAnalysis, command: str) -> RunResult:
+def make_run_result_from_analysis(scenario: Scenario, log: RunLog, analysis: RunAnalysis, command: str) -> RunResult:
     """Builds the result of a run that has been analyzed."""
     count_by_type = Counter(type_ for *_, type_ in log.completions)
     result = msgspec.structs.replace(
         make_run_result(log.plan, analysis.outcome, [], command),
-        reasons=format_reasons(analysis.findings),
+        reasons=format_findings_as_lines(analysis.findings),
         findings=analysis.findings,
         operations={type_: count_by_type[type_] for type_ in ("ok", "fail", "info")},
         explanation=analysis.explanation,
@@ -116,7 +116,7 @@ def result_from_analysis(scenario: Scenario, log: RunLog, analysis: RunAnalysis,
         extended_for=log.extended_for,
         strategy=scenario.strategy,
         failure=next(iter(extract_failures(analysis.findings)), None),
-        client_errors=most_frequent_errors(log.failed),
+        client_errors=list_most_frequent_errors(log.failed),
         crash_points=log.crash_points,
         roles=list(log.plan.roles),
         faults_by_role=count_faults_by_role(log),
@@ -126,7 +126,7 @@ def result_from_analysis(scenario: Scenario, log: RunLog, analysis: RunAnalysis,
     return result
 
 
-def sum_faults_of_conclusive_runs(results: Sequence[RunResult]) -> FaultsByRole:
+def count_faults_in_conclusive_runs(results: Sequence[RunResult]) -> FaultsByRole:
     """Adds up, over several runs, how many faults have hit each kind of node (role).
 
     Only runs that passed or found a violation count, because the other runs have proved nothing.

@@ -12,26 +12,26 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
+from splitbrain.harness.adapters.builtin.dump_raft_logs import write_log_dump
 from splitbrain.harness.analysis.analyze import RunAnalysis, summarize_consensus_properties
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, worst_outcome
 from splitbrain.harness.analysis.raft.consensus_properties import PROPERTIES_FILE, ConsensusProperty
-from splitbrain.harness.analysis.run_log import RunLog, schedule_with_actual_fault_times
+from splitbrain.harness.analysis.run_log import RunLog, build_fault_schedule_for_replay
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.counterexample import find_violating_operation
+from splitbrain.harness.reports.export_csv_and_parquet import write_csv_and_parquet_tables
 from splitbrain.harness.reports.message_diagram import merge_network_message_logs
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.visualiser import write_visualiser
-from splitbrain.harness.reports.write_run_tables import write_tables
 from splitbrain.harness.run_dir import LEFT_OUT_FILE, MIB, RunFolder
 from splitbrain.harness.runner.run_metadata import RunMetadata
-from splitbrain.harness.runner.run_result import RunResult, result_from_analysis
+from splitbrain.harness.runner.run_result import RunResult, make_run_result_from_analysis
 from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.sim.env.host import StepObserver
-from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
+from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.sim.trace import TraceRecorder
 from splitbrain.harness.util.program_name import PROGRAM
@@ -53,7 +53,7 @@ def write_results(
     coverage: SearchCoverage | None = None,
 ) -> RunResult:
     """Writes all result files, and returns the result. A violation is still reported if writing fails."""
-    result = result_from_analysis(scenario, log, analysis, metadata["command"])
+    result = make_run_result_from_analysis(scenario, log, analysis, metadata["command"])
     result.run = str(folder.path)
     result.wall_seconds = round(folder.age_seconds(), 3)
     result.promises = summarize_consensus_properties(log, analysis)
@@ -171,7 +171,7 @@ def _write_replay_files(folder: RunFolder, scenario: Scenario, log: RunLog, resu
     is_deterministic = log.capabilities.is_deterministic
     if not is_deterministic and not log.extended_for:
         # schedule.json is rewritten, because faults may have been postponed or prolonged during the run.
-        folder.write_json("schedule.json", schedule_with_actual_fault_times(log))
+        folder.write_json("schedule.json", build_fault_schedule_for_replay(log))
     if is_deterministic or scenario.operations is not None or log.extended_ns:
         folder.write_json("scenario.json", build_replay_scenario(scenario, log, result.failure))
 
@@ -196,7 +196,7 @@ def _write_tables_and_reports(
     progress.print_message(f"the outcome is {outcome}; writing tables and report")
     message = f"the report could not be written; try again: {_report_command(folder)}"
     with _log_and_ignore_errors(f"the report of {folder.path}", progress, message):
-        write_tables(folder.path)
+        write_csv_and_parquet_tables(folder.path)
         if message_statistics := merge_network_message_logs(folder.path):
             progress.print_message(message_statistics)
         _prune_node_files(folder, progress)

@@ -16,12 +16,12 @@ from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     OPT_IN_VARIANTS,
     SCHEDULABLE_TYPES,
-    all_variants_of,
-    default_variants_of,
+    list_all_fault_variants,
+    list_default_fault_variants,
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS, list_supported_compound_faults
-from splitbrain.harness.faults.crash import CRASH, MINORITY_VARIANT, possible_crash_kinds
+from splitbrain.harness.faults.crash import CRASH, MINORITY_VARIANT, list_weighted_crash_fault_names
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.min_nodes_per_fault import fault_fits_cluster
 from splitbrain.harness.faults.parse_targeted_fault_names import (
@@ -38,7 +38,7 @@ from splitbrain.harness.topology import Topology
 SINGLE_NODE_TARGETS = ("one", "all", "leader", "majority", "minority")
 
 
-def uses_search_history(plan: Plan) -> bool:
+def should_track_faults_across_runs(plan: Plan) -> bool:
     """Returns whether runs of this plan read and extend the search history (what earlier runs have tried)."""
     if plan.cluster == "sim" or plan.scheduled_faults:
         return False
@@ -77,7 +77,7 @@ def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> 
         for fault_type in (*SCHEDULABLE_TYPES, *plan.custom_faults)
         if fault_type not in excluded
     }
-    kinds_by_type[CRASH.name] = possible_crash_kinds(excluded)
+    kinds_by_type[CRASH.name] = list_weighted_crash_fault_names(excluded)
     kinds_by_type[COMPOUND.name] = list_supported_compound_faults(
         excluded, node_count=plan.nodes, has_leader=plan.has_leader
     )
@@ -86,14 +86,14 @@ def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> 
             fault_type: _spread_kinds_over_roles(fault_type, kinds, plan.topology)
             for fault_type, kinds in kinds_by_type.items()
         }
-    for kind in enabled_opt_in_faults(plan, unavailable_types):
+    for kind in list_enabled_opt_in_faults(plan, unavailable_types):
         kinds_by_type.setdefault(parse_fault_type_from_name(kind), []).append(kind)
-    for kinds in list_targeted_and_custom_faults(plan, unavailable_types):
+    for kinds in expand_targeted_and_custom_fault_names(plan, unavailable_types):
         kinds_by_type.setdefault(parse_fault_type_from_name(kinds[0]), []).extend(kinds)
     return {fault_type: kinds for fault_type, kinds in kinds_by_type.items() if kinds}
 
 
-def list_targeted_and_custom_faults(plan: Plan, unavailable_types: Collection[str] = ()) -> list[list[str]]:
+def expand_targeted_and_custom_fault_names(plan: Plan, unavailable_types: Collection[str] = ()) -> list[list[str]]:
     """Expands the names in `--faults` that are user-defined, or that target a particular node or group of nodes.
 
     Returns one list per name, which holds the concrete faults that the name stands for. For example, `kill:app` targets
@@ -127,7 +127,7 @@ def _list_aimed_kinds(name: str, topology: Topology) -> list[str]:
     return [f"{fault_type}:{variant}" for group in expand_fault_name_per_target(name, topology) for variant in group]
 
 
-def enabled_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) -> list[str]:
+def list_enabled_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) -> list[str]:
     """Returns the faults that are off by default, and that the user has enabled by naming them in `--faults`."""
     excluded = excluded_fault_types(plan, unavailable_types)
     names = [
@@ -159,7 +159,7 @@ def list_opt_in_faults_not_enabled(plan: Plan, unavailable_types: Collection[str
     return kinds
 
 
-def equivalent_fault_names(kind: str, node_count: int) -> list[str]:
+def list_equivalent_fault_names(kind: str, node_count: int) -> list[str]:
     """Returns all names that mean the same fault in a cluster of this size. The planner uses the first of them.
 
     For example, `kill:one` and `kill:all` are the same fault in a cluster of one node.
@@ -182,13 +182,13 @@ def fault_kind_name(fault: Fault) -> str:
     if fault.parameters.get("spares_majority"):
         return f"{CRASH.name}:{MINORITY_VARIANT}"
     for variant in (fault.kind, *fault.targets[:1]):
-        if variant in all_variants_of(fault.family):
+        if variant in list_all_fault_variants(fault.family):
             return f"{fault.family}:{variant}"
     return fault.family
 
 
 def _list_default_kinds(fault_type: str) -> list[str]:
-    return [f"{fault_type}:{variant}" for variant in default_variants_of(fault_type)]
+    return [f"{fault_type}:{variant}" for variant in list_default_fault_variants(fault_type)]
 
 
 def _list_distinct_kinds(fault_type: str, node_count: int) -> list[str]:
@@ -197,7 +197,7 @@ def _list_distinct_kinds(fault_type: str, node_count: int) -> list[str]:
     If several names mean the same fault in this cluster, only the first is returned.
     """
     possible = [kind for kind in _list_default_kinds(fault_type) if fault_fits_cluster(kind, node_count)]
-    return [kind for kind in possible if kind == equivalent_fault_names(kind, node_count)[0]]
+    return [kind for kind in possible if kind == list_equivalent_fault_names(kind, node_count)[0]]
 
 
 def _group_named_kinds_by_type(plan: Plan) -> dict[str, list[str]]:

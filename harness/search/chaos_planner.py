@@ -35,9 +35,9 @@ from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.faults.schedule_targeted_faults import make_targeted_fault_schedule_policy
 from splitbrain.harness.search.allowed_faults import (
     allowed_fault_kinds,
-    enabled_opt_in_faults,
     excluded_fault_types,
-    list_targeted_and_custom_faults,
+    expand_targeted_and_custom_fault_names,
+    list_enabled_opt_in_faults,
 )
 from splitbrain.harness.search.tried_fault_counts import SearchHistory
 from splitbrain.harness.util.units import SECOND
@@ -85,9 +85,11 @@ def plan_chaos_schedule(
     planner = _EpisodePlanner(plan, search_history, kinds_by_type)
     # Schedule user-defined faults, and faults that the user has directed at a particular node or role, in every run.
     # Otherwise they would compete with all other faults, and might not be chosen.
-    added_kinds = [kinds[plan.seed % len(kinds)] for kinds in list_targeted_and_custom_faults(plan, unavailable_types)]
+    added_kinds = [
+        kinds[plan.seed % len(kinds)] for kinds in expand_targeted_and_custom_fault_names(plan, unavailable_types)
+    ]
     custom_kinds = [kind for name in plan.custom_faults for kind in kinds_by_type.get(name, ())]
-    required_kinds = [*added_kinds, *enabled_opt_in_faults(plan, unavailable_types), *custom_kinds]
+    required_kinds = [*added_kinds, *list_enabled_opt_in_faults(plan, unavailable_types), *custom_kinds]
     faults = planner.plan_all_episodes(list(dict.fromkeys(required_kinds)))
     if PAUSE.name in excluded_fault_types(plan, unavailable_types):
         # The `promote` option of a crash fault pauses other nodes, so that the restarted node wins the next election.

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import list_file_damage
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import list_file_damage_events
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog, find_last_crash_fault
@@ -53,7 +53,7 @@ def summarize_faults_tried_in_run(log: RunLog, analysis: RunAnalysis, fingerprin
 
 def _list_damaged_files(log: RunLog) -> list[DamagedFile]:
     damaged_files = []
-    for step in list_file_damage(log):
+    for step in list_file_damage_events(log):
         fault = log.fault_by_id(step.fault)
         role, seen = fault.parameters.get(ROLE_PARAMETER, ""), tuple(step.resolved["kinds_of_file"])
         damaged_files.append(DamagedFile(fault.kind, fault.parameters["file"], role, seen))

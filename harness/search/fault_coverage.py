@@ -11,7 +11,7 @@ from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, parse_fault_type_from_name
 from splitbrain.harness.search.allowed_faults import (
     allowed_fault_kinds,
-    equivalent_fault_names,
+    list_equivalent_fault_names,
     list_opt_in_faults_not_enabled,
 )
 from splitbrain.harness.search.tried_fault_counts import (
@@ -74,7 +74,7 @@ def summarize_fault_coverage(
     tries_in_run = Counter(attempt.kind for attempt in run.attempts if attempt.took_effect)
     summaries = []
     for kind in dict.fromkeys(kind for kinds in kinds_by_type.values() for kind in kinds):
-        names = equivalent_fault_names(kind, plan.nodes)
+        names = list_equivalent_fault_names(kind, plan.nodes)
         all_stats = [search_history.kinds.get(name, FaultKindStats()) for name in names]
         summary = FaultKindSummary(
             kind,

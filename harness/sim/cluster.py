@@ -2,7 +2,7 @@
 
 The simulator runs the real node's code for Raft, storage, recovery, parsing requests and choosing responses. It
 replaces only sockets, HTTP parsing, files and clocks. Raft's invariants are checked each time a node has handled an
-input (`harness/sim/invariants/step_checks.py`).
+input (`harness/sim/invariants/check_after_each_event.py`).
 
 Raft must stay safe under the following faults. It must also make progress again once a majority is running and
 connected.

@@ -12,7 +12,7 @@ from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.env.host import StepObserver
-from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
+from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.build import CURRENT, Build
 from splitbrain.raftnode.log import Log

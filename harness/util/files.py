@@ -45,7 +45,7 @@ def rename_folder_unless_exists(source: Path, target: Path) -> None:
             raise
 
 
-def format_path_as_text(path: Path | str) -> str:
+def format_path_as_valid_unicode(path: Path | str) -> str:
     """Returns a path as valid Unicode, with a question mark in place of each byte that is not UTF-8."""
     return str(path).encode(errors="replace").decode()
 

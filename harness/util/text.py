@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from splitbrain.checker.terminal_escaping import escape_controls
+from splitbrain.checker.terminal_escaping import escape_control_characters
 
 # This pattern matches the characters that Markdown reads as inline markup.
 # `_` and `]` are matched only where they could be markup, so that a name such as `read_round` is not escaped.
@@ -37,7 +37,7 @@ def join_with_and(names: Sequence[str]) -> str:
 
 def escape_for_terminal(text: str) -> str:
     """Escapes terminal control codes and GitHub Actions commands, either of which a node or an adapter could print."""
-    return GITHUB_WORKFLOW_COMMAND.sub(_hex_escape_last_character, escape_controls(text))
+    return GITHUB_WORKFLOW_COMMAND.sub(_hex_escape_last_character, escape_control_characters(text))
 
 
 def _hex_escape_last_character(match: re.Match[str]) -> str:
@@ -57,7 +57,7 @@ def format_markdown_code(text: str) -> str:
 
 
 def _collapse_to_one_line(text: str) -> str:
-    return " ".join(escape_controls(text).split())
+    return " ".join(escape_control_characters(text).split())
 
 
 def format_toml_value(value: Any) -> str:

@@ -23,7 +23,7 @@ from starlette.staticfiles import StaticFiles
 
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison, render_comparison_page
 from splitbrain.harness.reports.templates import render_html_page
-from splitbrain.harness.util.files import JSON_READ_ERRORS, format_path_as_text
+from splitbrain.harness.util.files import JSON_READ_ERRORS, format_path_as_valid_unicode
 from splitbrain.harness.web.live_runs import LiveRunIndex
 from splitbrain.harness.web.run_list_page import compute_run_list_fingerprint, filter_runs, render_run_list_page
 from splitbrain.harness.web.token_auth import TokenAuthMiddleware
@@ -118,8 +118,8 @@ def _serve_folder_listing(results: Path, path: str) -> Response:
     if not folder.is_dir():
         raise HTTPException(404)
     names = sorted(f"{child.name}/" if child.is_dir() else child.name for child in folder.iterdir())
-    links = [(format_path_as_text(name), quote(os.fsencode(name))) for name in names]
-    return HTMLResponse(render_html_page("folder_listing.html", title=format_path_as_text(path), links=links))
+    links = [(format_path_as_valid_unicode(name), quote(os.fsencode(name))) for name in names]
+    return HTMLResponse(render_html_page("folder_listing.html", title=format_path_as_valid_unicode(path), links=links))
 
 
 def _serve_run_as_zip(results: Path, group: str, run: str) -> Response:

@@ -193,7 +193,7 @@ def test_verdict_is_unchanged_when_an_algorithm_is_skipped(algorithm: str) -> No
             choose_linearizability_algorithm.iter_exhaustive_linearizability_searches(problem, make_meter()),
         )
         remaining = ((name, run) for name, run in portfolio if name != algorithm)
-        outcome = choose_linearizability_algorithm.run_algorithms(remaining, make_meter()).outcome
+        outcome = choose_linearizability_algorithm.try_algorithms_until_verdict(remaining, make_meter()).outcome
         if not isinstance(outcome, GaveUp):
             assert isinstance(outcome, Valid) == referee.is_linearizable(model, operations), seed
 

@@ -11,7 +11,7 @@ import pytest
 from splitbrain.checker import Budget, History, Progress, check, make_model
 from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.history import OK, HistoryBuilder
-from splitbrain.checker.scheduling import batch_small_keys, check_single_key
+from splitbrain.checker.scheduling import batch_short_key_histories, check_single_key
 from splitbrain.checker.search import batched_register_search
 from splitbrain.checker.split_history import SelectedOperations, split_by_object
 from splitbrain.checker.verdict import VALID, Valid
@@ -75,8 +75,8 @@ def test_batch_with_mostly_invalid_objects_is_abandoned_and_accepts_none_of_them
 @pytest.fixture
 def individual_checks(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Enables batching for small histories, and collects the objects that are checked individually."""
-    monkeypatch.setattr(batch_small_keys, "_MIN_TOTAL_OPS", 1)
-    monkeypatch.setattr(batch_small_keys, "_OPS_PER_BATCH", 100)
+    monkeypatch.setattr(batch_short_key_histories, "_MIN_TOTAL_OPS", 1)
+    monkeypatch.setattr(batch_short_key_histories, "_OPS_PER_BATCH", 100)
     checked_objects: list[Any] = []
     check_key = check_single_key.check_key
 

@@ -23,7 +23,7 @@ from splitbrain.checker import Interrupted, Op, Verdict, make_model
 from splitbrain.checker.__main__ import main
 from splitbrain.checker.check_history_file import parse_memory_size
 from splitbrain.checker.formats import history_loader
-from splitbrain.checker.verify_witness import find_linearization_error
+from splitbrain.checker.verify_linearization_order import find_linearization_error
 from splitbrain.harness.__main__ import run_command_line
 from tests.support.checker import random_histories as simulate
 

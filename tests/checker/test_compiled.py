@@ -159,7 +159,7 @@ def test_compiled_portfolio_agrees_with_brute_force(monkeypatch: pytest.MonkeyPa
             *choose_linearizability_algorithm.iter_exhaustive_linearizability_searches(problem, make_meter()),
         ]
         for skipped in ["", *{name for name, _ in portfolio}]:
-            result = choose_linearizability_algorithm.run_algorithms(
+            result = choose_linearizability_algorithm.try_algorithms_until_verdict(
                 (entry for entry in portfolio if entry[0] != skipped), make_meter()
             )
             if isinstance(result.outcome, GaveUp):
@@ -354,7 +354,7 @@ with warnings.catch_warnings(record=True) as caught:
     warnings.simplefilter("always")
     from splitbrain.checker.search import precompile, numba_helpers
 mentions_cache_dir = "NUMBA_CACHE_DIR" in str(caught[0].message)
-print(len(caught), mentions_cache_dir, numba_helpers._CACHE_ON_DISK, numba_helpers.lowest_set_bit(8))
+print(len(caught), mentions_cache_dir, numba_helpers._CACHE_ON_DISK, numba_helpers.find_lowest_set_bit_index(8))
 """
     assert _stdout_of(program) == "1 True False 3"
 
@@ -362,7 +362,9 @@ print(len(caught), mentions_cache_dir, numba_helpers._CACHE_ON_DISK, numba_helpe
 @pytest.mark.thorough
 def test_compiling_on_first_use_prints_one_notice(tmp_path: Path) -> None:
     """The notice goes to standard error, and it is not printed again once the cache is filled."""
-    program = "import numpy; from splitbrain.checker.search.numba_helpers import lowest_set_bit as f; print(f(8))"
+    program = (
+        "import numpy; from splitbrain.checker.search.numba_helpers import find_lowest_set_bit_index as f; print(f(8))"
+    )
     assert _stderr_of(program, NUMBA_CACHE_DIR=str(tmp_path)).count("compiling the checker's search, once") == 1
     assert _stderr_of(program, NUMBA_CACHE_DIR=str(tmp_path)) == ""
 
@@ -381,7 +383,7 @@ def list_signatures():
 
 precompile.precompile_breadth_first_search()
 precompile.precompile_depth_first_search()
-precompile.compile_transaction_loops()
+precompile.precompile_transaction_checker()
 precompiled = list_signatures()
 print(len(precompiled) > 5)
 """

@@ -17,7 +17,7 @@ from splitbrain.checker import HistoryError, Model, make_model
 from splitbrain.checker.__main__ import main
 from splitbrain.checker.check import Interrupted
 from splitbrain.checker.check_history_file import check_file
-from splitbrain.checker.follow_growing_file import FollowOptions, FollowProgress, follow_file
+from splitbrain.checker.follow_growing_file import FollowOptions, FollowProgress, check_growing_history_file
 from splitbrain.harness.__main__ import run_command_line
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -83,7 +83,7 @@ def optional_model(name: str | None) -> Model | None:
 @pytest.mark.parametrize("model", ["register", None])
 def test_following_stops_at_the_first_violation(model: str | None, start_writer: StartWriter) -> None:
     writer = start_writer(WRITE[:30], WRITE[30:50], WRITE[50:] + STALE_READ[:-5], STALE_READ[-5:], "never written")
-    verdict = follow_file(FollowOptions(writer.path, optional_model(model)))
+    verdict = check_growing_history_file(FollowOptions(writer.path, optional_model(model)))
     assert verdict.verdict == "invalid"
     assert verdict.first_impossible is not None
     assert verdict.first_impossible.items() >= STALE_READ_FIELDS.items()
@@ -93,7 +93,9 @@ def test_following_stops_at_the_first_violation(model: str | None, start_writer:
 def test_following_stops_when_the_file_is_idle(start_writer: StartWriter) -> None:
     reports: list[FollowProgress] = []
     writer = start_writer(WRITE, event_line(1, "invoke", "read"))
-    verdict = follow_file(FollowOptions(writer.path, make_model("register"), idle_seconds=60), watch=reports.append)
+    verdict = check_growing_history_file(
+        FollowOptions(writer.path, make_model("register"), idle_seconds=60), watch=reports.append
+    )
     assert (verdict.verdict, verdict.operations) == ("valid", 2)
     assert 60 <= writer.now < 62
     assert reports[-1] == FollowProgress(operations=2, lag=1)
@@ -103,7 +105,7 @@ def test_ctrl_c_gives_the_verdict_on_the_events_so_far(start_writer: StartWriter
     for text in (WRITE, WRITE + event_line(2, "invoke", "read")):
         writer = start_writer(text, CTRL_C)
         with pytest.raises(Interrupted) as caught:
-            follow_file(FollowOptions(writer.path, make_model("register")))
+            check_growing_history_file(FollowOptions(writer.path, make_model("register")))
         assert caught.value.verdict.verdict == "valid"
 
 
@@ -111,7 +113,7 @@ def test_ctrl_c_gives_the_verdict_on_the_events_so_far(start_writer: StartWriter
 def test_ctrl_c_before_the_first_operation_gives_unknown(model: str | None, start_writer: StartWriter) -> None:
     writer = start_writer("", CTRL_C)
     with pytest.raises(Interrupted) as caught:
-        follow_file(FollowOptions(writer.path, optional_model(model)))
+        check_growing_history_file(FollowOptions(writer.path, optional_model(model)))
     assert (caught.value.verdict.verdict, caught.value.verdict.operations) == ("unknown", 0)
 
 
@@ -121,10 +123,10 @@ def test_complete_last_line_counts_without_a_newline(ending: list[str], start_wr
     writer = start_writer(WRITE + STALE_READ[:-1], *ending)
     if ending:
         with pytest.raises(Interrupted) as caught:
-            follow_file(FollowOptions(writer.path, make_model("register")))
+            check_growing_history_file(FollowOptions(writer.path, make_model("register")))
         verdict = caught.value.verdict
     else:
-        verdict = follow_file(FollowOptions(writer.path, make_model("register")))
+        verdict = check_growing_history_file(FollowOptions(writer.path, make_model("register")))
     assert verdict.verdict == "invalid"
     assert check_file(writer.path, "register").verdict == "invalid"
 
@@ -142,7 +144,7 @@ def test_torn_last_line_is_an_error_but_only_a_warning_after_ctrl_c(
         assert message in capsys.readouterr().err
     writer = start_writer(WRITE + STALE_READ[:20], CTRL_C)
     with pytest.raises(Interrupted) as caught:
-        follow_file(FollowOptions(writer.path, make_model("register")))
+        check_growing_history_file(FollowOptions(writer.path, make_model("register")))
     assert caught.value.verdict.verdict == "valid"
     assert [message in warning for warning in caught.value.verdict.warnings] == [True]
 
@@ -173,15 +175,15 @@ def test_following_stops_when_the_file_is_truncated_or_replaced(
     message = "the file was truncated or replaced after 2 lines"
     if model == "register":
         with pytest.raises(HistoryError, match=message):
-            follow_file(options)
+            check_growing_history_file(options)
     else:
-        assert follow_file(options).verdict == "invalid"
+        assert check_growing_history_file(options).verdict == "invalid"
 
 
 def test_decreasing_timestamps_cause_one_warning(start_writer: StartWriter) -> None:
     lines = [event_line(number, kind, "write", 1, t=10 - number) for number in range(3) for kind in ("invoke", "ok")]
     writer = start_writer("".join(lines))
-    verdict = follow_file(FollowOptions(writer.path, make_model("register")))
+    verdict = check_growing_history_file(FollowOptions(writer.path, make_model("register")))
     warning = "times go back at line 3 (t=9 after t=10): the order of the events counts, not their times"
     assert (verdict.verdict, verdict.warnings) == ("valid", [warning])
 
@@ -214,7 +216,7 @@ def test_malformed_history_is_rejected(
     if "models know" in message or "model knows" in message:
         error_type = ValueError
     with pytest.raises(error_type):
-        follow_file(FollowOptions(writer.path, None))
+        check_growing_history_file(FollowOptions(writer.path, None))
 
 
 @pytest.mark.parametrize(
@@ -306,5 +308,5 @@ def test_queue_model_is_not_guessed_before_the_final_drain(tmp_path: Path) -> No
         for f, argument, result in calls:
             file.write(json.dumps({"process": 0, "type": "invoke", "f": f, "value": argument}) + "\n")
             file.write(json.dumps({"process": 0, "type": "ok", "f": f, "value": result}) + "\n")
-    verdict = follow_file(FollowOptions(path, None, idle_seconds=0.1))
+    verdict = check_growing_history_file(FollowOptions(path, None, idle_seconds=0.1))
     assert (verdict.verdict, verdict.model) == ("valid", "total-queue")

@@ -13,7 +13,7 @@ from splitbrain.checker import History, HistoryError, ModelError, Verdict, check
 from splitbrain.checker.__main__ import main
 from splitbrain.checker.check_history_file import check_file
 from splitbrain.checker.detect_unused_history_fields import find_unused_fields
-from splitbrain.checker.follow_growing_file import FollowOptions, follow_file
+from splitbrain.checker.follow_growing_file import FollowOptions, check_growing_history_file
 from splitbrain.checker.formats.convert import convert
 from splitbrain.checker.formats.history_loader import load, load_from_bytes
 from splitbrain.checker.history import OPS_PER_BLOCK
@@ -51,7 +51,10 @@ def extra_fields(history: History) -> list[Any]:
 def test_unused_fields_and_events_are_listed_for_a_whole_and_for_a_followed_file(tmp_path: Path) -> None:
     path = write_events(tmp_path / "history.jsonl", EVENTS)
     verdicts: list[Verdict] = [check_file(path)]
-    verdicts += [follow_file(FollowOptions(path, model, idle_seconds=0.0)) for model in (None, make_model("register"))]
+    verdicts += [
+        check_growing_history_file(FollowOptions(path, model, idle_seconds=0.0))
+        for model in (None, make_model("register"))
+    ]
     for verdict in verdicts:
         assert (verdict.verdict, set(verdict.ignored_lines())) == ("valid", EXPECTED_IGNORED)
 
@@ -68,7 +71,7 @@ def test_both_commands_print_the_list_and_include_it_in_json(
     assert main([str(tmp_path), "--json"]) == 0
     assert {"kind": "field", "name": "ttl", "count": 2, "line": 1} in json.loads(capsys.readouterr().out)["ignored"]
     with pytest.raises(typer.Exit):
-        check_command.run_cli_command([tmp_path])
+        check_command.check_recorded_histories([tmp_path])
     assert {f"ignored  {line}" for line in [*EXPECTED_IGNORED, "file watch.json"]} < set(
         capsys.readouterr().out.splitlines()
     )
@@ -180,7 +183,7 @@ def test_a_write_that_timed_out_may_take_effect_after_the_clients_later_operatio
     path = write_events(tmp_path / "history.jsonl", events)
     convert(path, tmp_path / target)
     assert check_file(path).verdict == check_file(tmp_path / target).verdict == "valid"
-    assert follow_file(FollowOptions(path, None, idle_seconds=0.0)).verdict == "valid"
+    assert check_growing_history_file(FollowOptions(path, None, idle_seconds=0.0)).verdict == "valid"
     assert check_file(write_events(path, [*events, *events[4:6]])).verdict == "invalid"
 
 
@@ -201,7 +204,7 @@ def test_following_checks_the_results_of_updates_too(
         events.append({"process": 0, "type": "ok", "f": f, "value": result})
     path = write_events(tmp_path / "history.jsonl", events)
     assert main([str(path)]) == main([str(path), "--follow", "--idle", "0"]) == status
-    assert follow_file(FollowOptions(path, None, idle_seconds=0.0)).verdict == verdict
+    assert check_growing_history_file(FollowOptions(path, None, idle_seconds=0.0)).verdict == verdict
 
 
 def test_library_and_command_list_the_same_ignored_items(tmp_path: Path) -> None:
@@ -216,5 +219,7 @@ def test_following_switches_to_the_versioned_model_on_a_late_function(tmp_path: 
         {"process": 0, "type": "invoke", "f": "head"},
         {"process": 0, "type": "ok", "f": "head", "etag": "e0"},
     ]
-    verdict = follow_file(FollowOptions(write_events(tmp_path / "history.jsonl", events), None, idle_seconds=0.0))
+    verdict = check_growing_history_file(
+        FollowOptions(write_events(tmp_path / "history.jsonl", events), None, idle_seconds=0.0)
+    )
     assert (verdict.model, verdict.verdict) == ("versioned", "invalid")

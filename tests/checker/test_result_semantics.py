@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import History, HistoryError, Op, check, make_model
-from splitbrain.checker.follow_growing_file import FollowOptions, follow_file
+from splitbrain.checker.follow_growing_file import FollowOptions, check_growing_history_file
 from splitbrain.checker.models.base import Model
 
 Call = tuple[int, str, str, Any, Any]
@@ -169,6 +169,6 @@ def test_following_a_file_splits_key_value_pairs(tmp_path: Path, model_name: str
     if model_name is not None:
         model = make_model(model_name)
     options = FollowOptions(file, model, idle_seconds=0.0)
-    assert follow_file(options).verdict == "valid"
+    assert check_growing_history_file(options).verdict == "valid"
     file.write_text("".join(lines).replace('["x", 1]}\n', '["x", 2]}\n').replace('["x", 2]}\n', '["x", 1]}\n', 2))
-    assert follow_file(options).verdict == "invalid"
+    assert check_growing_history_file(options).verdict == "invalid"

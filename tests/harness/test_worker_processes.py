@@ -29,7 +29,7 @@ def print_pid_and_sleep(*_, **__):
 """
 PROGRAMS = {
     "shrink": """
-from splitbrain.harness.failures.shrink_sim import _SimulationPool
+from splitbrain.harness.failures.shrink_simulated_failure import _SimulationPool
 _SimulationPool(0.0, SilentProgress(), 1).submit(print_pid_and_sleep).result()
 """,
     "seed search": """

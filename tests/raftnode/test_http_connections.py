@@ -219,7 +219,7 @@ class FakeNode:
         self.handlers = NodeHandlers(
             submit_request=self.submit_request,
             cancel_request=lambda _: None,
-            serve_local_request=self.serve_local_request,
+            serve_request_without_consensus=self.serve_request_without_consensus,
             auth_token=b"",
             record_response_metrics=lambda *_: None,
         )
@@ -228,7 +228,7 @@ class FakeNode:
         self.submitted.append((asked, connection))
         return len(self.submitted)
 
-    def serve_local_request(self, request: Any) -> HttpAnswer:
+    def serve_request_without_consensus(self, request: Any) -> HttpAnswer:
         raise AssertionError(f"unexpected local request: {request}")
 
     def connect(self) -> tuple[ClientConnection, FakeTransport]:

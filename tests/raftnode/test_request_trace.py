@@ -22,7 +22,7 @@ from splitbrain.raftnode.messages import (
     Register,
     Request,
 )
-from splitbrain.raftnode.request_trace import MAX_STEPS, RequestTrace, add_trace_to_body, record_core_step_in_traces
+from splitbrain.raftnode.request_trace import MAX_STEPS, RequestTrace, add_trace_to_body, update_request_traces
 from tests.support.raftnode import loopback_cluster as real
 from tests.support.raftnode.memory_cluster import MILLISECOND, MemoryCluster, Node, Watcher
 
@@ -36,7 +36,7 @@ class Tracer(Watcher):
         self.traces: dict[str, list[RequestTrace]] = {}
 
     def on_step(self, node: Node, event: Event, effects: list[Effect]) -> None:
-        record_core_step_in_traces(self.traces.get(node.id, ()), node.core, event, effects, node.clock.now())
+        update_request_traces(self.traces.get(node.id, ()), node.core, event, effects, node.clock.now())
 
 
 def make_traced_cluster(ids: tuple[str, ...] = ("n1", "n2", "n3")) -> tuple[MemoryCluster, Tracer]:

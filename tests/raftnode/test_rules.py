@@ -23,7 +23,7 @@ from splitbrain.raftnode.messages import (
     Register,
     Txn,
 )
-from splitbrain.raftnode.rules import RAFT, Rules, majority, quorum_value
+from splitbrain.raftnode.rules import RAFT, Rules, majority, max_value_reached_by_quorum
 from tests.support.raftnode.buggy_builds import BUGGY_RULES
 
 MS = 1_000_000
@@ -151,7 +151,7 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
         (("b", Configuration(("a",), ("a", "b")), 4, 4), False),
     ],
     # Figure 2, persistent state: (recorded incarnation or 0, reported incarnation).
-    "is_same_incarnation": [((0, 5), True), ((5, 5), True), ((5, 6), False), ((5, 0), False), ((0, 0), True)],
+    "has_same_data_directory": [((0, 5), True), ((5, 5), True), ((5, 6), False), ((5, 0), False), ((0, 0), True)],
     # (Known incarnation of the leader, reported incarnation, local origin, leader's origin), with 0 for unknown.
     "may_follow_leader": [
         ((5, 5, 1, 2), True),
@@ -192,7 +192,7 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
     # (Vote hold that the voter reports, leader's own vote hold).
     "voter_no_vote_period": [((150 * MS, 300 * MS), 150 * MS), ((0, 300 * MS), 0)],
     # Figure 2: (kind of message, persists issued, the step changed something). A duplicate waits like the original.
-    "required_persist": [
+    "disk_write_required_before_send": [
         ((kind, issued, dirty), issued + dirty)
         for kind, issued, dirty in product(("vote", "acknowledgement", "refusal", "question"), (0, 4), (False, True))
     ],
@@ -362,7 +362,9 @@ def test_joint_quorum_overlaps_every_old_and_every_new_quorum() -> None:
     groups = [set(group) for size in range(6) for group in combinations(nodes, size)]
 
     def quorums(voter_sets: tuple[tuple[str, ...], ...]) -> list[set[str]]:
-        return [group for group in groups if quorum_value(majority, voter_sets, dict.fromkeys(group, 1)) == 1]
+        return [
+            group for group in groups if max_value_reached_by_quorum(majority, voter_sets, dict.fromkeys(group, 1)) == 1
+        ]
 
     both, new, old = quorums(JOINT), quorums(JOINT[:1]), quorums(JOINT[1:])
     assert all(one & other for side in (new, old) for one in both for other in side)

@@ -12,8 +12,8 @@ import pytest
 
 from splitbrain.checker import History, Verdict, check
 from splitbrain.workloads.arrivals import GeneratedLoad, TimeoutSampler
+from splitbrain.workloads.check_user_invariants import check_invariants
 from splitbrain.workloads.generator import Op
-from splitbrain.workloads.invariant_check import check_invariants
 from splitbrain.workloads.invariant_evaluation import InvariantError
 from splitbrain.workloads.invariant_workload_generator import MAX_RESENDS, InvariantGenerator
 from splitbrain.workloads.invariants import UNIQUE, InvariantWorkload, Read, Update

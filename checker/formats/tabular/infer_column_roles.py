@@ -112,7 +112,9 @@ def is_header_row(cells: Sequence[Any]) -> bool:
     return len(roles - {None}) >= _MIN_HEADER_ROLES
 
 
-def assign_column_roles(header: Sequence[Any], rows: Sequence[Sequence[Any]]) -> tuple[dict[str, Column], list[Column]]:
+def map_event_fields_to_columns(
+    header: Sequence[Any], rows: Sequence[Sequence[Any]]
+) -> tuple[dict[str, Column], list[Column]]:
     """Decides which column holds the process, which holds the key, and so on. Empty columns are dropped.
 
     Returns a dict from roles such as "key" to columns, and a list of the remaining columns. Raises `HistoryError` if it

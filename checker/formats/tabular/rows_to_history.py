@@ -22,7 +22,7 @@ from ...history import (
     parse_completion_value_as_result,
     rename_columns_clashing_with_event_fields,
 )
-from ...models.http_status_outcomes import USUAL_STATUSES, status_code
+from ...models.http_status_outcomes import USUAL_STATUSES, parse_http_status_code
 from ...report_ignored_input import Ignored, IgnoredKind
 from ...value_interning import freeze
 from ..input_limits import iter_with_budget_checks
@@ -40,11 +40,11 @@ from .cell_parsing import (
 )
 from .infer_column_roles import (
     Column,
-    assign_column_roles,
     is_header_row,
     is_known_column_name,
     is_result_column_name,
     is_start_time_column_name,
+    map_event_fields_to_columns,
     parse_column_name,
 )
 from .timestamps import (
@@ -232,7 +232,7 @@ def read_history_from_table(rows: Sequence[TableRow], header_index: int, *, deci
     return history
 
 
-def read_objects_as_table(numbered_records: Iterable[tuple[int, Mapping[str, Any]]]) -> History:
+def read_history_from_row_dicts(numbered_records: Iterable[tuple[int, Mapping[str, Any]]]) -> History:
     """Reads JSON or EDN objects, each with its line number, as the rows of a table.
 
     Raises `HistoryError` if the rows are not a valid history.
@@ -274,7 +274,7 @@ class _TableReader:
         self._rows = rows
         self._typed_cells = typed_cells
         self._decimal_comma = decimal_comma
-        self._columns, self._extra_columns = assign_column_roles(header, [row.cells for row in rows])
+        self._columns, self._extra_columns = map_event_fields_to_columns(header, [row.cells for row in rows])
         self._header_text = ", ".join(str(cell) for cell in header if normalize_cell(cell))
         self._warnings: list[str] = []
         # Find out whether the table has a result column, even an empty one (all results may be nil). `self._columns`
@@ -332,7 +332,7 @@ class _TableReader:
         # A table must record somewhere what its reads returned. Without a `value` column, the result column is the only
         # place for that, unless the table has another column whose name is not recognized.
         if value is None:
-            codes = {status_code(row.cells[result.position]) for row in self._rows} - {None}
+            codes = {parse_http_status_code(row.cells[result.position]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)
             return has_unknown_column and 200 in codes and codes <= USUAL_STATUSES
         if any(normalize_cell(row.cells[value.position]) == "200" for row in self._rows):

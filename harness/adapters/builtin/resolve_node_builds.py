@@ -86,7 +86,7 @@ class NodeBuild(msgspec.Struct, frozen=True):
     event_options: tuple[str, ...] = EVENT_OPTIONS  # These options make a node write its events to standard output.
 
 
-def planted_bugs() -> Collection[Bug]:
+def list_planted_bugs() -> Collection[Bug]:
     """Returns the deliberate bugs that `--build bug:NAME` can turn on in the built-in store."""
     return BUGS.values()
 

@@ -10,7 +10,7 @@ from typing import Any, Literal
 import msgspec
 
 from splitbrain.harness.adapters.validate_operation_results import format_value
-from splitbrain.harness.util.thread_safe_structs import make_struct_decoding_thread_safe
+from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
 
 PROTOCOL_VERSION = 1
 LOGGING_ADVICE = "Its standard output is only for responses, one on each line: write logs to standard error"

@@ -103,7 +103,7 @@ class Maelstrom(System):
             "nodes": {member.name: member.host for member in nodes},
             "port": node.port,
             "command": self.settings["words"],
-            "topology": grid_topology(names) if "broadcast" in self.settings["workloads"] else {},
+            "topology": build_grid_topology(names) if "broadcast" in self.settings["workloads"] else {},
             "services": SERVICES,
             "latency": self.settings["latency"] / 1000,
         }
@@ -132,19 +132,19 @@ class Maelstrom(System):
 
     def read(self, node: Node, key: str) -> Any:
         try:
-            value = self.call(node, "read", "value", key=key_number(key))
+            value = self.call(node, "read", "value", key=convert_key_to_integer(key))
         except Refused as error:
             if error.code == NO_KEY:
                 return None
             raise
-        return None if value is None else json_to_scalar(value)
+        return None if value is None else encode_json_as_int_or_string(value)
 
     def write(self, node: Node, key: str, value: str) -> None:
-        self.call(node, "write", key=key_number(key), value=int(value))
+        self.call(node, "write", key=convert_key_to_integer(key), value=int(value))
 
     def cas(self, node: Node, key: str, expected: str, value: str) -> bool:
         try:
-            self.call(node, "cas", key=key_number(key), **{"from": int(expected), "to": int(value)})
+            self.call(node, "cas", key=convert_key_to_integer(key), **{"from": int(expected), "to": int(value)})
         except Refused as error:
             if error.code in {NO_KEY, REFUSED}:
                 return False
@@ -155,13 +155,13 @@ class Maelstrom(System):
         self.call(node, "add", element=int(element))
 
     def members(self, node: Node, key: str) -> Any:
-        return json_to_scalars(self.call(node, "read", "value", *LISTS))
+        return encode_elements_as_ints_or_strings(self.call(node, "read", "value", *LISTS))
 
     def broadcast(self, node: Node, key: str, message: str) -> None:
         self.call(node, "broadcast", message=int(message))
 
     def messages(self, node: Node, key: str) -> Any:
-        return json_to_scalars(self.call(node, "read", "messages", *LISTS))
+        return encode_elements_as_ints_or_strings(self.call(node, "read", "messages", *LISTS))
 
     def increase(self, node: Node, key: str, amount: str) -> None:
         self.call(node, "add", delta=int(amount))
@@ -170,10 +170,10 @@ class Maelstrom(System):
         return self.call(node, "read", "value", int)
 
     def echo(self, node: Node, key: str, text: str = "") -> Any:
-        return json_to_scalar(self.call(node, "echo", "echo", echo=text))
+        return encode_json_as_int_or_string(self.call(node, "echo", "echo", echo=text))
 
     def send(self, node: Node, key: str, message: str) -> Any:
-        offset = self.call(node, "send", "offset", int, key=str(key_number(key)), msg=int(message))
+        offset = self.call(node, "send", "offset", int, key=str(convert_key_to_integer(key)), msg=int(message))
         return [offset, int(message)]
 
     def poll(self, node: Node, key: str, start: str = "") -> Any:
@@ -182,7 +182,7 @@ class Maelstrom(System):
         A client's first poll starts at the committed offset. If `start` is given, returns all messages from that offset
         on.
         """
-        log = str(key_number(key))
+        log = str(convert_key_to_integer(key))
         next_offsets = self._thread_state.__dict__.setdefault("next_offsets", {})
         if not start and log not in next_offsets:
             committed = self.call(node, "list_committed_offsets", "offsets", dict, keys=[log])
@@ -192,7 +192,7 @@ class Maelstrom(System):
         polls_again = True
         while polls_again:
             batch = self.call(node, "poll", "msgs", dict, offsets={log: next_offset}).get(log) or []
-            messages += [[offset, json_to_scalar(message)] for offset, message in batch]
+            messages += [[offset, encode_json_as_int_or_string(message)] for offset, message in batch]
             polls_again = bool(start and batch and batch[-1][0] >= next_offset)
             if batch:
                 next_offset = batch[-1][0] + 1
@@ -202,16 +202,21 @@ class Maelstrom(System):
         return messages
 
     def generate(self, node: Node, key: str) -> Any:
-        return json_to_scalar(self.call(node, "generate", "id"))
+        return encode_json_as_int_or_string(self.call(node, "generate", "id"))
 
     def transact(self, node: Node, steps: Sequence[Sequence[str | None]]) -> Any:
-        request = [[f, key_number(key or ""), None if value is None else int(value)] for f, key, value in steps]
+        request = [
+            [f, convert_key_to_integer(key or ""), None if value is None else int(value)] for f, key, value in steps
+        ]
         response = self.call(node, "txn", "txn", list, txn=request)
         if json.dumps([step[:2] for step in response]) != json.dumps([step[:2] for step in request]):
             raise ValueError(
                 f"{node.name} responded to the transaction {json.dumps(request)} with {json.dumps(response)[:200]}"
             )
-        return [[f, key, json_to_scalars(result[2])] for (f, key, _), result in zip(steps, response, strict=True)]
+        return [
+            [f, key, encode_elements_as_ints_or_strings(result[2])]
+            for (f, key, _), result in zip(steps, response, strict=True)
+        ]
 
     @property
     def connections(self) -> dict[str, socket.socket]:
@@ -277,7 +282,7 @@ class Maelstrom(System):
         return result
 
 
-def json_to_scalar(value: Any) -> int | str:
+def encode_json_as_int_or_string(value: Any) -> int | str:
     """Converts any JSON value to an integer or a string, without mapping two different values to the same result.
 
     Integers and most strings are unchanged. Other values become their JSON text, so the list [1] becomes "[1]". The
@@ -293,14 +298,14 @@ def json_to_scalar(value: Any) -> int | str:
     return value if type(value) is int else json.dumps(value, sort_keys=True)
 
 
-def json_to_scalars(value: Any) -> Any:
-    """Applies `json_to_scalar` to each element of a list, or to a single value. None is unchanged."""
+def encode_elements_as_ints_or_strings(value: Any) -> Any:
+    """Applies `encode_json_as_int_or_string` to each element of a list, or to a single value. None is unchanged."""
     if isinstance(value, list):
-        return [json_to_scalar(element) for element in value]
-    return None if value is None else json_to_scalar(value)
+        return [encode_json_as_int_or_string(element) for element in value]
+    return None if value is None else encode_json_as_int_or_string(value)
 
 
-def key_number(key: str) -> int:
+def convert_key_to_integer(key: str) -> int:
     """Converts a key to the integer that Maelstrom programs expect, such as "r12" to 12.
 
     The prefix "r" only identifies the workload. A Maelstrom run has a single workload, so the numbers stay unique.
@@ -308,7 +313,7 @@ def key_number(key: str) -> int:
     return int(key.lstrip(ascii_lowercase))
 
 
-def grid_topology(names: Sequence[str]) -> dict[str, list[str]]:
+def build_grid_topology(names: Sequence[str]) -> dict[str, list[str]]:
     """Returns each node's neighbours when the nodes are laid out in a square grid."""
     width = math.ceil(math.sqrt(len(names)))
     coordinates = {name: divmod(index, width) for index, name in enumerate(names)}
@@ -320,7 +325,7 @@ def grid_topology(names: Sequence[str]) -> dict[str, list[str]]:
 
 # These are the old names of renamed functions. Adapters written for earlier releases may still use them.
 diary_at = open_client_message_log
-elements = json_to_scalars
-grid = grid_topology
-number = key_number
-plain = json_to_scalar
+elements = encode_elements_as_ints_or_strings
+grid = build_grid_topology
+number = convert_key_to_integer
+plain = encode_json_as_int_or_string

@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Any
 
 from splitbrain.harness.adapters.api import HttpResponse, Node, NotDone, System, http_request
-from splitbrain.harness.adapters.resolve_store_executable import resolve_program
+from splitbrain.harness.adapters.resolve_store_executable import resolve_store_executable_path
 from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, http_stream
 
 PEER_PORT = 2380
@@ -120,7 +120,7 @@ class Etcd(System):
             raise TypeError(f"the method `environment` of {type(self).__name__} has to set {', '.join(variables)}")
         if variables:
             self.environment = {**self.environment, **variables}
-        return resolve_program(self.settings)
+        return resolve_store_executable_path(self.settings)
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         members = ",".join(f"{member.name}=http://{member.host}:{PEER_PORT}" for member in nodes)

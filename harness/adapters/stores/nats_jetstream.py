@@ -26,7 +26,7 @@ from nats.js.errors import APIError, KeyWrongLastSequenceError, NotFoundError
 from nats.js.kv import KV_DEL, KV_OP, KeyValue
 
 from splitbrain.harness.adapters.api import STALE_READS, Node, System, http_request
-from splitbrain.harness.adapters.resolve_store_executable import resolve_program
+from splitbrain.harness.adapters.resolve_store_executable import resolve_store_executable_path
 from splitbrain.harness.adapters.watch_api import Change
 
 CONFIG = """\
@@ -207,7 +207,7 @@ class Nats(System):
             # be slow, so use a longer timeout. A short one would only cause needless reconnects, because there is no
             # other node to try.
             self.client_timeout_seconds = 3.0
-        return resolve_program(self.settings)
+        return resolve_store_executable_path(self.settings)
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         routes = ", ".join(f'"nats://{member.host}:6222"' for member in nodes)

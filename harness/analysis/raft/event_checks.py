@@ -10,7 +10,7 @@ from splitbrain.harness.analysis.raft.reconstructed_cluster_state import (
     ReplayedCluster,
     ReplayedNode,
     VoterGroups,
-    append_to_bounded_prefix_list,
+    remember_recent_log_prefix_hash,
 )
 from splitbrain.harness.util.text import format_count
 
@@ -75,7 +75,7 @@ def _check_durable_state(cluster: ReplayedCluster, node: ReplayedNode, event: Ev
         cluster.record_vote(node, event.vote, f"has a vote for {event.vote} on its disk")
     durable_index = node.durable_prefixes[-1].index if node.durable_prefixes else 0
     if event.last > durable_index:
-        append_to_bounded_prefix_list(node.durable_prefixes, LogPrefix(event.last, event.digest))
+        remember_recent_log_prefix_hash(node.durable_prefixes, LogPrefix(event.last, event.digest))
 
 
 # --- Elections ---
@@ -173,7 +173,7 @@ def _check_appended_entries(cluster: ReplayedCluster, node: ReplayedNode, event:
         cluster.report_violation("form", message)
     node.last_index = event.last
     whole_log = LogPrefix(event.last, event.digest, event.term)
-    append_to_bounded_prefix_list(node.log_prefixes, whole_log)
+    remember_recent_log_prefix_hash(node.log_prefixes, whole_log)
     cluster.check_log_matching(node, whole_log)
 
 

@@ -73,7 +73,7 @@ class ReplayedNode:
     snapshot_index: int = 0
 
 
-def append_to_bounded_prefix_list(prefixes: list[LogPrefix], prefix: LogPrefix) -> None:
+def remember_recent_log_prefix_hash(prefixes: list[LogPrefix], prefix: LogPrefix) -> None:
     """Appends the hash of a Raft log's prefix to a list. Drops the oldest items if the list has grown too long."""
     prefixes.append(prefix)
     if len(prefixes) > 2 * RETAINED_LOG_POSITIONS:

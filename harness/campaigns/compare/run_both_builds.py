@@ -20,7 +20,7 @@ import msgspec
 import pandas as pd
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import BUILTIN, compute_store_digest, prepare_adapter
+from splitbrain.harness.adapters.catalog import BUILTIN, hash_store_code, prepare_adapter
 from splitbrain.harness.campaigns.compare.comparison_result import (
     METRIC_KEYS,
     Comparison,
@@ -151,7 +151,7 @@ def prepare_comparison_plan(spec: ComparisonSpec, progress: ProgressReporter) ->
     for build in (spec.a, spec.b):
         validate_plan(replace(plan, build=build))
         # The result is not needed. The call only checks that the build exists, and raises an error otherwise.
-        compute_store_digest(plan.system, build, plan.cluster, progress.print_message, plan.options)
+        hash_store_code(plan.system, build, plan.cluster, progress.print_message, plan.options)
         if plan.cluster == "sim" and is_build_from_other_git_revision(build):
             require_compatible_revision(build)
     require_file_descriptors(plan)

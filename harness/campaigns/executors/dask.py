@@ -36,7 +36,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.run_dir import create_unique_folder
 from splitbrain.harness.search import tried_fault_counts_file
-from splitbrain.harness.search.allowed_faults import uses_search_history
+from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.util.program_name import PROGRAM
 
 DASK_REQUIREMENTS = ("distributed==2026.11.0",)  # All machines must use the same version of Dask.
@@ -102,7 +102,11 @@ class DaskPool(WorkerPool):
         return len(self._jobs_by_future) < max(1, JOBS_PER_THREAD * self.count_threads())
 
     def submit_job(self, job: Job) -> None:
-        memory = tried_fault_counts_file.load_tried_fault_counts(job.plan) if uses_search_history(job.plan) else None
+        memory = (
+            tried_fault_counts_file.load_tried_fault_counts(job.plan)
+            if should_track_faults_across_runs(job.plan)
+            else None
+        )
         future = self._client.submit(
             dask_task.run_job_on_worker,
             self._source_future,

@@ -14,7 +14,10 @@ from splitbrain.harness.campaigns.failure_groups import (
     format_failure_rate,
     read_earlier_campaign_summaries,
 )
-from splitbrain.harness.campaigns.fault_coverage import build_role_tables_by_store, sum_fault_coverage_by_store
+from splitbrain.harness.campaigns.fault_coverage import (
+    sum_fault_coverage_by_store,
+    tabulate_node_fault_coverage_by_store,
+)
 from splitbrain.harness.campaigns.output.markdown import (
     describe_how_much_was_tested,
     find_report_links_of_example_run,
@@ -22,8 +25,8 @@ from splitbrain.harness.campaigns.output.markdown import (
     format_configuration_table_rows,
 )
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.correctness_rule_descriptions import RULE_DESCRIPTIONS
 from splitbrain.harness.reports.outcome_explanation import OUTCOME_LABELS
-from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.program_name import PROGRAM
@@ -55,7 +58,7 @@ def render_campaign_page(report: CampaignReport, groups: Sequence[GroupSummary])
         rules=RULE_DESCRIPTIONS,
         format_rate=format_failure_rate,
         coverage=coverage,
-        role_tables=build_role_tables_by_store(report.results),
+        role_tables=tabulate_node_fault_coverage_by_store(report.results),
         find_report_links_of_example_run=partial(find_report_links_of_example_run, report),
         program=PROGRAM,
         shell_path=lambda path: shlex.quote(relative_to_cwd(path)),

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
-from splitbrain.checker.terminal_escaping import escape_controls
+from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.expand_test_matrix import Cell
 from splitbrain.harness.campaigns.jobs import format_one_message_per_violation_type
@@ -133,4 +133,4 @@ def _sanitize_for_xml(text: str) -> str:
     Control characters become visible escapes, even the ones that XML allows. Any other character that XML forbids
     becomes the Unicode replacement character.
     """
-    return INVALID_XML_CHARACTERS.sub("\N{REPLACEMENT CHARACTER}", escape_controls(text))
+    return INVALID_XML_CHARACTERS.sub("\N{REPLACEMENT CHARACTER}", escape_control_characters(text))

@@ -9,7 +9,10 @@ from collections.abc import Iterator, Sequence
 from splitbrain.harness.campaigns.aggregate_results import CellTally
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, find_disappeared_failures
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummary, format_failure_rate
-from splitbrain.harness.campaigns.fault_coverage import build_role_tables_by_store, sum_fault_coverage_by_store
+from splitbrain.harness.campaigns.fault_coverage import (
+    sum_fault_coverage_by_store,
+    tabulate_node_fault_coverage_by_store,
+)
 from splitbrain.harness.config.rerun_command import describe_non_default_fields
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.fault_coverage_text import summarize_faults_tried_so_far
@@ -33,7 +36,7 @@ def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummar
         run_seconds=sum(tally.wall_seconds for tally in tallies),
         scope_notes=describe_how_much_was_tested(report),
         coverage={store: summarize_faults_tried_so_far(coverage) for store, coverage in coverage_maps.items()},
-        role_tables=build_role_tables_by_store(report.results),
+        role_tables=tabulate_node_fault_coverage_by_store(report.results),
         groups=groups,
         format_rate=format_failure_rate,
         pages={group.id: find_report_links_of_example_run(report, group) for group in groups},

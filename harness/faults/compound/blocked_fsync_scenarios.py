@@ -226,7 +226,9 @@ async def fail_all_disks_then_cut_power(script: Script) -> None:
     """
     script.controls.prepare_power_cut(script.nodes)
     await script.wait_for_updates()
-    injection = fail_syncs(get_real_node_controller(script), script.nodes, script.rng.choice((errno.EIO, errno.ENOSPC)))
+    injection = inject_fsync_errors(
+        get_real_node_controller(script), script.nodes, script.rng.choice((errno.EIO, errno.ENOSPC))
+    )
     failure = script.track_injection(
         injection, "made the syncs of all nodes fail", "cut the power of all nodes and started them"
     )
@@ -236,7 +238,7 @@ async def fail_all_disks_then_cut_power(script: Script) -> None:
     await script.wait_for_updates()
 
 
-def fail_syncs(controls: RealControls, nodes: Sequence[str], error: int) -> Injection:
+def inject_fsync_errors(controls: RealControls, nodes: Sequence[str], error: int) -> Injection:
     """Makes every sync on these nodes fail. A node may react by exiting, which does not count as a bug.
 
     Undoing the fault kills the nodes, discards their unsynced writes, and restarts them with working disks.

@@ -74,7 +74,7 @@ def expand_compound_fault_name(
     return tuple(dict.fromkeys(expanded))
 
 
-def compound_faults_needing_leader(names: Collection[str]) -> list[str]:
+def list_compound_faults_needing_leader(names: Collection[str]) -> list[str]:
     """Returns the multi-step faults in `names` that need a leader, such as `compound:handover`."""
     candidates = (f"{COMPOUND.name}:{name}" for name, compound in COMPOUND_FAULTS.items() if compound.needs_leader)
     return [name for name in candidates if name in names]

@@ -14,7 +14,7 @@ from splitbrain.harness.faults.compound.compound_fault_definition import MIN_NOD
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle, wait_until_nodes_serve_again
-from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_and_report_step
+from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_and_log_event
 from splitbrain.harness.faults.packet_impairment import add_impairment_or_roll_back
 from splitbrain.harness.faults.partition import select_initially_reachable_pairs
 from splitbrain.harness.faults.power_cut import mark_all_data_durable
@@ -157,7 +157,7 @@ class RealControls:
 
     def _kill_and_await_exit(self, names: Sequence[str]) -> list[ClusterNode]:
         """Kills the nodes and waits until they have exited. Returns the nodes that this fault must restart later."""
-        killed = kill_nodes_and_report_step(self.lifecycle, [self.ctx.nodes[name] for name in names])
+        killed = kill_nodes_and_log_event(self.lifecycle, [self.ctx.nodes[name] for name in names])
         self.has_killed_nodes |= bool(killed)
         await_exit_of_killed_nodes(self.ctx, killed)
         return killed

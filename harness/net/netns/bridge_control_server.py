@@ -21,7 +21,7 @@ from splitbrain.harness.process.rpc_server import (
     RpcReply,
     decode_line,
     encode_message_as_line,
-    run_and_reply_in_thread,
+    serve_rpc_call_in_thread,
 )
 from splitbrain.harness.util.errors import HostError
 
@@ -46,7 +46,9 @@ def main(argv: list[str]) -> int:
         _write_reply(RpcReply(STATUS_REPLY_ID, result=network.mechanism))
         for line in sys.stdin.buffer:
             call = decode_line(line, RpcCall)
-            run_and_reply_in_thread(call.call_id, partial(getattr(network, call.method), *call.arguments), _write_reply)
+            serve_rpc_call_in_thread(
+                call.call_id, partial(getattr(network, call.method), *call.arguments), _write_reply
+            )
     finally:
         network.close()
     return 0

@@ -27,18 +27,18 @@ from collections.abc import Collection, Sequence
 from contextlib import closing
 
 from splitbrain.harness.net.netns.configure_interfaces import NetworkInterfaces
-from splitbrain.harness.net.netns.drop_responses import create_response_drop_table
+from splitbrain.harness.net.netns.drop_responses import create_response_drop_nft_table
 from splitbrain.harness.net.netns.inject_packet_faults import ImpairmentController
 from splitbrain.harness.net.netns.nftables import BRIDGE_CHAINS, AddressPairTable
 from splitbrain.harness.net.netns.nftables_expressions import drop_packet
 from splitbrain.harness.net.netns.probe_connectivity import NetworkProber
-from splitbrain.harness.net.netns.reset_connections import reset_pair_connections
+from splitbrain.harness.net.netns.reset_connections import reset_connections_between_addresses
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment, ProbeArrival
 from splitbrain.harness.process.setns import CURRENT_NETNS
 from splitbrain.harness.util.errors import HostError
 
 
-def create_partition_table(name: str) -> AddressPairTable:
+def create_packet_drop_nft_table(name: str) -> AddressPairTable:
     """Creates an nftables table that drops all packets between the address pairs added to it.
 
     Raises `HostError` if the kernel rejects the table.
@@ -56,7 +56,7 @@ class BridgeNetwork:
         """
         self.mechanism = f"drop in table bridge {table_name} of the kernel's packet filter"
         self._table_name = table_name
-        self._partition_table = create_partition_table(table_name)
+        self._partition_table = create_packet_drop_nft_table(table_name)
         self._impairments = ImpairmentController(table_name, bridge, has_host_addresses=bool(host_addresses))
         self._response_drop_table: AddressPairTable | None = None
         self._response_drop_lock = threading.Lock()
@@ -107,7 +107,7 @@ class BridgeNetwork:
         with self._response_drop_lock:
             if self._response_drop_table:
                 raise HostError("responses are already being dropped")
-            self._response_drop_table = create_response_drop_table(self._table_name, allowed_packets)
+            self._response_drop_table = create_response_drop_nft_table(self._table_name, allowed_packets)
             self._response_drop_table.add_pairs(pairs)
 
     def stop_dropping_responses(self) -> dict[AddressPair, int]:
@@ -124,7 +124,7 @@ class BridgeNetwork:
         for source, target in pairs:
             netns_path = self._prober.netns_of_address(source)
             if netns_path is not None and netns_path != CURRENT_NETNS:
-                reset_count += reset_pair_connections(netns_path, (source, target))
+                reset_count += reset_connections_between_addresses(netns_path, (source, target))
         return reset_count
 
     def probe_reachability(self, pairs: Collection[AddressPair]) -> dict[AddressPair, bool]:

@@ -15,11 +15,11 @@ from splitbrain.harness.net.netns.netlink import (
     NetlinkError,
     NetlinkMessage,
     NetlinkSocket,
-    bytes_attribute,
-    nested_attribute,
+    encode_bytes_attribute,
+    encode_nested_attribute,
+    encode_string_attribute,
+    encode_u32_attribute,
     parse_attributes,
-    string_attribute,
-    u32_attribute,
 )
 from splitbrain.harness.util.errors import HostError
 
@@ -88,8 +88,8 @@ class NetworkInterfaces:
     def add_bridge(self, name: str) -> None:
         """Creates a bridge and brings it up."""
         request = _build_link_message(
-            string_attribute(IFLA_IFNAME, name),
-            nested_attribute(IFLA_LINKINFO, string_attribute(IFLA_INFO_KIND, "bridge")),
+            encode_string_attribute(IFLA_IFNAME, name),
+            encode_nested_attribute(IFLA_LINKINFO, encode_string_attribute(IFLA_INFO_KIND, "bridge")),
             flags=NLM_F_CREATE | NLM_F_EXCL,
         )
         self._send_request(request, f"the bridge {name} cannot be created")
@@ -98,18 +98,18 @@ class NetworkInterfaces:
     def add_veth(self, name: str, bridge: str, peer_name: str, peer_netns_fd: int, mtu: int = 1500) -> None:
         """Creates a veth pair. One end becomes a port of the bridge, and its peer goes to another network namespace."""
         peer = _build_link_message(
-            string_attribute(IFLA_IFNAME, peer_name),
-            u32_attribute(IFLA_NET_NS_FD, peer_netns_fd),
-            u32_attribute(IFLA_MTU, mtu),
+            encode_string_attribute(IFLA_IFNAME, peer_name),
+            encode_u32_attribute(IFLA_NET_NS_FD, peer_netns_fd),
+            encode_u32_attribute(IFLA_MTU, mtu),
         )
         request = _build_link_message(
-            string_attribute(IFLA_IFNAME, name),
-            u32_attribute(IFLA_MASTER, self.interface_index(bridge)),
-            u32_attribute(IFLA_MTU, mtu),
-            nested_attribute(
+            encode_string_attribute(IFLA_IFNAME, name),
+            encode_u32_attribute(IFLA_MASTER, self.interface_index(bridge)),
+            encode_u32_attribute(IFLA_MTU, mtu),
+            encode_nested_attribute(
                 IFLA_LINKINFO,
-                string_attribute(IFLA_INFO_KIND, "veth"),
-                nested_attribute(IFLA_INFO_DATA, bytes_attribute(VETH_INFO_PEER, peer.payload)),
+                encode_string_attribute(IFLA_INFO_KIND, "veth"),
+                encode_nested_attribute(IFLA_INFO_DATA, encode_bytes_attribute(VETH_INFO_PEER, peer.payload)),
             ),
             flags=NLM_F_CREATE | NLM_F_EXCL,
         )
@@ -118,7 +118,9 @@ class NetworkInterfaces:
     def disable_learning_and_flooding(self, port: str) -> None:
         """Stops a bridge from learning MAC addresses at a port, and from flooding frames to that port."""
         options = (IFLA_BRPORT_LEARNING, IFLA_BRPORT_UNICAST_FLOOD, IFLA_BRPORT_MCAST_FLOOD, IFLA_BRPORT_BCAST_FLOOD)
-        settings = nested_attribute(IFLA_PROTINFO, *(bytes_attribute(option, b"\0") for option in options))
+        settings = encode_nested_attribute(
+            IFLA_PROTINFO, *(encode_bytes_attribute(option, b"\0") for option in options)
+        )
         header = IFINFOMSG.pack(socket.AF_BRIDGE, 0, self.interface_index(port), 0, 0)
         self._send_request(NetlinkMessage(RTM_SETLINK, 0, header + settings), f"{port} cannot be configured")
 
@@ -128,9 +130,11 @@ class NetworkInterfaces:
 
     def set_link_up(self, name: str) -> None:
         """Brings an interface up. It gets no automatic IPv6 address, because partitions block only IPv4 traffic."""
-        no_automatic_address = bytes_attribute(IFLA_INET6_ADDR_GEN_MODE, bytes([IN6_ADDR_GEN_MODE_NONE]))
-        ipv6_settings = nested_attribute(IFLA_AF_SPEC, nested_attribute(socket.AF_INET6, no_automatic_address))
-        name_attribute = string_attribute(IFLA_IFNAME, name)
+        no_automatic_address = encode_bytes_attribute(IFLA_INET6_ADDR_GEN_MODE, bytes([IN6_ADDR_GEN_MODE_NONE]))
+        ipv6_settings = encode_nested_attribute(
+            IFLA_AF_SPEC, encode_nested_attribute(socket.AF_INET6, no_automatic_address)
+        )
+        name_attribute = encode_string_attribute(IFLA_IFNAME, name)
         try:
             self._netlink.send_requests([_build_link_message(name_attribute, ipv6_settings)])
         except NetlinkError as error:
@@ -169,7 +173,9 @@ class NetworkInterfaces:
         """Adds an IPv4 address in a /24 subnet to an interface."""
         packed_address = socket.inet_aton(address)
         header = IFADDRMSG.pack(socket.AF_INET, SUBNET_PREFIX_LENGTH, 0, 0, self.interface_index(name))
-        attributes = bytes_attribute(IFA_LOCAL, packed_address) + bytes_attribute(IFA_ADDRESS, packed_address)
+        attributes = encode_bytes_attribute(IFA_LOCAL, packed_address) + encode_bytes_attribute(
+            IFA_ADDRESS, packed_address
+        )
         request = NetlinkMessage(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, header + attributes)
         self._send_request(request, f"the address {address} cannot be added to {name}")
 

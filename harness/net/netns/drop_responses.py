@@ -50,7 +50,7 @@ MATCH_TCP_PUSH = (
 )
 
 
-def create_response_drop_table(name: str, allowed_packets: int) -> AddressPairTable:
+def create_response_drop_nft_table(name: str, allowed_packets: int) -> AddressPairTable:
     """Creates the nftables table that implements `LossyNetwork.drop_responses`.
 
     Raises `HostError` if the kernel rejects the table.

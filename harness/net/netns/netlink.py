@@ -63,31 +63,31 @@ class NetlinkMessage(msgspec.Struct, frozen=True):
     payload: bytes
 
 
-def bytes_attribute(attribute_type: int, payload: bytes) -> bytes:
+def encode_bytes_attribute(attribute_type: int, payload: bytes) -> bytes:
     """Encodes a netlink attribute, including its padding."""
     return NLATTR.pack(NLATTR.size + len(payload), attribute_type) + payload + bytes(-len(payload) % NLA_ALIGNTO)
 
 
-def nested_attribute(attribute_type: int, *attributes: bytes) -> bytes:
-    return bytes_attribute(attribute_type | NLA_F_NESTED, b"".join(attributes))
+def encode_nested_attribute(attribute_type: int, *attributes: bytes) -> bytes:
+    return encode_bytes_attribute(attribute_type | NLA_F_NESTED, b"".join(attributes))
 
 
-def string_attribute(attribute_type: int, value: str) -> bytes:
-    return bytes_attribute(attribute_type, value.encode() + b"\0")
+def encode_string_attribute(attribute_type: int, value: str) -> bytes:
+    return encode_bytes_attribute(attribute_type, value.encode() + b"\0")
 
 
-def be32_attribute(attribute_type: int, value: int) -> bytes:
+def encode_be32_attribute(attribute_type: int, value: int) -> bytes:
     """Encodes a 32-bit attribute in network byte order, which nftables uses."""
-    return bytes_attribute(attribute_type, struct.pack("!I", value & 0xFFFFFFFF))
+    return encode_bytes_attribute(attribute_type, struct.pack("!I", value & 0xFFFFFFFF))
 
 
-def be64_attribute(attribute_type: int, value: int) -> bytes:
-    return bytes_attribute(attribute_type, struct.pack("!Q", value))
+def encode_be64_attribute(attribute_type: int, value: int) -> bytes:
+    return encode_bytes_attribute(attribute_type, struct.pack("!Q", value))
 
 
-def u32_attribute(attribute_type: int, value: int) -> bytes:
+def encode_u32_attribute(attribute_type: int, value: int) -> bytes:
     """Encodes a 32-bit attribute in host byte order, which rtnetlink uses."""
-    return bytes_attribute(attribute_type, struct.pack("=I", value))
+    return encode_bytes_attribute(attribute_type, struct.pack("=I", value))
 
 
 def iter_attributes(data: bytes) -> Iterator[tuple[int, bytes]]:

@@ -28,7 +28,7 @@ from splitbrain.harness.process.rpc_server import (
     ReapingRpcServer,
     RpcCall,
     RpcReply,
-    run_and_reply_in_thread,
+    serve_rpc_call_in_thread,
 )
 from splitbrain.harness.process.run_in_forked_child import (
     enter_netns_and_chdir,
@@ -75,7 +75,7 @@ class NamespaceDaemon(ReapingRpcServer):
         if call.method == "add_address":
             return self._ensure_netns(*call.arguments)
         handler = partial(getattr(self._network, call.method), *call.arguments)
-        return run_and_reply_in_thread(call.call_id, handler, self.send_reply)
+        return serve_rpc_call_in_thread(call.call_id, handler, self.send_reply)
 
     def _start_program(self, call: RpcCall, stdio_fds: list[int]) -> RpcReply:
         exit_reply_id, address, command, environment, folder = call.arguments

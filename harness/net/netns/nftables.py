@@ -24,11 +24,11 @@ from splitbrain.harness.net.netns.netlink import (
     NetlinkError,
     NetlinkMessage,
     NetlinkSocket,
-    be32_attribute,
+    encode_be32_attribute,
+    encode_nested_attribute,
+    encode_string_attribute,
     iter_attributes,
-    nested_attribute,
     parse_attributes,
-    string_attribute,
 )
 from splitbrain.harness.net.netns.nftables_expressions import (
     IPV4_ADDRESS_BYTES,
@@ -177,21 +177,21 @@ class AddressPairTable:
         new_table = _build_nftables_request(
             self._family,
             NFT_MSG_NEWTABLE,
-            string_attribute(NFTA_TABLE_NAME, self.name),
-            be32_attribute(NFTA_TABLE_FLAGS, table_flags),
+            encode_string_attribute(NFTA_TABLE_NAME, self.name),
+            encode_be32_attribute(NFTA_TABLE_FLAGS, table_flags),
             flags=NLM_F_CREATE | NLM_F_EXCL,
         )
-        counter = string_attribute(NFTA_EXPR_NAME, "counter"), nested_attribute(NFTA_EXPR_DATA)
+        counter = encode_string_attribute(NFTA_EXPR_NAME, "counter"), encode_nested_attribute(NFTA_EXPR_DATA)
         new_set = _build_nftables_request(
             self._family,
             NFT_MSG_NEWSET,
-            string_attribute(NFTA_SET_TABLE, self.name),
-            string_attribute(NFTA_SET_NAME, self._set_name),
-            be32_attribute(NFTA_SET_FLAGS, 0),
-            be32_attribute(NFTA_SET_KEY_TYPE, ADDRESS_PAIR_KEY_TYPE),
-            be32_attribute(NFTA_SET_KEY_LEN, 2 * IPV4_ADDRESS_BYTES),
-            be32_attribute(NFTA_SET_ID, PAIR_SET_ID),
-            nested_attribute(NFTA_SET_EXPR, *counter),
+            encode_string_attribute(NFTA_SET_TABLE, self.name),
+            encode_string_attribute(NFTA_SET_NAME, self._set_name),
+            encode_be32_attribute(NFTA_SET_FLAGS, 0),
+            encode_be32_attribute(NFTA_SET_KEY_TYPE, ADDRESS_PAIR_KEY_TYPE),
+            encode_be32_attribute(NFTA_SET_KEY_LEN, 2 * IPV4_ADDRESS_BYTES),
+            encode_be32_attribute(NFTA_SET_ID, PAIR_SET_ID),
+            encode_nested_attribute(NFTA_SET_EXPR, *counter),
             flags=NLM_F_CREATE,
         )
         return [new_table, new_set]
@@ -200,24 +200,27 @@ class AddressPairTable:
         """Returns the netlink requests that add the given chains to this table, all with the same rule."""
         requests = []
         for chain in chains:
-            hook = [be32_attribute(NFTA_HOOK_HOOKNUM, chain.hook), be32_attribute(NFTA_HOOK_PRIORITY, CHAIN_PRIORITY)]
+            hook = [
+                encode_be32_attribute(NFTA_HOOK_HOOKNUM, chain.hook),
+                encode_be32_attribute(NFTA_HOOK_PRIORITY, CHAIN_PRIORITY),
+            ]
             if chain.device is not None:
-                hook.append(string_attribute(NFTA_HOOK_DEV, chain.device))
+                hook.append(encode_string_attribute(NFTA_HOOK_DEV, chain.device))
             new_chain = _build_nftables_request(
                 self._family,
                 NFT_MSG_NEWCHAIN,
-                string_attribute(NFTA_CHAIN_TABLE, self.name),
-                string_attribute(NFTA_CHAIN_NAME, chain.name),
-                string_attribute(NFTA_CHAIN_TYPE, "filter"),
-                nested_attribute(NFTA_CHAIN_HOOK, *hook),
+                encode_string_attribute(NFTA_CHAIN_TABLE, self.name),
+                encode_string_attribute(NFTA_CHAIN_NAME, chain.name),
+                encode_string_attribute(NFTA_CHAIN_TYPE, "filter"),
+                encode_nested_attribute(NFTA_CHAIN_HOOK, *hook),
                 flags=NLM_F_CREATE,
             )
             new_rule = _build_nftables_request(
                 self._family,
                 NFT_MSG_NEWRULE,
-                string_attribute(NFTA_RULE_TABLE, self.name),
-                string_attribute(NFTA_RULE_CHAIN, chain.name),
-                nested_attribute(NFTA_RULE_EXPRESSIONS, *self._rule_expressions),
+                encode_string_attribute(NFTA_RULE_TABLE, self.name),
+                encode_string_attribute(NFTA_RULE_CHAIN, chain.name),
+                encode_nested_attribute(NFTA_RULE_EXPRESSIONS, *self._rule_expressions),
                 flags=NLM_F_CREATE,
             )
             requests += [new_chain, new_rule]
@@ -239,13 +242,15 @@ class AddressPairTable:
         if not pairs:
             return
         keys = [socket.inet_aton(source) + socket.inet_aton(target) for source, target in sorted(pairs)]
-        elements = [nested_attribute(NFTA_LIST_ELEM, encode_constant_attribute(NFTA_SET_ELEM_KEY, key)) for key in keys]
-        element_list = nested_attribute(NFTA_SET_ELEM_LIST_ELEMENTS, *elements)
+        elements = [
+            encode_nested_attribute(NFTA_LIST_ELEM, encode_constant_attribute(NFTA_SET_ELEM_KEY, key)) for key in keys
+        ]
+        element_list = encode_nested_attribute(NFTA_SET_ELEM_LIST_ELEMENTS, *elements)
         self._commit_transaction([self._build_element_request(message_type, element_list, flags=flags)])
 
     def _build_element_request(self, message_type: int, *attributes: bytes, flags: int = 0) -> NetlinkMessage:
-        table_name = string_attribute(NFTA_SET_ELEM_LIST_TABLE, self.name)
-        set_name = string_attribute(NFTA_SET_ELEM_LIST_SET, self._set_name)
+        table_name = encode_string_attribute(NFTA_SET_ELEM_LIST_TABLE, self.name)
+        set_name = encode_string_attribute(NFTA_SET_ELEM_LIST_SET, self._set_name)
         return _build_nftables_request(self._family, message_type, table_name, set_name, *attributes, flags=flags)
 
     def _commit_transaction(self, requests: list[NetlinkMessage]) -> None:
@@ -319,7 +324,7 @@ def _open_netfilter_socket() -> NetlinkSocket:
 
 def _try_delete_table(netlink: NetlinkSocket, family: int, name: str) -> bool:
     """Returns whether the table was deleted."""
-    request = _build_nftables_request(family, NFT_MSG_DELTABLE, string_attribute(NFTA_TABLE_NAME, name))
+    request = _build_nftables_request(family, NFT_MSG_DELTABLE, encode_string_attribute(NFTA_TABLE_NAME, name))
     try:
         netlink.send_requests([request], BATCH_BEGIN, BATCH_END)
     except NetlinkError:

@@ -9,11 +9,11 @@ from __future__ import annotations
 import struct
 
 from splitbrain.harness.net.netns.netlink import (
-    be32_attribute,
-    be64_attribute,
-    bytes_attribute,
-    nested_attribute,
-    string_attribute,
+    encode_be32_attribute,
+    encode_be64_attribute,
+    encode_bytes_attribute,
+    encode_nested_attribute,
+    encode_string_attribute,
 )
 
 # The following definitions are from linux/netfilter/nf_tables.h.
@@ -68,24 +68,26 @@ SECONDS_PER_HOUR = 3600
 
 
 def _encode_expression(name: str, *attributes: bytes) -> bytes:
-    return nested_attribute(
-        NFTA_LIST_ELEM, string_attribute(NFTA_EXPR_NAME, name), nested_attribute(NFTA_EXPR_DATA, *attributes)
+    return encode_nested_attribute(
+        NFTA_LIST_ELEM,
+        encode_string_attribute(NFTA_EXPR_NAME, name),
+        encode_nested_attribute(NFTA_EXPR_DATA, *attributes),
     )
 
 
 def encode_constant_attribute(attribute_type: int, value: bytes) -> bytes:
     """Encodes an attribute that holds a constant, which nftables wraps in NFTA_DATA_VALUE."""
-    return nested_attribute(attribute_type, bytes_attribute(NFTA_DATA_VALUE, value))
+    return encode_nested_attribute(attribute_type, encode_bytes_attribute(NFTA_DATA_VALUE, value))
 
 
 def load_packet_bytes(offset: int, length: int, register: int = NFT_REG_1) -> bytes:
     """Returns an expression that loads bytes of the packet into a register. Offset 0 is the start of the IP header."""
     return _encode_expression(
         "payload",
-        be32_attribute(NFTA_PAYLOAD_DREG, register),
-        be32_attribute(NFTA_PAYLOAD_BASE, NFT_PAYLOAD_NETWORK_HEADER),
-        be32_attribute(NFTA_PAYLOAD_OFFSET, offset),
-        be32_attribute(NFTA_PAYLOAD_LEN, length),
+        encode_be32_attribute(NFTA_PAYLOAD_DREG, register),
+        encode_be32_attribute(NFTA_PAYLOAD_BASE, NFT_PAYLOAD_NETWORK_HEADER),
+        encode_be32_attribute(NFTA_PAYLOAD_OFFSET, offset),
+        encode_be32_attribute(NFTA_PAYLOAD_LEN, length),
     )
 
 
@@ -93,8 +95,8 @@ def match_register_value(value: bytes) -> bytes:
     """Returns an expression that matches if register 1 holds `value`."""
     return _encode_expression(
         "cmp",
-        be32_attribute(NFTA_CMP_SREG, NFT_REG_1),
-        be32_attribute(NFTA_CMP_OP, NFT_CMP_EQ),
+        encode_be32_attribute(NFTA_CMP_SREG, NFT_REG_1),
+        encode_be32_attribute(NFTA_CMP_OP, NFT_CMP_EQ),
         encode_constant_attribute(NFTA_CMP_DATA, value),
     )
 
@@ -103,9 +105,9 @@ def mask_register_bits(mask: bytes) -> bytes:
     """Returns an expression that replaces register 1 with its bitwise AND with `mask`."""
     return _encode_expression(
         "bitwise",
-        be32_attribute(NFTA_BITWISE_SREG, NFT_REG_1),
-        be32_attribute(NFTA_BITWISE_DREG, NFT_REG_1),
-        be32_attribute(NFTA_BITWISE_LEN, len(mask)),
+        encode_be32_attribute(NFTA_BITWISE_SREG, NFT_REG_1),
+        encode_be32_attribute(NFTA_BITWISE_DREG, NFT_REG_1),
+        encode_be32_attribute(NFTA_BITWISE_LEN, len(mask)),
         encode_constant_attribute(NFTA_BITWISE_MASK, mask),
         encode_constant_attribute(NFTA_BITWISE_XOR, bytes(len(mask))),
     )
@@ -115,7 +117,9 @@ def match_address_pair_in_set(set_name: str, set_id: int) -> list[bytes]:
     """Returns the expressions of `ip saddr . ip daddr @set_name`."""
     return [
         _encode_expression(
-            "meta", be32_attribute(NFTA_META_DREG, NFT_REG_1), be32_attribute(NFTA_META_KEY, NFT_META_PROTOCOL)
+            "meta",
+            encode_be32_attribute(NFTA_META_DREG, NFT_REG_1),
+            encode_be32_attribute(NFTA_META_KEY, NFT_META_PROTOCOL),
         ),
         match_register_value(struct.pack("!H", ETH_P_IP)),
         # Load the packet's source and destination addresses into adjacent registers. Together they form the 8-byte key
@@ -124,9 +128,9 @@ def match_address_pair_in_set(set_name: str, set_id: int) -> list[bytes]:
         load_packet_bytes(IPV4_DESTINATION_OFFSET, IPV4_ADDRESS_BYTES, NFT_REG32_01),
         _encode_expression(
             "lookup",
-            string_attribute(NFTA_LOOKUP_SET, set_name),
-            be32_attribute(NFTA_LOOKUP_SREG, NFT_REG_1),
-            be32_attribute(NFTA_LOOKUP_SET_ID, set_id),
+            encode_string_attribute(NFTA_LOOKUP_SET, set_name),
+            encode_be32_attribute(NFTA_LOOKUP_SREG, NFT_REG_1),
+            encode_be32_attribute(NFTA_LOOKUP_SET_ID, set_id),
         ),
     ]
 
@@ -138,21 +142,21 @@ def match_all_but_first_packets(packet_count: int) -> bytes:
     """
     return _encode_expression(
         "limit",
-        be64_attribute(NFTA_LIMIT_RATE, 1),
-        be64_attribute(NFTA_LIMIT_UNIT, SECONDS_PER_HOUR),
-        be32_attribute(NFTA_LIMIT_BURST, packet_count),
-        be32_attribute(NFTA_LIMIT_TYPE, NFT_LIMIT_PKTS),
-        be32_attribute(NFTA_LIMIT_FLAGS, NFT_LIMIT_F_INV),
+        encode_be64_attribute(NFTA_LIMIT_RATE, 1),
+        encode_be64_attribute(NFTA_LIMIT_UNIT, SECONDS_PER_HOUR),
+        encode_be32_attribute(NFTA_LIMIT_BURST, packet_count),
+        encode_be32_attribute(NFTA_LIMIT_TYPE, NFT_LIMIT_PKTS),
+        encode_be32_attribute(NFTA_LIMIT_FLAGS, NFT_LIMIT_F_INV),
     )
 
 
 def drop_packet() -> bytes:
     """Returns the expression of the verdict `drop`."""
-    verdict = nested_attribute(NFTA_DATA_VERDICT, be32_attribute(NFTA_VERDICT_CODE, NF_DROP))
+    verdict = encode_nested_attribute(NFTA_DATA_VERDICT, encode_be32_attribute(NFTA_VERDICT_CODE, NF_DROP))
     return _encode_expression(
         "immediate",
-        be32_attribute(NFTA_IMMEDIATE_DREG, NFT_REG_VERDICT),
-        nested_attribute(NFTA_IMMEDIATE_DATA, verdict),
+        encode_be32_attribute(NFTA_IMMEDIATE_DREG, NFT_REG_VERDICT),
+        encode_nested_attribute(NFTA_IMMEDIATE_DATA, verdict),
     )
 
 
@@ -161,8 +165,8 @@ def forward_packet_to_interface(interface_index: int) -> list[bytes]:
     return [
         _encode_expression(
             "immediate",
-            be32_attribute(NFTA_IMMEDIATE_DREG, NFT_REG_1),
+            encode_be32_attribute(NFTA_IMMEDIATE_DREG, NFT_REG_1),
             encode_constant_attribute(NFTA_IMMEDIATE_DATA, struct.pack("=I", interface_index)),
         ),
-        _encode_expression("fwd", be32_attribute(NFTA_FWD_SREG_DEV, NFT_REG_1)),
+        _encode_expression("fwd", encode_be32_attribute(NFTA_FWD_SREG_DEV, NFT_REG_1)),
     ]

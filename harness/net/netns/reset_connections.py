@@ -32,7 +32,7 @@ INET_DIAG_MSG_ADDRESSES = slice(8, 40)
 ALREADY_CLOSED_ERRORS = {errno.ENOENT, errno.ENOTCONN, errno.ESRCH}
 
 
-def reset_pair_connections(source_netns_path: str, pair: AddressPair) -> int:
+def reset_connections_between_addresses(source_netns_path: str, pair: AddressPair) -> int:
     """Destroys the source's sockets that are connected to the target, and returns their number.
 
     The target receives a TCP reset, as it would if the source process had been killed.

@@ -25,7 +25,7 @@ from splitbrain.harness.net.proxy.launch_proxied_program import (
 )
 from splitbrain.harness.net.proxy.measure_link_latency import measure_link_latencies
 from splitbrain.harness.net.proxy.relays import RelayNetwork
-from splitbrain.harness.process.fd_limit import raise_file_limit
+from splitbrain.harness.process.fd_limit import raise_open_file_limit
 from splitbrain.harness.process.node_init_process import become_subreaper
 from splitbrain.harness.process.pdeathsig import die_with_parent
 from splitbrain.harness.process.rpc_server import (
@@ -225,6 +225,6 @@ def main() -> int:
     # This process redirects connections by writing to a node's memory. Linux's Yama module lets a process write only to
     # the memory of its descendants. As a subreaper, this process stays a node's ancestor even if the node daemonizes.
     become_subreaper()
-    raise_file_limit()
+    raise_open_file_limit()
     ProxyDaemon(control_socket, subnet_prefix, open_file_limits).self_test_and_serve()
     os._exit(0)  # The daemon skips the interpreter's shutdown, because the kernel closes all sockets anyway.

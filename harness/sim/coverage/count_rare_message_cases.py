@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.harness.sim.coverage.tracked_cluster_state import TrackedCluster, TrackedNode
-from splitbrain.harness.sim.invariants.shadow_state import highest_value_reached_by_quorum, voter_groups
+from splitbrain.harness.sim.invariants.shadow_state import get_voter_groups, highest_value_reached_by_quorum
 from splitbrain.raftnode.messages import (
     AppendEntries,
     AppendReply,
@@ -31,7 +31,7 @@ from splitbrain.raftnode.messages import (
 from splitbrain.raftnode.replica import CANDIDATE, LEADER, PRE_CANDIDATE, Core
 
 
-def count_coverage_of_stale_append(
+def record_edge_cases_on_stale_append(
     cluster: TrackedCluster, node: TrackedNode, core: Core, message: AppendEntries
 ) -> None:
     """Counts, for test coverage, an AppendEntries that has an old term or was sent before its sender restarted.
@@ -47,7 +47,7 @@ def count_coverage_of_stale_append(
         node.append_term, node.append_round, node.append_commit = message.term, message.round, message.commit
 
 
-def count_coverage_of_appended_entries(cluster: TrackedCluster, core: Core, message: AppendEntries) -> None:
+def record_edge_cases_on_append_entries(cluster: TrackedCluster, core: Core, message: AppendEntries) -> None:
     entries, log = message.entries, core.log
     if message.prev_index < log.base and message.term >= core.term:
         cluster.record_hit("entries-before-snapshot")
@@ -59,7 +59,7 @@ def count_coverage_of_appended_entries(cluster: TrackedCluster, core: Core, mess
         cluster.record_hit("full-message")
 
 
-def count_coverage_of_non_append_message(cluster: TrackedCluster, core: Core, message: Message) -> None:
+def record_edge_cases_on_non_append_message(cluster: TrackedCluster, core: Core, message: Message) -> None:
     """Updates the coverage counters for an arriving Raft message other than AppendEntries and AppendReply."""
     if type(message) is RequestVote:
         if message.term < core.term and not message.pre:
@@ -92,7 +92,7 @@ def count_coverage_of_non_append_message(cluster: TrackedCluster, core: Core, me
             cluster.record_hit("snapshot-resumed")
 
 
-def count_coverage_of_append_reply(cluster: TrackedCluster, core: Core, reply: AppendReply) -> None:
+def record_edge_cases_on_append_reply(cluster: TrackedCluster, core: Core, reply: AppendReply) -> None:
     """Updates the coverage counters for an unusual reply to AppendEntries.
 
     A reply is unusual if it is a rejection, is outdated, or arrives before the leader's first commit in its term.
@@ -133,7 +133,9 @@ def _probe_old_term_entry_on_majority(cluster: TrackedCluster, core: Core, reply
     """
     match_indexes = {core.id: core.durable, **{peer: progress.match for peer, progress in core.progress.items()}}
     match_indexes[reply.follower] = max(match_indexes.get(reply.follower, 0), reply.match)
-    index = min(highest_value_reached_by_quorum(voter_groups(core.configuration), match_indexes), core.log.last_index)
+    index = min(
+        highest_value_reached_by_quorum(get_voter_groups(core.configuration), match_indexes), core.log.last_index
+    )
     term = core.log.term_at(index) or 0
     if cluster.commit < index and term < core.term and (index, term) not in cluster.old_term_replicas:
         cluster.old_term_replicas[index, term] = [node for node, match in match_indexes.items() if match >= index]
@@ -154,7 +156,7 @@ def _probe_vote_reply(cluster: TrackedCluster, core: Core, reply: VoteReply) -> 
         cluster.record_hit("late-vote")
 
 
-def count_coverage_of_rejected_votes(
+def record_edge_cases_on_rejected_votes(
     cluster: TrackedCluster, core: Core, event: Arrived, effects: list[Effect]
 ) -> None:
     """Counts, for test coverage, why the node rejected vote requests. Call this after the node has handled them."""
@@ -176,7 +178,7 @@ def count_coverage_of_rejected_votes(
                 cluster.record_hit("vote-already-given")
 
 
-def count_coverage_of_leader_requests(cluster: TrackedCluster, core: Core, requests: Sequence[Request]) -> None:
+def record_edge_cases_on_requests_to_leader(cluster: TrackedCluster, core: Core, requests: Sequence[Request]) -> None:
     is_deposed = cluster.newest_leader_term > core.term
     for request in requests:
         if type(request.ask) is not Read:

@@ -24,7 +24,7 @@ PROBES_BY_STEP_DOWN_REASON = {
 CHANGE_REJECTIONS_WITH_OWN_PROBE = ("not-caught-up", "leader-changed", "term-not-committed")
 
 
-def count_coverage_of_new_commit(cluster: TrackedCluster, core: Core, index: int) -> None:
+def record_edge_cases_on_new_commit(cluster: TrackedCluster, core: Core, index: int) -> None:
     """Updates the test coverage counters when a node commits entries.
 
     For example, one counter records that a retried request was committed twice. Entries that another node has committed

@@ -59,9 +59,9 @@ NODE_CODE_ERRORS = (Exception, SystemExit)
 class StepObserver:
     """Gets a callback whenever a simulated node handles an input (a "step"), sends, syncs, crashes or restarts.
 
-    The subclass in `harness/sim/invariants/step_checks.py` checks Raft's invariants, and raises InvariantViolation to
-    end the run. This base class checks nothing, so only the nodes' event logs can reveal a broken invariant, as on a
-    real cluster.
+    The subclass in `harness/sim/invariants/check_after_each_event.py` checks Raft's invariants, and raises
+    InvariantViolation to end the run. This base class checks nothing, so only the nodes' event logs can reveal a broken
+    invariant, as on a real cluster.
     """
 
     def on_step(self, host: SimulatedHost, event: Event, effects: list[Effect]) -> None:

@@ -13,10 +13,10 @@ from splitbrain.harness.sim.invariants.shadow_state import (
     ClusterShadow,
     NodeShadow,
     fingerprint_state,
+    get_voter_groups,
     highest_value_reached_by_quorum,
     is_quorum,
     raise_violation,
-    voter_groups,
 )
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.messages import AppendReply, Arrived, Event, InstallReply
@@ -25,7 +25,7 @@ from splitbrain.raftnode.replica import LEADER
 # --- The commit index and the applied index ---
 
 
-def check_commit_change(cluster: ClusterShadow, node: NodeShadow, event: Event, *, as_leader: bool) -> None:
+def check_commit_index_change(cluster: ClusterShadow, node: NodeShadow, event: Event, *, as_leader: bool) -> None:
     """Checks a node's new commit index. If a leader has committed new entries, also records those entries."""
     core, digests, committed = node.core, node.digests, cluster.committed_digests
     index = core.commit
@@ -82,7 +82,7 @@ def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int)
     # Accept an entry that is on a quorum of either the current or the previous membership. The leader may have
     # committed the entry under the previous membership, and then at once appended the next membership change.
     previous_configuration = leader.configuration_before_step[1]
-    current_groups, previous_groups = voter_groups(leader.configuration), voter_groups(previous_configuration)
+    current_groups, previous_groups = get_voter_groups(leader.configuration), get_voter_groups(previous_configuration)
     if is_quorum(current_groups, holders):
         cluster.commit_groups = current_groups
     elif is_quorum(previous_groups, holders):
@@ -94,7 +94,7 @@ def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int)
     for configuration_index, configuration in leader.configurations[1:]:
         if cluster.commit < configuration_index <= index:
             holders = cluster.find_nodes_storing(configuration_index, leader.digests[configuration_index])
-            if not is_quorum(voter_groups(configuration), holders):
+            if not is_quorum(get_voter_groups(configuration), holders):
                 message = (
                     f"commits the configuration at index {configuration_index},"
                     f" which is on the disk of {', '.join(holders) or 'nobody'} only"
@@ -155,7 +155,7 @@ def check_leader_match_indexes_and_commit(cluster: ClusterShadow, leader: NodeSh
                     raise_violation("match-is-true", leader, message)
     if may_commit_more:
         stored_indexes = {**leader.match_indexes, leader.id: core.durable}
-        quorum_index = highest_value_reached_by_quorum(voter_groups(leader.configuration), stored_indexes)
+        quorum_index = highest_value_reached_by_quorum(get_voter_groups(leader.configuration), stored_indexes)
         if quorum_index > core.commit and core.log.term_at(quorum_index) == core.term:
             message = (
                 f"knows that a majority has index {quorum_index}, of its term, and has committed {core.commit} only"

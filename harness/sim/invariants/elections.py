@@ -20,10 +20,10 @@ from splitbrain.harness.sim.invariants.shadow_state import (
     Cause,
     ClusterShadow,
     NodeShadow,
+    get_voter_groups,
     highest_value_reached_by_quorum,
     is_quorum,
     raise_violation,
-    voter_groups,
 )
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.messages import (
@@ -247,7 +247,7 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
     acked_rounds = {**follower_rounds, leader.id: core.round}
     # Look for quorums in every configuration in the leader's log, not only in the current one. The leader may have
     # obtained its lease from the old members, before the latest membership change.
-    all_groups = [voter_groups(configuration) for _, configuration in leader.configurations]
+    all_groups = [get_voter_groups(configuration) for _, configuration in leader.configurations]
 
     def quorum_promise_without_voter_ns(min_round: int) -> int:
         other_promises_ns = {
@@ -289,7 +289,7 @@ def _check_pre_vote_quorum(candidate: NodeShadow) -> None:
         return
     current_grant = (core.term, candidate.pre_vote_round)
     voters = [candidate.id, *(voter for voter, grant in candidate.pre_vote_grants.items() if grant == current_grant)]
-    groups = voter_groups(candidate.configuration_before_step[1])
+    groups = get_voter_groups(candidate.configuration_before_step[1])
     if not is_quorum(groups, voters):
         cause = explain_election_without_majority(candidate, groups, voters, candidate.pre_vote_grants)
         text = f"starts an election in term {core.term} after {len(voters)} pre-votes of its last round"
@@ -322,7 +322,7 @@ def _check_new_leader(cluster: ClusterShadow, leader: NodeShadow) -> None:
 
     received_votes = [leader.id, *(voter for voter, vote_term in leader.vote_grants.items() if vote_term == term)]
     durable_votes = [node.id for node in cluster.nodes.values() if node.durable_votes.get(term) == leader.id]
-    groups = voter_groups(leader.configuration_before_step[1])
+    groups = get_voter_groups(leader.configuration_before_step[1])
     if not is_quorum(groups, received_votes) or not is_quorum(groups, durable_votes):
         group_sizes = " and ".join(str(len(group)) for group in groups)
         text = (

@@ -17,9 +17,9 @@ from splitbrain.harness.sim.invariants.shadow_state import (
     NodeShadow,
     StateFingerprint,
     VoterGroups,
+    get_voter_groups,
     is_quorum,
     serialize_state_machine,
-    voter_groups,
 )
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.raftnode.messages import AppendEntries, Arrived, Configuration, Event
@@ -44,7 +44,7 @@ StateParts = dict[tuple[str, str], object]
 
 def explain_commit_without_quorum(leader: NodeShadow, holders: Sequence[str], *configurations: Configuration) -> Cause:
     """Guesses why a leader committed an entry that is not on a quorum. `holders` are the nodes that store the entry."""
-    candidate_groups = [voter_groups(configuration) for configuration in configurations]
+    candidate_groups = [get_voter_groups(configuration) for configuration in configurations]
     for groups in candidate_groups:
         is_non_voter = any(leader.id not in group for group in groups)
         if is_non_voter and _is_quorum_with_non_voters(groups, holders, [leader.id]):

@@ -288,7 +288,7 @@ def raise_violation(rule: str, node: NodeShadow, predicate: str, cause: Cause = 
     raise InvariantViolation(rule, message, node.id, cause.name)
 
 
-def voter_groups(configuration: Configuration) -> VoterGroups:
+def get_voter_groups(configuration: Configuration) -> VoterGroups:
     """Returns the groups of voters of a configuration: two during joint consensus, and otherwise one.
 
     A quorum needs a majority of each group. Learners belong to no group.

@@ -1,7 +1,7 @@
 """Checks Raft's safety properties (figure 3 of the paper) and durability from scratch, on all logs and disks.
 
-These checks are slow but simple, so they can catch mistakes in the incremental checks of `step_checks.py`. To stay
-independent, they compare whole entries instead of hashes, and reuse only the list of committed entries.
+These checks are slow but simple, so they can catch mistakes in the incremental checks of `check_after_each_event.py`.
+To stay independent, they compare whole entries instead of hashes, and reuse only the list of committed entries.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from splitbrain.raftnode.replica import LEADER
 LogsByNode = dict[str, list[Entry]]
 
 
-def check_whole_cluster(cluster: ClusterShadow) -> int:
+def check_cluster_wide_invariants(cluster: ClusterShadow) -> int:
     """Runs all checks, and returns the number of entries that they examined.
 
     Raises InvariantViolation at the first check that fails.

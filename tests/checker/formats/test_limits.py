@@ -10,7 +10,7 @@ import pytest
 
 from splitbrain.checker import Budget, HistoryError
 from splitbrain.checker.check_history_file import check_file
-from splitbrain.checker.follow_growing_file import FollowOptions, follow_file
+from splitbrain.checker.follow_growing_file import FollowOptions, check_growing_history_file
 from splitbrain.checker.formats import input_limits
 from splitbrain.checker.formats.history_loader import load, load_from_bytes
 from splitbrain.checker.value_interning import MAX_NESTING
@@ -67,7 +67,7 @@ def test_a_followed_file_has_the_same_limits(tmp_path: Path, monkeypatch: pytest
     ]:
         path.write_bytes(data)
         with pytest.raises(HistoryError, match=message):
-            follow_file(FollowOptions(path, None, idle_seconds=0.0))
+            check_growing_history_file(FollowOptions(path, None, idle_seconds=0.0))
 
 
 @pytest.mark.parametrize("format_name", TEMPLATES)

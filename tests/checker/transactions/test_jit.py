@@ -46,7 +46,7 @@ def test_columnar_and_object_histories_give_the_same_anomalies() -> None:
 
 def test_each_kernel_is_compiled_for_one_signature_only() -> None:
     """A call with other column types would silently trigger another compilation in the middle of a check."""
-    precompile.compile_transaction_loops()
+    precompile.precompile_transaction_checker()
     with override_min_input_size_for_jit(0):
         for history in _simulate_histories():
             check(history, make_model("list-append"))
@@ -59,6 +59,6 @@ def test_each_kernel_is_compiled_for_one_signature_only() -> None:
     compiled_kernels: list[Any] = [
         jit_compile_with_callees(function)
         for function in functions
-        if function is not numba_kernels.get_path_state_after_edge
+        if function is not numba_kernels.apply_anti_dependency_limit
     ]
     assert [len(kernel.signatures) for kernel in compiled_kernels] == [1] * len(compiled_kernels)

@@ -12,9 +12,9 @@ from splitbrain.harness.adapters.roles import RoleError
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.node_counts import NodeCounts, parse_node_counts
-from splitbrain.harness.config.plan import Plan, mark_explicit_fields
+from splitbrain.harness.config.plan import Plan, record_settings_given_by_user
 from splitbrain.harness.config.rerun_command import format_run_command
-from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
+from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.search.allowed_faults import allowed_fault_kinds
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
@@ -124,7 +124,7 @@ def test_the_plan_gets_the_nodes_and_default_faults_of_the_adapter(tiered):
 def test_roles_get_a_lighter_load_unless_the_user_names_one(tiered):
     plan = Plan(system=TIERED, role_counts=("app=3",))
     assert fit_plan_to_adapter(plan, tiered.capabilities).rate < plan.rate
-    fitted = fit_plan_to_adapter(mark_explicit_fields(plan, {"rate"}), tiered.capabilities)
+    fitted = fit_plan_to_adapter(record_settings_given_by_user(plan, {"rate"}), tiered.capabilities)
     assert (fitted.rate, fitted.concurrency) == (plan.rate, 12)
 
 
@@ -132,7 +132,7 @@ def test_roles_get_a_lighter_load_unless_the_user_names_one(tiered):
 def test_a_bare_number_of_nodes_is_refused_for_roles(tmp_path, faults):
     capabilities = load(tmp_path, "roles = {'db': Role(), 'app': Role(count=2)}")
     for count in (4, Plan().nodes):
-        plan = mark_explicit_fields(Plan(system="store.py", nodes=count, faults=faults), {"nodes"})
+        plan = record_settings_given_by_user(Plan(system="store.py", nodes=count, faults=faults), {"nodes"})
         with pytest.raises(UsageError, match="as in db=1,app=2"):
             fit_plan_to_adapter(plan, capabilities)
 

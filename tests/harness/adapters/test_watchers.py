@@ -22,7 +22,7 @@ from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.adapters.client_threads import ClientGroup
 from splitbrain.harness.adapters.stores.etcd import parse_watch_responses
 from splitbrain.harness.adapters.watch_stream_readers import WatchContractError, WatcherGroup, WatchRequest
-from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.systems import Change, ClientProgram, Compacted, Node, Progress, System
@@ -122,7 +122,7 @@ def run_feed_store(splitbrain: RunCli, folder: Path, bug: str, faults: str = "no
 def test_run_finds_and_explains_a_dropped_event(splitbrain: RunCli, tmp_path: Path) -> None:
     status, folder = run_feed_store(splitbrain, tmp_path, "drops")
     assert status == 1
-    assert "watch-missing-event/write" in violation_signatures(read_run(folder).findings)
+    assert "watch-missing-event/write" in compute_violation_signatures(read_run(folder).findings)
     assert "A watch delivers each change" in (folder / "report.html").read_text()
     checked = splitbrain("check", str(folder), "--json")
     assert (checked.returncode, "watch-missing-event" in checked.stdout) == (1, True)

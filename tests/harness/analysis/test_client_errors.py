@@ -10,7 +10,7 @@ import pytest
 from splitbrain.harness.adapters.api import Node, System
 from splitbrain.harness.adapters.client_threads import ClientGroup
 from splitbrain.harness.adapters.detect_adapter_bugs import PersistentErrorDetector
-from splitbrain.harness.analysis.client_errors import FailedOperation, most_frequent_errors
+from splitbrain.harness.analysis.client_errors import FailedOperation, list_most_frequent_errors
 from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
 from splitbrain.harness.commands.print_run_results import print_run_result
 from splitbrain.harness.config.plan import Plan
@@ -172,10 +172,10 @@ def test_adapter_check_warnings_are_printed_with_the_outcome(run_with, monkeypat
 def test_errors_that_differ_only_in_ids_are_counted_together():
     messages = ["key r1 is locked", "key r22 is locked", "status 500", "status 503"]
     failed = [FailedOperation(0, "register", "read", (OperationAttempt("n1", error=message),)) for message in messages]
-    counts = [(error.message, error.count) for error in most_frequent_errors(failed)]
+    counts = [(error.message, error.count) for error in list_most_frequent_errors(failed)]
     assert counts == [("key r1 is locked", 2), ("status 500", 1), ("status 503", 1)]
 
 
 def test_an_error_with_line_breaks_is_shown_as_one_line():
     failed = [FailedOperation(0, "register", "read", (OperationAttempt("n1", error="status 502:\r\nno storage\n"),))]
-    assert [error.message for error in most_frequent_errors(failed)] == ["status 502: no storage"]
+    assert [error.message for error in list_most_frequent_errors(failed)] == ["status 502: no storage"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from splitbrain.harness.analysis.failure_signature import signature_matches, violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures, signature_matches
 from splitbrain.harness.analysis.findings import Finding
 
 STALE = Finding(
@@ -30,19 +30,19 @@ LOST = Finding("violation", "invariant", "state-machine-safety", evidence="commi
     ],
 )
 def test_signature_names_the_rule_and_the_part(finding: Finding, signature: str) -> None:
-    assert violation_signatures([finding]) == (signature,)
+    assert compute_violation_signatures([finding]) == (signature,)
 
 
 def test_broken_invariant_is_the_only_signature() -> None:
     cause = Finding("violation", "invariant", "one-vote-a-term")
-    assert violation_signatures([STALE, LOST, cause]) == ("one-vote-a-term",)
-    assert violation_signatures([STALE, LOST]) == ("state-machine-safety",)
+    assert compute_violation_signatures([STALE, LOST, cause]) == ("one-vote-a-term",)
+    assert compute_violation_signatures([STALE, LOST]) == ("state-machine-safety",)
 
 
 def test_anomalies_get_one_signature_each_with_the_most_severe_first() -> None:
     lost = msgspec.structs.replace(STALE, rule="lost-update", part="", subject="append")
-    assert violation_signatures([STALE, lost, STALE]) == ("lost-update", "stale-read/follower")
-    assert violation_signatures([Finding("inconclusive", "requirement"), Finding("violation", "control")]) == ()
+    assert compute_violation_signatures([STALE, lost, STALE]) == ("lost-update", "stale-read/follower")
+    assert compute_violation_signatures([Finding("inconclusive", "requirement"), Finding("violation", "control")]) == ()
 
 
 def test_entry_with_only_a_rule_matches_all_its_parts() -> None:

@@ -9,7 +9,7 @@ from itertools import combinations
 import pytest
 
 from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT
-from splitbrain.harness.analysis.failure_signature import signature_matches, violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures, signature_matches
 from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
 from splitbrain.harness.analysis.legacy_results import (
     load_stored_findings,
@@ -160,7 +160,7 @@ NEWER_CAUSES: set[str] = set()
 def test_old_reason_and_old_signature_convert_to_the_same_signature(
     reason: str, old_signature: str, signature: str
 ) -> None:
-    assert violation_signatures(parse_legacy_failure_messages([reason])) == (signature,)
+    assert compute_violation_signatures(parse_legacy_failure_messages([reason])) == (signature,)
     assert migrate_legacy_failure_signature(old_signature) == signature
     assert migrate_legacy_failure_signature(signature) == signature
     assert signature_matches(migrate_legacy_failure_signature(old_signature), signature)
@@ -188,7 +188,7 @@ def test_upgraded_signature_keeps_the_name_of_its_store() -> None:
 def test_upgraded_signature_keeps_its_cause(signature: str, old_signature: str) -> None:
     """Otherwise the known failure would match every violation of its rule, and hide new bugs."""
     assert migrate_legacy_failure_signature(old_signature) == signature
-    assert violation_signatures(parse_legacy_failure_messages([f"safety: {old_signature}"])) == (signature,)
+    assert compute_violation_signatures(parse_legacy_failure_messages([f"safety: {old_signature}"])) == (signature,)
 
 
 def test_every_current_cause_has_a_legacy_phrase() -> None:
@@ -220,7 +220,7 @@ def test_old_signature_without_a_cause_covers_its_whole_rule() -> None:
         migrate_legacy_failure_signature("recovery: a node refuses what crashes have left on its disk\u2026")
         == "recovery"
     )
-    assert violation_signatures(parse_legacy_failure_messages([f"safety: {POWER_CUT_MESSAGE}"])) == (
+    assert compute_violation_signatures(parse_legacy_failure_messages([f"safety: {POWER_CUT_MESSAGE}"])) == (
         "recovery/unsynced-writes",
     )
     for old_signature in (
@@ -261,10 +261,10 @@ def test_assertion_signature_does_not_depend_on_the_values_in_its_message(messag
     """The signature is the same in an old list of known failures, in an old run, and in a new run."""
     known = migrate_legacy_failure_signature(f"a node ended by itself: assertion failed: {old_signature}")
     assert known == f"assertion/{old_signature}".replace("\u2026", "#")
-    assert violation_signatures(
+    assert compute_violation_signatures(
         parse_legacy_failure_messages([f"safety: n4 died (exit 70); its last lines: a / assertion failed: {message}"])
     ) == (known,)
-    assert violation_signatures([Finding("violation", "assertion", re.sub(r"\d+", "#", message))]) == (known,)
+    assert compute_violation_signatures([Finding("violation", "assertion", re.sub(r"\d+", "#", message))]) == (known,)
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import pytest
 
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.error_signature import error_signature
-from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.node_exits import record_exit
 from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.analysis.scan_node_logs import record_node_log_positions
@@ -17,7 +17,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.nodes.extract_node_errors import NodeOutput
 from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_FILE
-from splitbrain.harness.reports.format_findings import format_finding_for_terminal, format_reason
+from splitbrain.harness.reports.format_findings import format_finding_as_line, format_finding_for_terminal
 from splitbrain.harness.util.units import SECOND
 
 STACK = "\n\ngoroutine 1 [running]:\nmain.apply(0x0)\n\t/src/kv.go:4\n"
@@ -87,13 +87,13 @@ def test_logged_error_names_the_node_the_time_the_fault_and_how_to_ignore_it(run
         "its log: nodes/n2/stderr.log",
         "if this error is harmless, add 'main.apply' to `log_ignore` in the adapter",
     ]
-    assert "\n" not in format_reason(finding)
+    assert "\n" not in format_finding_as_line(finding)
 
 
 def test_adapter_adds_and_ignores_patterns(run):
     run.write_output("n1", 1, f"{NIL}{PANIC}index is corrupt\ncache is corrupt\n")
     findings = run.analyze_findings(log_errors=("corrupt",), log_ignore=("main.apply", "has a gap", "^cache"))
-    assert violation_signatures(findings) == ("log/index is corrupt",)
+    assert compute_violation_signatures(findings) == ("log/index is corrupt",)
 
 
 def test_process_is_excused_from_a_failed_sync_until_it_ends(run):
@@ -209,7 +209,7 @@ def test_failed_starts_are_grouped_by_their_error_and_old_known_failures_match(r
     run.exit_node("n3", 3, "error: peer n1 is slow\n", crashed=False, code=-11)
     findings = run.analyze_findings()
     assert format_finding_for_terminal(findings[0])[0] == "safety: exit: n1 could not start again"
-    signatures = violation_signatures(findings)
+    signatures = compute_violation_signatures(findings)
     assert signatures == ("exit/FATAL cannot open # (index #)", "exit/signal 11")
     first, second = (f"etcd: {signature}" for signature in signatures)
     assert lookup_failure_triage_status([KnownFailure("etcd: exit")], first, "etcd") == "known"
@@ -234,7 +234,7 @@ def test_node_that_runs_but_does_not_serve_is_quoted(run, is_healed, outcome):
     assert finding.outcome == outcome
     assert finding.lines[:2] == ["n2 runs, but does not serve", "its first error: [WRN] Error decrypting stream 7"]
     if is_healed:
-        assert violation_signatures([finding]) == ("liveness/reads/[WRN] Error decrypting stream #",)
+        assert compute_violation_signatures([finding]) == ("liveness/reads/[WRN] Error decrypting stream #",)
 
 
 @pytest.mark.parametrize(
@@ -283,7 +283,7 @@ def test_run_is_inconclusive_if_the_node_with_a_flipped_bit_never_serves_again(r
     run.log.unresponsive_nodes = [("register", "n1")]
     (finding,) = run.analyze_findings()
     assert (finding.outcome, finding.node) == ("inconclusive", "n1")
-    assert "had been damaged" in format_reason(finding)
+    assert "had been damaged" in format_finding_as_line(finding)
 
 
 def test_flipped_bit_on_one_node_does_not_excuse_another_unresponsive_node(run):

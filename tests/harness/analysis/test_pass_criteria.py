@@ -13,14 +13,14 @@ from splitbrain.harness.analysis import analyze
 from splitbrain.harness.analysis.client_errors import FailedOperation
 from splitbrain.harness.analysis.findings import OUTCOMES, Finding, label_broken_guarantees, worst_outcome
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
-from splitbrain.harness.analysis.plan_warnings import plan_warnings
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog, has_live_leader, is_membership_restored
+from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.faults.schedule import generate_schedule
-from splitbrain.harness.reports.format_findings import format_reasons
+from splitbrain.harness.reports.format_findings import format_findings_as_lines
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
@@ -66,7 +66,7 @@ def decide_outcome(
         for name, (verdict, explanation) in (verdicts or {}).items()
     }
     findings = analyze._collect_findings(log, raft or RaftCheck(), evaluate_pass_criteria(log), checker_verdicts)
-    return worst_outcome(finding.outcome for finding in findings), "\n".join(format_reasons(findings))
+    return worst_outcome(finding.outcome for finding in findings), "\n".join(format_findings_as_lines(findings))
 
 
 def test_run_that_meets_all_criteria_passes() -> None:
@@ -497,9 +497,11 @@ def test_eventually_consistent_workload_is_not_called_linearizable() -> None:
     log = RunLog(msgspec.structs.replace(PLAN, workloads=("g-set",)), (), 0, 0, completed=True)
     lacking = Verdict(verdict="invalid", explanation="it lacks 7")
     findings = analyze._collect_findings(log, RaftCheck(), [], {"g-set": lacking})
-    assert format_reasons(findings)[0] == "safety: g-set is not eventually consistent: it lacks 7"
+    assert format_findings_as_lines(findings)[0] == "safety: g-set is not eventually consistent: it lacks 7"
     assert label_broken_guarantees(findings) == {"not eventually consistent"}
-    assert format_reasons(analyze._collect_findings(log, RaftCheck(), [], {}))[0].startswith("eventually consistent; ")
+    assert format_findings_as_lines(analyze._collect_findings(log, RaftCheck(), [], {}))[0].startswith(
+        "eventually consistent; "
+    )
 
 
 def test_any_success_counts_during_partitions_if_the_workload_never_reads() -> None:
@@ -528,12 +530,15 @@ def test_worst_outcome_does_not_depend_on_the_order(outcomes: tuple[str, ...]) -
 
 
 def test_plan_with_too_few_operations_gets_a_warning_with_advice() -> None:
-    assert not [*plan_warnings(Plan(), ())]
-    (warning,) = plan_warnings(Plan(rate=4.0, seconds=10.0), ())
+    assert not [*iter_run_option_warnings(Plan(), ())]
+    (warning,) = iter_run_option_warnings(Plan(rate=4.0, seconds=10.0), ())
     assert "4 operations per second for 10 s are too few" in warning
     assert warning.endswith("use --rate 20 or more, or --time 50 or longer")
-    assert not [*plan_warnings(Plan(rate=10.0, seconds=10.0), ()), *plan_warnings(Plan(rate=4.0, seconds=25.0), ())]
-    assert not [*plan_warnings(Plan(rate=0, seconds=10.0), ())], "a closed loop sends as many as it can"
+    assert not [
+        *iter_run_option_warnings(Plan(rate=10.0, seconds=10.0), ()),
+        *iter_run_option_warnings(Plan(rate=4.0, seconds=25.0), ()),
+    ]
+    assert not [*iter_run_option_warnings(Plan(rate=0, seconds=10.0), ())], "a closed loop sends as many as it can"
 
 
 @pytest.mark.parametrize(
@@ -557,20 +562,20 @@ def test_only_chaos_ignores_a_fault_whose_targets_were_down(is_chaos, evidence, 
 def test_kills_that_spare_the_leader_get_a_warning_except_in_chaos() -> None:
     plan = Plan(faults=("kill",))
     kills = [msgspec.structs.replace(fault, targets=("one",)) for fault in generate_scenario(plan).faults]
-    (warning,) = plan_warnings(plan, kills)
+    (warning,) = iter_run_option_warnings(plan, kills)
     assert warning.startswith("no kill in this run aims at the leader")
-    assert not [*plan_warnings(Plan(faults=("chaos",)), kills)]
+    assert not [*iter_run_option_warnings(Plan(faults=("chaos",)), kills)]
 
 
 def test_plan_too_short_for_its_faults_gets_a_warning_with_a_sufficient_time() -> None:
     plan = Plan(faults=("partition", "power", "pause"), seconds=5.0, seed=3)
-    (warning,) = plan_warnings(plan, ())
+    (warning,) = iter_run_option_warnings(plan, ())
     match = re.fullmatch(r"5 s are too short for (.+) faults: use --time (\d+) or longer", warning)
     assert match
     assert "pause" in match[1]
-    assert not [*plan_warnings(msgspec.structs.replace(plan, seconds=float(match[2])), ())]
+    assert not [*iter_run_option_warnings(msgspec.structs.replace(plan, seconds=float(match[2])), ())]
     slow = msgspec.structs.replace(plan, seconds=30.0, time_scale=10.0)
-    both = [*plan_warnings(msgspec.structs.replace(slow, rate=3.0), ())]
+    both = [*iter_run_option_warnings(msgspec.structs.replace(slow, rate=3.0), ())]
     assert "30 s are too short for" in both[0], "no other node could take over in time"
     advised_seconds = [int(warning.removesuffix(" or longer").rpartition("--time ")[2]) for warning in both]
     assert advised_seconds[0] <= advised_seconds[1], "the last advice must remove all warnings"

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapters import skeleton
-from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, select_nodes_to_compare
 from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
@@ -119,10 +119,10 @@ def test_diverging_follower_and_dying_thread_are_found_in_a_real_store(tmp_path,
     result = run_plan(plan, SilentProgress())
     folder = Path(result.run)
     if not is_buggy:
-        assert violation_signatures(result.findings) == ()
+        assert compute_violation_signatures(result.findings) == ()
         assert "the replicas of n1, n2 and n3 agree" in (folder / "cluster.jsonl").read_text()
         return
-    assert violation_signatures(result.findings) == ("replicas", "log/KeyError # in <lambda>")
+    assert compute_violation_signatures(result.findings) == ("replicas", "log/KeyError # in <lambda>")
     assert re.match(
         r"safety: replicas: the replicas differ in key '/\S+'; n3 has 0; n1 and n2 have \d+", result.reasons[0]
     )

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.analysis.resource_growth import check_resource_growth, needs_resource_check
+from splitbrain.harness.analysis.resource_growth import check_resource_growth, should_check_resource_growth
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.util.units import SECOND
 
@@ -86,6 +86,8 @@ def test_unreadable_data_directory_counts_as_not_measured() -> None:
 
 
 def test_only_long_runs_with_snapshots_need_the_check() -> None:
-    assert needs_resource_check(SOAK_PLAN)
-    assert not needs_resource_check(Plan(seconds=600.0, faults=("kill",)))  # Without snapshots, the log may grow.
-    assert not needs_resource_check(Plan(seconds=30.0, faults=("snapshot",)))
+    assert should_check_resource_growth(SOAK_PLAN)
+    assert not should_check_resource_growth(
+        Plan(seconds=600.0, faults=("kill",))
+    )  # Without snapshots, the log may grow.
+    assert not should_check_resource_growth(Plan(seconds=30.0, faults=("snapshot",)))

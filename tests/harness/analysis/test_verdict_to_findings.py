@@ -9,11 +9,11 @@ import pytest
 from splitbrain.checker import check
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.consistency import check_workload_history
-from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.findings import sort_root_causes_first
 from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS, find_violated_rule
+from splitbrain.harness.reports.correctness_rule_descriptions import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.util.units import SECOND
 
 
@@ -52,7 +52,7 @@ def test_each_independent_cause_gets_its_own_finding(workload: str, notation: st
     log = create_run_log(Plan(workloads=(workload,), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.elections, log.completed = make_history(notation, workload), [(-SECOND, "n1", 1)], True
     analysis = analyze_run(log)
-    assert set(violation_signatures(analysis.findings)) == signatures
+    assert set(compute_violation_signatures(analysis.findings)) == signatures
     violations = [finding for finding in analysis.findings if finding.outcome == "violation"]
     assert len({finding.evidence for finding in violations}) == len(violations) == len(signatures)
 
@@ -66,7 +66,7 @@ def test_stale_read_near_an_election_is_attributed_to_a_new_leader(elected_at_se
     log = create_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.completed = make_history("w1@1 w2@1 r1@2 R2@1 R2@2"), True
     log.elections = [(-SECOND, "n1", 1), (round(elected_at_seconds * SECOND), "n2", 2)]
-    assert violation_signatures(analyze_run(log).findings) == (f"stale-read/{role}",)
+    assert compute_violation_signatures(analyze_run(log).findings) == (f"stale-read/{role}",)
 
 
 def test_corrected_responder_changes_the_message_but_not_the_signature() -> None:
@@ -79,7 +79,7 @@ def test_corrected_responder_changes_the_message_but_not_the_signature() -> None
     log.responders = {"op-6": ""}
     corrected = analyze_run(log).findings
     assert any(finding.evidence.startswith("a node was another cause: ") for finding in corrected)
-    assert violation_signatures(corrected) == violation_signatures(uncorrected)
+    assert compute_violation_signatures(corrected) == compute_violation_signatures(uncorrected)
 
 
 @pytest.mark.parametrize("promise", ["sequential", "sessions", "stale reads"])
@@ -102,7 +102,7 @@ def test_allowed_stale_read_is_not_reported_next_to_another_anomaly(notation: st
     plan = Plan(workloads=("register",), system="my_store.py", nodes=3, faults=(), promises="stale reads")
     log = create_run_log(plan, ())
     log.history, log.elections, log.completed = make_history(notation), [(-SECOND, "n1", 1)], True
-    assert set(violation_signatures(analyze_run(log).findings)) == signatures
+    assert set(compute_violation_signatures(analyze_run(log).findings)) == signatures
 
 
 def test_most_severe_anomaly_comes_first_in_any_order_of_workloads() -> None:
@@ -115,7 +115,7 @@ def test_most_severe_anomaly_comes_first_in_any_order_of_workloads() -> None:
         findings = analyze_run(log).findings
         first, second, *_ = sort_root_causes_first(findings)
         assert (first.rule, first.subject, second.rule) == ("lost-update", "append", "stale-read")
-        assert violation_signatures(findings) == ("lost-update", "stale-read/follower")
+        assert compute_violation_signatures(findings) == ("lost-update", "stale-read/follower")
         assert "which shows a lost update" in first.evidence
         assert find_violated_rule(findings) == RULE_DESCRIPTIONS["done-stays-done"]
 
@@ -138,7 +138,7 @@ def test_transactions_that_replace_the_same_version_are_a_missed_update() -> Non
     log = create_run_log(Plan(workloads=("txn-list-append",), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.completed = [{**event, "i": index} for index, event in enumerate(events)], True
     findings = analyze_run(log).findings
-    assert violation_signatures(findings) == ("missed-update",)
+    assert compute_violation_signatures(findings) == ("missed-update",)
     assert find_violated_rule(findings) is RULE_DESCRIPTIONS["isolated"]
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis import analyze, consistency
-from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.findings import Finding, extract_failures, label_broken_guarantees
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
@@ -43,7 +43,7 @@ def reverse_all_messages(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
         real_check, real_init, real_format_reason = (
             consistency.check_workload_history,
             shadow_state.InvariantViolation.__init__,
-            format_findings.format_reason,
+            format_findings.format_finding_as_line,
         )
 
         def check_with_reversed_text(*arguments: Any) -> Verdict:
@@ -60,13 +60,13 @@ def reverse_all_messages(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
 
         monkeypatch.setattr(analyze, "check_workload_history", check_with_reversed_text)
         monkeypatch.setattr(shadow_state.InvariantViolation, "__init__", init_with_reversed_text)
-        monkeypatch.setattr(format_findings, "format_reason", format_reversed_reason)
+        monkeypatch.setattr(format_findings, "format_finding_as_line", format_reversed_reason)
 
     return reverse_messages
 
 
 def identify_failures(findings: list[Finding]) -> tuple[Any, ...]:
-    return violation_signatures(findings), extract_failures(findings), label_broken_guarantees(findings)
+    return compute_violation_signatures(findings), extract_failures(findings), label_broken_guarantees(findings)
 
 
 @pytest.mark.parametrize("bug", ["quorum-half", "no-dedup", "read-without-quorum", "follower-read-no-wait"])
@@ -82,7 +82,7 @@ def test_rewording_messages_does_not_change_signatures(bug: str, reverse_all_mes
         identify_failures(analysis.findings) for analysis in before
     ]
     violations = [analysis for analysis in before if analysis.outcome == "violation"]
-    assert format_findings.format_reasons(violations[0].findings) != format_findings.format_reasons(
+    assert format_findings.format_findings_as_lines(violations[0].findings) != format_findings.format_findings_as_lines(
         after[before.index(violations[0])].findings
     )
 
@@ -124,15 +124,15 @@ def test_only_workloads_checked_for_an_order_are_called_not_linearizable(
     workload: str, promise: str, message: str
 ) -> None:
     finding = Finding("violation", "history", subject=workload, promise=promise, evidence="5 was lost")
-    assert format_findings.format_reason(finding) == f"safety: {message}: 5 was lost"
+    assert format_findings.format_finding_as_line(finding) == f"safety: {message}: 5 was lost"
 
 
 def test_watch_violation_names_its_rule() -> None:
     finding = Finding("violation", "history", "watch-early-progress", subject="watch", promise=WATCH_GUARANTEES)
-    assert "watch is not as promised (watch-early-progress)" in format_findings.format_reason(finding)
+    assert "watch is not as promised (watch-early-progress)" in format_findings.format_finding_as_line(finding)
 
 
 @pytest.mark.parametrize("workload, message", [("register", "linearizable"), ("echo", "right answers")])
 def test_pass_claims_linearizability_only_if_an_order_was_checked(workload: str, message: str) -> None:
     finding = Finding("pass", "kept", subject=workload, promise="linearizable", evidence="the run had no faults")
-    assert format_findings.format_reason(finding).startswith(f"{message}; the run had no faults")
+    assert format_findings.format_finding_as_line(finding).startswith(f"{message}; the run had no faults")

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import campaign_outcome as report_module
-from splitbrain.harness.campaigns.aggregate_results import cluster_failures_by_cause
+from splitbrain.harness.campaigns.aggregate_results import group_failures_by_similar_symptoms
 from splitbrain.harness.campaigns.campaign_outcome import (
     CampaignReport,
     find_disappeared_failures,
@@ -20,7 +20,7 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, read_campaign_summary
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, write_known_failures
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.format_findings import format_reason
+from splitbrain.harness.reports.format_findings import format_finding_as_line
 from tests.support.harness.fake_campaign import (
     GENERIC_VIOLATION,
     STALE_FOLLOWER_READ,
@@ -34,10 +34,10 @@ from tests.support.harness.fake_campaign import (
 
 def test_failures_that_turn_into_one_another_get_the_same_cause() -> None:
     votes, terms, lost = {"votes": 4, "terms": 3}, {"terms": 5, "votes": 2}, {"lost": 7}
-    votes_cause, terms_cause, lost_cause = cluster_failures_by_cause([votes, terms, lost])
+    votes_cause, terms_cause, lost_cause = group_failures_by_similar_symptoms([votes, terms, lost])
     assert votes_cause == terms_cause != lost_cause
-    assert cluster_failures_by_cause([lost]) == [0]
-    assert cluster_failures_by_cause([]) == []
+    assert group_failures_by_similar_symptoms([lost]) == [0]
+    assert group_failures_by_similar_symptoms([]) == []
 
 
 def test_failure_on_restarted_nodes_joins_the_same_failure_on_any_node(tmp_path: Path) -> None:
@@ -81,8 +81,14 @@ def test_new_failure_in_the_same_run_as_a_known_one_shows_its_own_reason(tmp_pat
         tmp_path, [Finding(Outcome.VIOLATION, Check.CONTROL), STALE_FOLLOWER_READ, lost]
     )
     reasons = {group.signature: group.reason for group in summarize_failure_groups(report)}
-    assert reasons == {"stale-read/follower": format_reason(STALE_FOLLOWER_READ), "lost-update": format_reason(lost)}
-    assert f'<failure type="violation" message="{format_reason(lost)}"' in (report.folder / "junit.xml").read_text()
+    assert reasons == {
+        "stale-read/follower": format_finding_as_line(STALE_FOLLOWER_READ),
+        "lost-update": format_finding_as_line(lost),
+    }
+    assert (
+        f'<failure type="violation" message="{format_finding_as_line(lost)}"'
+        in (report.folder / "junit.xml").read_text()
+    )
 
 
 def test_fixed_failure_that_comes_back_fails_the_campaign(tmp_path: Path) -> None:
@@ -132,5 +138,5 @@ def test_signature_from_an_earlier_release_matches_its_current_form(tmp_path: Pa
 def test_active_faults_of_a_store_without_leaders_do_not_mention_leaders(monkeypatch: pytest.MonkeyPatch) -> None:
     fault = SimpleNamespace(kind="leaders-apart", family="partition")
     monkeypatch.setattr(report_module, "read_run", lambda _: SimpleNamespace(metadata={"plan": {"led": False}}))
-    monkeypatch.setattr(report_module, "faults_active_at_violation", lambda _: [fault])
+    monkeypatch.setattr(report_module, "list_faults_active_at_violation", lambda _: [fault])
     assert report_module._read_faults_active_at_violation("a run") == ["partial"]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry
-from splitbrain.harness.campaigns.filter_campaign_by_store import select_systems
+from splitbrain.harness.campaigns.filter_campaign_by_store import restrict_campaign_to_systems
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.cli import RunCli
 
@@ -34,20 +34,20 @@ seeds = [1]
 
 def test_only_the_named_systems_remain_under_a_name_of_their_own() -> None:
     expected = Campaign("hunt-etcd-shop", (Matrix("fresh", systems=("etcd", "../examples/shop/shop.py")),))
-    assert select_systems(CAMPAIGN, ["shop", "etcd"]) == expected
-    assert select_systems(CAMPAIGN, ["../examples/shop/shop.py", "etcd"]) == expected
+    assert restrict_campaign_to_systems(CAMPAIGN, ["shop", "etcd"]) == expected
+    assert restrict_campaign_to_systems(CAMPAIGN, ["../examples/shop/shop.py", "etcd"]) == expected
 
 
 @pytest.mark.parametrize("system", ["/home/ann/.pyenv/shop.py", "tests.python/shop.py:Shop"])
 def test_the_folders_of_an_adapter_do_not_change_its_name(system: str) -> None:
     campaign = Campaign("hunt", (Matrix("fresh", systems=(system,)),))
-    assert select_systems(campaign, ["shop"]).matrix == campaign.matrix
+    assert restrict_campaign_to_systems(campaign, ["shop"]).matrix == campaign.matrix
 
 
 @pytest.mark.parametrize("names", [["etcd", "zookeeper"], [""]])
 def test_a_system_that_the_file_lacks_is_refused(names: list[str]) -> None:
     with pytest.raises(UsageError, match="unknown system"):
-        select_systems(CAMPAIGN, names)
+        restrict_campaign_to_systems(CAMPAIGN, names)
 
 
 @pytest.mark.slow

@@ -97,5 +97,5 @@ def test_campaign_and_triage_suggest_corrections_for_misspelled_signatures(
     assert len(warnings) == len(typos)
     for typo, correction in typos.items():
         assert any(repr(typo) in warning and f"mean {correction}?" in warning for warning in warnings)
-    triage.run_cli_command("x", results=str(tmp_path))
+    triage.list_or_mark_campaign_failures("x", results=str(tmp_path))
     assert capsys.readouterr().err.count("did you mean") == len(typos)

@@ -12,7 +12,7 @@ from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summar
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.reports.format_findings import format_reason
+from splitbrain.harness.reports.format_findings import format_finding_as_line
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import ProgressReporter
 from tests.support.harness.fake_campaign import (
@@ -40,7 +40,9 @@ def test_violations_appear_in_every_output_file(tmp_path: Path) -> None:
 
     suite = parse_junit(report).find("testsuite")
     assert (suite.get("tests"), suite.get("failures"), suite.get("errors")) == ("4", "2", "0")
-    assert suite.find("testcase/failure").get("message") == format_reason(GENERIC_VIOLATION).replace("\x00", "\\x00")
+    assert suite.find("testcase/failure").get("message") == format_finding_as_line(GENERIC_VIOLATION).replace(
+        "\x00", "\\x00"
+    )
 
     assert sorted(pd.read_parquet(report.folder / "runs.parquet")["outcome"]) == ["pass"] * 2 + ["violation"] * 2
     assert "because of &lt;violation&gt;" in (report.folder / "index.html").read_text()

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.campaigns.config import read_campaign
-from splitbrain.harness.campaigns.save_regression_tests import add_regression, choose_regressions_file
+from splitbrain.harness.campaigns.save_regression_tests import choose_regressions_file, save_failure_as_regression_test
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.fake_campaign import FakeRunner, run_nightly_campaign
 from tests.support.harness.run_file_edits import update_json_file
@@ -16,8 +16,8 @@ from tests.support.harness.run_file_edits import update_json_file
 def test_saved_failure_is_added_once_and_runs_first_in_later_campaigns(tmp_path: Path) -> None:
     failing_run = run_nightly_campaign(tmp_path, "bug:vote-twice").results.records_by_cell[1][0]
     file = tmp_path / "regressions.toml"
-    assert f"seeds = [{failing_run.seed}]" in add_regression(Path(failing_run.run), file)
-    assert add_regression(Path(failing_run.run), file) == ""
+    assert f"seeds = [{failing_run.seed}]" in save_failure_as_regression_test(Path(failing_run.run), file)
+    assert save_failure_as_regression_test(Path(failing_run.run), file) == ""
     assert len(read_campaign(file).matrix) == 1
     runner = FakeRunner()
     run_nightly_campaign(tmp_path, runner=runner, regressions="regressions.toml")
@@ -27,7 +27,7 @@ def test_saved_failure_is_added_once_and_runs_first_in_later_campaigns(tmp_path:
 def test_passing_run_cannot_be_saved_as_a_regression(tmp_path: Path) -> None:
     passing_run = run_nightly_campaign(tmp_path).results.records[0]
     with pytest.raises(UsageError, match="did not fail"):
-        add_regression(Path(passing_run.run), tmp_path / "regressions.toml")
+        save_failure_as_regression_test(Path(passing_run.run), tmp_path / "regressions.toml")
 
 
 def test_default_file_is_in_the_campaigns_folder_if_it_exists(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -41,5 +41,5 @@ def test_default_file_is_in_the_campaigns_folder_if_it_exists(tmp_path: Path, mo
 def test_regression_keeps_the_number_of_nodes(tmp_path: Path, option: str, expected: str | int) -> None:
     run = Path(run_nightly_campaign(tmp_path, "bug:vote-twice").results.records_by_cell[1][0].run)
     update_json_file(run / "run.json", command=f"splitbrain run --nodes {option} --seed 1")
-    add_regression(run, tmp_path / "regressions.toml")
+    save_failure_as_regression_test(run, tmp_path / "regressions.toml")
     assert read_campaign(tmp_path / "regressions.toml").matrix[0].nodes == expected

@@ -133,7 +133,7 @@ def test_exit_statuses_are_reported(netns: NamespaceFixture) -> None:
     sleeping = netns.start(address, "sleep", "1000")
     assert sleeping.poll() is None
     assert sleeping.wait(0.01) is None
-    tree.signal_tree(sleeping.pid, signal.SIGKILL)
+    tree.signal_process_tree(sleeping.pid, signal.SIGKILL)
     assert sleeping.wait(TIMEOUT_SECONDS) == sleeping.poll() == -9
 
 
@@ -148,9 +148,9 @@ def test_signals_reach_the_whole_process_group(netns: NamespaceFixture) -> None:
     parent = netns.start(netns.nodes[0], "sh", "-c", "sleep 1000 & echo started; wait", output=output)
     wait_until(lambda: output.exists() and output.read_text())
     (child,) = list_child_pids(parent.pid)
-    tree.signal_tree(parent.pid, signal.SIGSTOP)
+    tree.signal_process_tree(parent.pid, signal.SIGSTOP)
     wait_until(lambda: read_process_state(parent.pid) == read_process_state(child) == "T")
-    tree.signal_tree(parent.pid, signal.SIGKILL)
+    tree.signal_process_tree(parent.pid, signal.SIGKILL)
     wait_until(lambda: not read_process_state(child))
 
 
@@ -169,11 +169,11 @@ def test_signals_reach_children_in_other_sessions(netns: NamespaceFixture) -> No
     wait_until(lambda: output.exists() and output.read_text())
     (child,) = list_child_pids(parent.pid)
     assert os.getsid(child) == child
-    tree.signal_tree(parent.pid, signal.SIGSTOP)
+    tree.signal_process_tree(parent.pid, signal.SIGSTOP)
     wait_until(lambda: read_process_state(parent.pid) == read_process_state(child) == "T")
-    tree.signal_tree(parent.pid, signal.SIGCONT)
+    tree.signal_process_tree(parent.pid, signal.SIGCONT)
     wait_until(lambda: read_process_state(parent.pid) == read_process_state(child) == "S")
-    tree.signal_tree(parent.pid, signal.SIGKILL)
+    tree.signal_process_tree(parent.pid, signal.SIGKILL)
     assert parent.wait(TIMEOUT_SECONDS) == -9
     wait_until(lambda: not read_process_state(child))
 

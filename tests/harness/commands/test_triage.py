@@ -29,8 +29,8 @@ from tests.support.harness.fake_campaign import (
 
 def test_marking_a_failure_again_keeps_its_note(tmp_path: Path) -> None:
     (group,) = summarize_failure_groups(run_nightly_campaign(tmp_path, "bug:vote-twice"))
-    triage.run_cli_command("nightly", results=tmp_path / "results", known_="all", note="issue 12")
-    triage.run_cli_command("nightly", results=tmp_path / "results", fixed=group.id)
+    triage.list_or_mark_campaign_failures("nightly", results=tmp_path / "results", known_="all", note="issue 12")
+    triage.list_or_mark_campaign_failures("nightly", results=tmp_path / "results", fixed=group.id)
     (entry,) = read_known_failures(tmp_path / "known.toml")
     assert (entry.status, entry.note) == (TriageStatus.FIXED, "issue 12")
 
@@ -43,9 +43,9 @@ def test_contradictory_or_incomplete_options_are_usage_errors(tmp_path: Path) ->
         ({"known_": ""}, f"names no failure: {group.id}"),
     ):
         with pytest.raises(UsageError, match=message):
-            triage.run_cli_command("nightly", results=tmp_path / "results", **options)
+            triage.list_or_mark_campaign_failures("nightly", results=tmp_path / "results", **options)
     with pytest.raises(UsageError, match="did you mean nightly"):
-        triage.run_cli_command("nigthly", results=tmp_path / "results")
+        triage.list_or_mark_campaign_failures("nigthly", results=tmp_path / "results")
 
 
 def test_note_is_shown_with_its_failure_and_not_treated_as_markup(
@@ -54,7 +54,7 @@ def test_note_is_shown_with_its_failure_and_not_treated_as_markup(
     entries = [KnownFailure("stale-read", note="[b]issue <12>"), KnownFailure("x", note="y")]
     write_known_failures(tmp_path / "known.toml", entries)
     report = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ])
-    triage.run_cli_command("nightly", results=str(tmp_path / "results"))
+    triage.list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"))
     assert "note: [b]issue <12>\n" in capsys.readouterr().out
     assert "(note: [b]issue \\<12>)" in (report.folder / "summary.md").read_text()
     assert "<th>Note</th><td>[b]issue &lt;12&gt;</td>" in (report.folder / "index.html").read_text()
@@ -65,7 +65,7 @@ def test_campaign_without_failures_reports_its_runs_without_a_result(
 ) -> None:
     campaign = Campaign("x", (Matrix(seeds="1"),))
     run_fake_campaign(tmp_path, lambda plan, *_: make_result_for_unstarted_run(plan, "no [docker]"), campaign)
-    triage.run_cli_command("x", results=str(tmp_path))
+    triage.list_or_mark_campaign_failures("x", results=str(tmp_path))
     assert "nothing failed, but 1 run of 1 gave no result: no [docker]\n" in capsys.readouterr().out
 
 
@@ -93,5 +93,5 @@ def test_marks_go_to_the_working_directory_if_the_folder_of_the_campaign_file_is
     working_directory = tmp_path / "here"
     working_directory.mkdir()
     monkeypatch.chdir(working_directory)
-    triage.run_cli_command("nightly", known_="all", results=str(tmp_path / "results"))
+    triage.list_or_mark_campaign_failures("nightly", known_="all", results=str(tmp_path / "results"))
     assert [entry.status for entry in read_known_failures(working_directory / "known.toml")] == [TriageStatus.KNOWN]

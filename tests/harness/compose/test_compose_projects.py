@@ -23,7 +23,7 @@ from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.compose.create_mounts import chown_folders_to_current_user
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.containers.docker_engine import NAME_PREFIX
-from splitbrain.harness.containers.images import ensure_package_image
+from splitbrain.harness.containers.images import ensure_image_from_debian_packages
 from splitbrain.harness.containers.store_image import PACKAGES_REPOSITORY
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
@@ -62,7 +62,7 @@ def python_image(engine: Any) -> str:
 
 def ensure_debian_image(engine: Any, packages: tuple[str, ...]) -> str:
     try:
-        return ensure_package_image(engine, PACKAGES_REPOSITORY, packages, print)
+        return ensure_image_from_debian_packages(engine, PACKAGES_REPOSITORY, packages, print)
     except ClusterError as error:
         pytest.skip(f"no image can be built from Debian packages: {error}")
 

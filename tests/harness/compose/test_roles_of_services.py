@@ -16,7 +16,11 @@ from splitbrain.harness.adapters.loader import (
 )
 from splitbrain.harness.adapters.prepare_compose_adapter import assign_compose_services_to_roles
 from splitbrain.harness.adapters.roles import Role, RoleDefaults, RoleError
-from splitbrain.harness.compose.guess_roles import guess_dashboards, guess_roles, guess_run_once_services
+from splitbrain.harness.compose.guess_roles import (
+    guess_monitoring_and_admin_services,
+    guess_roles,
+    guess_run_once_services,
+)
 from splitbrain.harness.topology import Topology
 from tests.harness.compose.deployments import depends_on, make_project
 from tests.support.harness.cli import RunCli
@@ -38,7 +42,7 @@ SHOP = make_project(
 
 
 def test_guesses_for_a_web_shop() -> None:
-    assert (guess_dashboards(SHOP), guess_run_once_services(SHOP)) == (["ui"], ["seed-data"])
+    assert (guess_monitoring_and_admin_services(SHOP), guess_run_once_services(SHOP)) == (["ui"], ["seed-data"])
     roles = guess_roles(SHOP, ["schema", "seed-data", "ui"], {})
     assert {role.name: role.ports for role in roles} == {
         "web": (3000, 3000),

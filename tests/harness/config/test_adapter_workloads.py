@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapters.catalog import prepare_adapter
-from splitbrain.harness.analysis.consistency import check_with_step_budget, check_workload_history
-from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.consistency import check_history_with_step_budget, check_workload_history
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.plan_validation import validate_plan
@@ -119,7 +119,7 @@ def test_two_adapters_keep_their_own_workloads_of_the_same_name(tmp_path: Path) 
     for message in ("first", "second"):
         wallet = WALLET.replace("is below zero", message)
         fit_default_plan(write_adapter(tmp_path / message, "from my_wallet import WALLET", wallet=wallet))
-        verdict = check_workload_history("wallet", make_read_events(-1), "linearizable", check_with_step_budget)
+        verdict = check_workload_history("wallet", make_read_events(-1), "linearizable", check_history_with_step_budget)
         assert verdict.explanation.startswith(f"<b>-1</b> {message}\n")
 
 
@@ -139,7 +139,9 @@ def test_mistakes_in_the_choice_of_a_workload_are_explained(tmp_path: Path) -> N
 def test_only_reads_that_the_run_marks_as_final_reach_the_final_invariant(consistency: str, tmp_path: Path) -> None:
     copy_plan_with_workloads(Plan(), [write_adapter(tmp_path)])
     verdicts = [
-        check_workload_history("wallet", make_read_events(101, final=is_final), consistency, check_with_step_budget)
+        check_workload_history(
+            "wallet", make_read_events(101, final=is_final), consistency, check_history_with_step_budget
+        )
         for is_final in (False, True)
     ]
     assert [verdict.verdict for verdict in verdicts] == ["unknown", "invalid"]
@@ -173,7 +175,7 @@ def test_the_message_is_the_headline_of_a_run_its_report_and_its_check(run_cli: 
     run = read_run(folder)
     message = run.findings[0].lines[0]
     assert (status, output.splitlines()[0]) == (1, f"violation  {message}")
-    (signature,) = violation_signatures(run.findings)
+    (signature,) = compute_violation_signatures(run.findings)
     assert signature == "broken-invariant/<b>#</b> is below zero"
     assert describe_failure_signature(signature) == "<b>#</b> is below zero"
     assert {operation.invocation.f for operation in run.operations if operation.is_read} == {"balance"}

@@ -11,16 +11,16 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.container_launch import (
     LAUNCHER_MODULES,
     PYTHON_MOUNT_POINT,
-    build_container_launch,
+    build_container_launch_settings,
 )
 from splitbrain.harness.containers.portable_python import copy_host_python_for_containers
-from splitbrain.harness.process.container_launcher import find_account, read_account_file
+from splitbrain.harness.process.container_launcher import parse_passwd_or_group_file, resolve_user_and_group
 
 pytestmark = pytest.mark.usefixtures("cache")
 
 
 def run_launcher_on_host(*command: str, run_as: str = "") -> subprocess.CompletedProcess[str]:
-    launch = build_container_launch(command, {"PATH": "/usr/bin:/bin", "WORD": "a=b ü"}, run_as=run_as)
+    launch = build_container_launch_settings(command, {"PATH": "/usr/bin:/bin", "WORD": "a=b ü"}, run_as=run_as)
     (python_folder,) = launch.binds
     arguments = [argument.replace(PYTHON_MOUNT_POINT, python_folder) for argument in launch.command]
     return subprocess.run(arguments, env=launch.environment, capture_output=True, encoding="utf-8", check=False)
@@ -71,11 +71,14 @@ def test_user_is_looked_up_in_the_files_of_the_image(
 ) -> None:
     (tmp_path / "passwd").write_text("# comment\n\n+::::::\npostgres:x:70:71::/var/lib/postgresql:/bin/sh\n")
     (tmp_path / "group").write_text("postgres:x:71:\nssl-cert:x:101:redis,postgres\n")
-    users, groups = read_account_file(f"{tmp_path}/passwd", 7), read_account_file(f"{tmp_path}/group", 4)
-    account = find_account(run_as, users, groups)
+    users, groups = (
+        parse_passwd_or_group_file(f"{tmp_path}/passwd", 7),
+        parse_passwd_or_group_file(f"{tmp_path}/group", 4),
+    )
+    account = resolve_user_and_group(run_as, users, groups)
     assert (account.uid, account.gid, account.group_ids) == (uid, group_ids[0], group_ids)
 
 
 def test_unknown_group_is_named() -> None:
     with pytest.raises(LookupError, match="the image has no group staff"):
-        find_account("1000:staff", [], [])
+        resolve_user_and_group("1000:staff", [], [])

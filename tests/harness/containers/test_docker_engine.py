@@ -16,7 +16,7 @@ from splitbrain.harness.containers import docker_engine
 from splitbrain.harness.containers.docker_engine import (
     create_network,
     format_owner_process_label,
-    labels_for_run,
+    make_docker_labels_for_run,
     remove_container,
     remove_network,
     remove_orphaned_resources,
@@ -129,7 +129,7 @@ def test_networks_created_concurrently_get_different_subnets(engine: Any) -> Non
 def test_containers_of_another_machine_are_never_removed(engine: Any) -> None:
     image = ensure_store_image(ImageRequest(), print, engine).id
     labels = {
-        **labels_for_run("elsewhere"),
+        **make_docker_labels_for_run("elsewhere"),
         docker_engine.LABEL_MACHINE: "another boot",
         docker_engine.LABEL_OWNER: "1:1",
     }
@@ -200,7 +200,7 @@ def test_network_name_in_use_is_not_mistaken_for_a_subnet_in_use(message: str) -
 
 def create_engine_with_orphaned_network(removal_error: str) -> Any:
     # The owner is a dead process that had the same id as this one.
-    labels = {**labels_for_run("0123abcd"), docker_engine.LABEL_OWNER: f"{os.getpid()}:0"}
+    labels = {**make_docker_labels_for_run("0123abcd"), docker_engine.LABEL_OWNER: f"{os.getpid()}:0"}
     network = SimpleNamespace(id="5d1f", name="splitbrain-0123abcd", attrs={"Labels": labels})
 
     def fail_to_remove_network(_id: str) -> None:

@@ -26,7 +26,7 @@ from splitbrain.harness.containers.node_image import (
     PROJECT_ROOT,
     _ensure_base_image,
     ensure_node_image,
-    extract_node_requirements,
+    extract_pip_requirements_for_node_image,
     hash_image_build_inputs,
 )
 from splitbrain.harness.set_up_virtualenv import Installer
@@ -58,7 +58,7 @@ def create_fake_node_source(folder: Path, text: str = "print('{}')\n") -> Path:
 
 
 def test_requirements_include_only_the_pins_and_hashes_of_the_node_libraries() -> None:
-    requirements = extract_node_requirements(LOCK_TEXT)
+    requirements = extract_pip_requirements_for_node_image(LOCK_TEXT)
     assert requirements.count("==") == 4
     assert "msgspec==0.22.0 \\\n    --hash=sha256:04 \\\n    --hash=sha256:05\n" in requirements
     assert "httpx" not in requirements
@@ -67,12 +67,12 @@ def test_requirements_include_only_the_pins_and_hashes_of_the_node_libraries() -
 
 def test_lock_file_without_a_node_library_is_rejected() -> None:
     with pytest.raises(ClusterError, match="does not pin each of crc32c"):
-        extract_node_requirements(LOCK_TEXT.replace("uvloop", "trio"))
+        extract_pip_requirements_for_node_image(LOCK_TEXT.replace("uvloop", "trio"))
 
 
 def test_digest_depends_only_on_the_node_sources_and_their_requirements(tmp_path: Path) -> None:
     source = create_fake_node_source(tmp_path)
-    lock = extract_node_requirements(LOCK_TEXT)
+    lock = extract_pip_requirements_for_node_image(LOCK_TEXT)
     first = hash_image_build_inputs(source, lock)
     (source / "README.md").write_text("not part of it")
     (source / "raftnode" / "__pycache__").mkdir()
@@ -138,7 +138,9 @@ def test_error_without_any_base_image_says_which_image_to_load(monkeypatch: pyte
 def test_missing_installers_are_reported_clearly(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(node_image, "find_package_installers", lambda root: [])
     with pytest.raises(ClusterError, match=r"could not be fetched: neither pip nor uv is installed"):
-        node_image._download_libraries(extract_node_requirements(LOCK_TEXT), "3.11", "amd64", tmp_path / "libraries")
+        node_image._download_libraries(
+            extract_pip_requirements_for_node_image(LOCK_TEXT), "3.11", "amd64", tmp_path / "libraries"
+        )
 
 
 def test_next_installer_is_tried_if_one_fails(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -148,13 +150,17 @@ def test_next_installer_is_tried_if_one_fails(monkeypatch: pytest.MonkeyPatch, t
         Installer(("sh", "-c", 'echo "$@" >"$0"', str(tmp_path / "pip")), False, {}),
     ]
     monkeypatch.setattr(node_image, "find_package_installers", lambda root: installers)
-    node_image._download_libraries(extract_node_requirements(LOCK_TEXT), "3.9", "arm64", tmp_path / "libraries")
+    node_image._download_libraries(
+        extract_pip_requirements_for_node_image(LOCK_TEXT), "3.9", "arm64", tmp_path / "libraries"
+    )
     assert "--python-platform aarch64-unknown-linux-gnu" in (tmp_path / "uv").read_text()
     assert "--platform manylinux_2_17_aarch64" in (tmp_path / "pip").read_text()
     assert "--python-version 3.9" in (tmp_path / "pip").read_text()
     installers.pop()
     with pytest.raises(ClusterError, match=r"could not be fetched: error: no such wheel"):
-        node_image._download_libraries(extract_node_requirements(LOCK_TEXT), "3.9", "arm64", tmp_path / "libraries")
+        node_image._download_libraries(
+            extract_pip_requirements_for_node_image(LOCK_TEXT), "3.9", "arm64", tmp_path / "libraries"
+        )
 
 
 @pytest.mark.docker

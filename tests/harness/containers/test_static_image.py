@@ -22,8 +22,13 @@ import pytest
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.containers.container_launch import build_container_launch, read_image_environment
-from splitbrain.harness.containers.docker_engine import create_network, labels_for_run, remove_container, remove_network
+from splitbrain.harness.containers.container_launch import build_container_launch_settings, read_image_environment
+from splitbrain.harness.containers.docker_engine import (
+    create_network,
+    make_docker_labels_for_run,
+    remove_container,
+    remove_network,
+)
 from splitbrain.harness.containers.images import import_rootfs_as_image
 from splitbrain.harness.disk import syscall_interceptor_client
 from splitbrain.harness.disk.disk_fault_interface import SyncFault, TrapMode, TrapSpec
@@ -96,7 +101,7 @@ class StoreContainer:
         self._container: Any = None
 
     def create(self, log_folder: str, sync_mode: str) -> None:
-        launch = build_container_launch(
+        launch = build_container_launch_settings(
             ["/store", str(PORT), log_folder, sync_mode],
             read_image_environment(self._engine, self._image),
             disk_socket_folder=self.disks.create_launcher_folder("db", self.data),
@@ -115,7 +120,7 @@ class StoreContainer:
             working_dir="/var/lib",
             cap_drop=["ALL"],
             network=self._network.name,
-            labels=labels_for_run(self._run_id),
+            labels=make_docker_labels_for_run(self._run_id),
         )
 
     def start(self) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser, Page, sync_playwright
 
-from splitbrain.harness.demos.game_web_app import create_play_app
+from splitbrain.harness.demos.game_web_app import create_game_web_app
 from tests.conftest import browser_path
 from tests.support.harness.web_server import serve_in_thread
 
@@ -37,7 +37,7 @@ def advance_time_by_button(page: Page, milliseconds: int) -> None:
 )
 def test_player_can_cause_stale_read_in_browser_only_with_the_bug(browser: Browser, build: str, verdict: str) -> None:
     console_errors: list[str] = []
-    with serve_in_thread(create_play_app("current", 5)) as client:
+    with serve_in_thread(create_game_web_app("current", 5)) as client:
         page = browser.new_page()
         page.set_default_timeout(300_000)
         page.on("console", lambda message: console_errors.append(message.text))
@@ -67,7 +67,7 @@ def test_player_can_cause_stale_read_in_browser_only_with_the_bug(browser: Brows
 
 
 def test_invalid_action_is_rejected_and_the_game_continues() -> None:
-    with serve_in_thread(create_play_app("current", 3)) as client:
+    with serve_in_thread(create_game_web_app("current", 3)) as client:
         for invalid_action in (
             {"do": "fly"},
             {"do": "write", "node": "n9"},
@@ -80,14 +80,14 @@ def test_invalid_action_is_rejected_and_the_game_continues() -> None:
             assert response.json()["error"]
         assert client.post("/do", json={"do": "next"}).json()["told"]
         assert client.post("/do", content=b'{"do": "next"}', headers={"Content-Type": "text/plain"}).status_code == 415
-    with serve_in_thread(create_play_app("current", 3), "elsewhere.example") as client:
+    with serve_in_thread(create_game_web_app("current", 3), "elsewhere.example") as client:
         assert client.post("/do", json={"do": "next"}).status_code == 400
 
 
 @pytest.mark.browser
 @pytest.mark.slow
 def test_the_game_starts_although_its_first_request_is_aborted(browser: Browser) -> None:
-    with serve_in_thread(create_play_app("current", 3)) as client:
+    with serve_in_thread(create_game_web_app("current", 3)) as client:
         page = browser.new_page()
         page.set_default_timeout(300_000)
         page.route("**/do", lambda route: route.abort(), times=1)

@@ -13,7 +13,7 @@ from splitbrain.harness.disk.choose_file_to_damage import (
     DamageRequest,
     group_matching_files_by_kind,
 )
-from splitbrain.harness.disk.data_folder_copy import DataFolderCopy, list_regular_files
+from splitbrain.harness.disk.data_folder_backup import DataFolderCopy, list_regular_files
 from splitbrain.harness.disk.file_damage import (
     DamageKind,
     file_size_without_trailing_zeros,

@@ -28,15 +28,15 @@ from splitbrain.harness.cluster import (
     Trigger,
 )
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.load_phases import OPS_PER_PROGRESS_UPDATE, update_progress_line
 from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
 from splitbrain.harness.driver.recorder import FolderRecording, MemoryRecording, Recording
+from splitbrain.harness.driver.run_workload_phases import OPS_PER_PROGRESS_UPDATE, update_progress_line
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.env.environment_parameters import Conditions
-from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
+from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import CURRENT

@@ -20,8 +20,8 @@ from splitbrain.harness.failures.export_scenario import (
     NODE_START_NS,
     export_scenario,
 )
-from splitbrain.harness.failures.failure_summary import simulate_with_events
-from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRate
+from splitbrain.harness.failures.failure_summary import simulate_and_record_events
+from splitbrain.harness.failures.shrink_metrics import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check
@@ -64,7 +64,7 @@ def second_election() -> tuple[int, str]:
     """Returns the time and the winner of the second election."""
     events = [
         event
-        for event in simulate_with_events(make_scenario(make_leader_partition())).events
+        for event in simulate_and_record_events(make_scenario(make_leader_partition())).events
         if event["kind"] == "leader-elected"
     ]
     return events[1]["t"], events[1]["node"]
@@ -135,7 +135,7 @@ def test_triggered_kill_hits_the_new_leader_with_every_salt_but_a_timed_kill_doe
     hits = {"timed": 0, "triggered": 0}
     for salt in range(1, 11):
         for name, variant in (("timed", timed), ("triggered", triggered)):
-            simulation = simulate_with_events(replace_scenario_fields(variant, salt=salt))
+            simulation = simulate_and_record_events(replace_scenario_fields(variant, salt=salt))
             elections = [
                 (event["t"], event["node"]) for event in simulation.events if event["kind"] == "leader-elected"
             ]

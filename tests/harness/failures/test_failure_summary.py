@@ -12,8 +12,8 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.failure_summary import (
     MAX_SUMMARY_LINES,
-    simulate_with_events,
-    summarize_scenario,
+    simulate_and_record_events,
+    simulate_and_summarize_failure,
     summarize_simulation,
 )
 from splitbrain.harness.faults.partition import describe_blocked_links
@@ -47,7 +47,7 @@ LOST_VOTE_SCENARIO = Scenario(
 
 
 def test_summary_lists_the_election_operations_fault_and_violation() -> None:
-    lines = summarize_scenario(LOST_VOTE_SCENARIO)
+    lines = simulate_and_summarize_failure(LOST_VOTE_SCENARIO)
     assert len(lines) <= MAX_SUMMARY_LINES
     assert "n3 is elected in term 1" in lines[:3]
     assert any("to append 5 to a1" in line for line in lines)
@@ -60,11 +60,13 @@ def test_passing_run_has_no_summary() -> None:
         LOST_VOTE_SCENARIO, plan=msgspec.structs.replace(LOST_VOTE_SCENARIO.plan, build="current")
     )
     assert simulate(correct_scenario).failure is None
-    assert summarize_scenario(correct_scenario) == ()
+    assert simulate_and_summarize_failure(correct_scenario) == ()
 
 
 def test_recording_events_does_not_change_the_trace() -> None:
-    assert simulate_with_events(LOST_VOTE_SCENARIO).run.log.trace_hash == simulate(LOST_VOTE_SCENARIO).log.trace_hash
+    assert (
+        simulate_and_record_events(LOST_VOTE_SCENARIO).run.log.trace_hash == simulate(LOST_VOTE_SCENARIO).log.trace_hash
+    )
 
 
 def test_summary_of_a_long_run_keeps_the_faults_and_the_violation() -> None:
@@ -75,7 +77,7 @@ def test_summary_of_a_long_run_keeps_the_faults_and_the_violation() -> None:
     )
     plan = msgspec.structs.replace(LOST_VOTE_SCENARIO.plan, seed=5, seconds=4.0)
     fast_elections = Conditions(limits=Limits(election_min=150 * MILLISECOND, election_max=300 * MILLISECOND))
-    simulation = simulate_with_events(Scenario(plan, fast_elections, faults, operations))
+    simulation = simulate_and_record_events(Scenario(plan, fast_elections, faults, operations))
     lines = summarize_simulation(faults, simulation)
     assert len(simulation.events) > 200
     assert len(lines) <= MAX_SUMMARY_LINES

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.analysis.failure_signature import finding_signature
+from splitbrain.harness.analysis.failure_signature import compute_finding_signature
 from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.campaigns.aggregate_results import CampaignResults
 from splitbrain.harness.campaigns.config import read_campaign
@@ -22,16 +22,16 @@ from splitbrain.harness.campaigns.known_failures import (
     read_known_failures,
     write_known_failures,
 )
-from splitbrain.harness.campaigns.save_regression_tests import add_regression
+from splitbrain.harness.campaigns.save_regression_tests import save_failure_as_regression_test
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
-from splitbrain.harness.failures import replay, shrink_real
+from splitbrain.harness.failures import replay, shrink_real_cluster_failure
 from splitbrain.harness.failures.bug_report import write_bug_report
 from splitbrain.harness.failures.find_faults_that_caused_violation import LOAD_BEFORE_FAULTS_NS, build_short_scenario
+from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.failures.prepare_scripted_faults_for_replay import split_maintenance_fault_by_action
 from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
-from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.describe_crash import parse_crashes_from_fault_parameters
 from splitbrain.harness.outcome import Check, Outcome
@@ -104,10 +104,12 @@ def shrink_with_fake_store(failed_run, tmp_path, monkeypatch):
             run_result = make_run_result(scenario.plan, Outcome.VIOLATION if findings else Outcome.PASS, [])
             return replace(run_result, run=str(folder), findings=findings)
 
-        monkeypatch.setattr(shrink_real, "run_scenario", run_scenario)
-        monkeypatch.setattr(shrink_real, "read_run", lambda _: files)
+        monkeypatch.setattr(shrink_real_cluster_failure, "run_scenario", run_scenario)
+        monkeypatch.setattr(shrink_real_cluster_failure, "read_run", lambda _: files)
         scenario = load_replay_source(tmp_path, str(failed_run)).scenario
-        result, _ = shrink_real.shrink_real_run(scenario, failed_run, tmp_path / "scratch", 3600.0, SilentProgress())
+        result, _ = shrink_real_cluster_failure.shrink_real_cluster_run(
+            scenario, failed_run, tmp_path / "scratch", 3600.0, SilentProgress()
+        )
         return result.scenario, scenarios
 
     return run_shrinker
@@ -148,7 +150,7 @@ def test_builtin_store_with_crash_points_is_replayed_on_real_nodes(failed_run, t
 
 
 def test_search_run_becomes_a_regression_with_its_schedule_instead_of_its_seed(failed_run, tmp_path):
-    assert add_regression(failed_run, tmp_path / "regressions.toml").startswith("[[scenario]]")
+    assert save_failure_as_regression_test(failed_run, tmp_path / "regressions.toml").startswith("[[scenario]]")
     assert load_replay_source(tmp_path, str(tmp_path / "run.json")).scenario.faults == REACHED_FAULTS
 
 
@@ -184,8 +186,8 @@ def test_earlier_exclusive_fault_is_tried_alone_before_several_faults_together(s
 
 
 def test_fault_at_the_start_of_the_counterexample_is_tried_second(shrink_with_fake_store, monkeypatch):
-    monkeypatch.setattr(shrink_real, "violation_interval_ns", lambda _: (SECOND, 5 * SECOND))
-    monkeypatch.setattr(shrink_real, "MAX_TOP_SUSPECTS", 1)
+    monkeypatch.setattr(shrink_real_cluster_failure, "violation_interval_ns", lambda _: (SECOND, 5 * SECOND))
+    monkeypatch.setattr(shrink_real_cluster_failure, "MAX_TOP_SUSPECTS", 1)
     _, tried = shrink_with_fake_store(lambda scenario: "sync db" in crash_points_of(scenario))
     first, second, *_ = dict.fromkeys(tuple(crash_points_of(scenario)) for scenario in tried)
     assert (first, second) == (("rename snap",), ("sync db",))
@@ -231,13 +233,16 @@ def test_logged_error_points_to_the_fault_of_its_time_and_may_recur_as_an_exit(s
         lambda scenario: "sync db" in crash_points_of(scenario), LOGGED_ERROR, EXIT_WITH_ERROR
     )
     assert crash_points_of(tried[0]) == crash_points_of(result) == ["sync db"]
-    assert result.recurrence == (shrink_real.MEASUREMENT_RUNS, shrink_real.MEASUREMENT_RUNS)
+    assert result.recurrence == (
+        shrink_real_cluster_failure.MEASUREMENT_RUNS,
+        shrink_real_cluster_failure.MEASUREMENT_RUNS,
+    )
 
 
 def test_candidates_wait_less_for_a_node_with_the_known_error_but_the_result_does_not(shrink_with_fake_store):
     result, tried = shrink_with_fake_store(lambda scenario: bool(scenario.faults), EXIT_WITH_ERROR)
     assert tried[0].plan.recovery_seconds < PLAN.recovery_seconds
-    measured = tried[-shrink_real.MEASUREMENT_RUNS :]
+    measured = tried[-shrink_real_cluster_failure.MEASUREMENT_RUNS :]
     assert {scenario.plan.recovery_seconds for scenario in (*measured, result)} == {PLAN.recovery_seconds}
 
 
@@ -268,12 +273,12 @@ def test_long_error_with_control_characters_works_in_reports_regressions_and_kno
     (run / "run.json").write_bytes(msgspec.json.encode(metadata))
     folder = write_bug_report(load_replay_source(run, str(run)).scenario, run, None)
     ast.parse(next(folder.glob("test_*.py")).read_text())
-    add_regression(folder, Path("regressions.toml"))
+    save_failure_as_regression_test(folder, Path("regressions.toml"))
     assert read_campaign(Path("regressions.toml")).scenario
-    write_known_failures(Path("known.toml"), [KnownFailure(f"store: {finding_signature(LOGGED_ERROR)}")])
+    write_known_failures(Path("known.toml"), [KnownFailure(f"store: {compute_finding_signature(LOGGED_ERROR)}")])
     assert (
         lookup_failure_triage_status(
-            read_known_failures(Path("known.toml")), f"store: {finding_signature(LOGGED_ERROR)}", "store"
+            read_known_failures(Path("known.toml")), f"store: {compute_finding_signature(LOGGED_ERROR)}", "store"
         )
         == "known"
     )

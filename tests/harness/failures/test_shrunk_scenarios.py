@@ -8,8 +8,8 @@ import pytest
 
 from splitbrain.harness.campaigns.bug_detection_stats import read_bug_detection_stats
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
-from splitbrain.harness.failures.failure_summary import MAX_SUMMARY_LINES, summarize_scenario
-from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRate
+from splitbrain.harness.failures.failure_summary import MAX_SUMMARY_LINES, simulate_and_summarize_failure
+from splitbrain.harness.failures.shrink_metrics import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.sim.run import simulate
@@ -43,7 +43,7 @@ def test_scenario_does_not_fail_with_the_correct_build(bug: str) -> None:
 def test_stored_summary_is_short_and_current(bug: str) -> None:
     scenario = SCENARIOS_BY_BUG[bug]
     assert 0 < len(scenario.summary) <= MAX_SUMMARY_LINES
-    assert summarize_scenario(scenario) == scenario.summary
+    assert simulate_and_summarize_failure(scenario) == scenario.summary
 
 
 @pytest.mark.parametrize("bug", SCENARIOS_BY_BUG)

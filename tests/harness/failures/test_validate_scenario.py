@@ -12,7 +12,7 @@ from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario, generate_scenario
-from splitbrain.harness.failures.shrink_sim import repair_or_reject_shrunk_scenario, shrink_simulated_run
+from splitbrain.harness.failures.shrink_simulated_failure import repair_or_reject_shrunk_scenario, shrink_simulated_run
 from splitbrain.harness.failures.validate_scenario import (
     explain_unsurvivable_faults,
     find_scenario_problems,

@@ -9,7 +9,7 @@ import pytest
 from splitbrain.harness.adapters.roles import Role
 from splitbrain.harness.analysis.adaptive_fault_timing import FaultTiming
 from splitbrain.harness.analysis.classify_stale_reads_by_node_role import LEADER, NodeRoles
-from splitbrain.harness.analysis.fault_counts_per_node_role import count_faults_by_role, describe_roles_never_hit
+from splitbrain.harness.analysis.fault_counts_per_node_role import count_faults_by_role, describe_roles_missed_by_faults
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
 from splitbrain.harness.analysis.run_log import create_run_log, has_live_leader
 from splitbrain.harness.cluster import FaultProgress
@@ -174,11 +174,11 @@ def test_an_aimed_fault_that_never_happened_extends_the_run_and_is_reported():
     for fault in faults:
         record_fault(log, fault, ["db"])
     assert list(find_criteria_needing_longer_run(log).values()) == ["kill:cache"]
-    assert describe_roles_never_hit(count_faults_by_role(log)) == ["cache, by any fault", "app, by any fault"]
+    assert describe_roles_missed_by_faults(count_faults_by_role(log)) == ["cache, by any fault", "app, by any fault"]
     log.schedule += (build("kill:cache", SHOP, 3),)
     record_fault(log, log.schedule[-1], ["cache"])
     assert find_criteria_needing_longer_run(log) == {}
-    assert describe_roles_never_hit(count_faults_by_role(log))[0] == "cache, by pause faults"
+    assert describe_roles_missed_by_faults(count_faults_by_role(log))[0] == "cache, by pause faults"
 
 
 def test_a_short_run_that_kills_the_only_database_can_pass():

@@ -67,7 +67,7 @@ def test_fail_syncs_repairs_other_nodes_if_it_fails_on_one(fake_nodes, mock_disk
     mock_disks.add_sync_fault.side_effect = [None, HostError("the daemon is gone")]
     controls = run_on_real_nodes.RealControls(make_lifecycle(fake_nodes), fake_nodes.context)
     with pytest.raises(HostError):
-        blocked_fsync_scenarios.fail_syncs(controls, ["n1", "n2"], errno.EIO)
+        blocked_fsync_scenarios.inject_fsync_errors(controls, ["n1", "n2"], errno.EIO)
     assert [call.args[0] for call in mock_disks.remove_sync_fault.call_args_list] == ["n1"]
     assert not any(node.may_exit or node.is_down for node in fake_nodes.nodes.values())
 

@@ -183,8 +183,8 @@ def test_replay_adds_no_crash_to_restart_that_reached_no_point(fake_nodes, mock_
 
 @pytest.mark.parametrize("fault_type", ["disk", "power"])
 def test_error_crashes_are_excluded_with_either_of_their_fault_types(fault_type):
-    assert "crash:error" in crash.possible_crash_kinds([])
-    assert "crash:error" not in crash.possible_crash_kinds([fault_type])
+    assert "crash:error" in crash.list_weighted_crash_fault_names([])
+    assert "crash:error" not in crash.list_weighted_crash_fault_names([fault_type])
 
 
 def test_node_that_exits_just_before_script_kills_it_is_reported(fake_nodes, monkeypatch):

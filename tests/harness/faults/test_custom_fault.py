@@ -28,7 +28,7 @@ from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
+from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults import custom_fault
 from splitbrain.harness.faults.catalog import describe_fault

@@ -12,8 +12,8 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.catalog import (
     NODE_KILLING_TYPES,
     SCHEDULABLE_TYPES,
-    default_variants_of,
     describe_fault,
+    list_default_fault_variants,
     list_links_affected_by_fault,
 )
 from splitbrain.harness.faults.kill import KILL_VARIANTS
@@ -227,7 +227,9 @@ def test_symbolic_targets_are_resolved_with_the_leader_last(target: str, count: 
 def test_each_variant_can_be_scheduled_alone() -> None:
     """Includes `leaders-apart`, which normally follows the isolation of a leader."""
     for name in sorted(
-        f"{fault_type}:{variant}" for fault_type in SCHEDULABLE_TYPES for variant in default_variants_of(fault_type)
+        f"{fault_type}:{variant}"
+        for fault_type in SCHEDULABLE_TYPES
+        for variant in list_default_fault_variants(fault_type)
     ):
         assert make_schedule(1, (name,)), name
 
@@ -244,7 +246,7 @@ def test_short_runs_cover_every_variant_across_seeds(fault_type: str, seconds: i
         )
         assert len(faults) <= 2
         variants |= {fault.targets[0] if fault_type in {"kill", "pause"} else fault.kind for fault in faults}
-    assert variants == set(default_variants_of(fault_type))
+    assert variants == set(list_default_fault_variants(fault_type))
 
 
 def test_only_fault_of_slow_store_usually_isolates_the_leader() -> None:

@@ -20,7 +20,7 @@ from splitbrain.harness.faults.compound.block_node_at_fsync import (
     release_syncs_one_by_one_until_elected,
     wait_until_started,
 )
-from splitbrain.harness.faults.compound.blocked_fsync_scenarios import fail_syncs
+from splitbrain.harness.faults.compound.blocked_fsync_scenarios import inject_fsync_errors
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
 from splitbrain.harness.faults.compound.scenario_scripting_api import NoLeaderError, Script
 from splitbrain.harness.outcome import Outcome
@@ -188,7 +188,9 @@ def test_failed_syncs_last_until_power_cut_and_do_not_excuse_crash_in_recovery()
         return Injection("power cut", lambda: steps.append("start"), lambda: True)
 
     ctx, lifecycle = SimpleNamespace(nodes={"n1": node}, disks=disks), SimpleNamespace(fault=SimpleNamespace(id="f"))
-    injection = fail_syncs(SimpleNamespace(ctx=ctx, lifecycle=lifecycle, cut_power=cut_power), ["n1"], errno.EIO)
+    injection = inject_fsync_errors(
+        SimpleNamespace(ctx=ctx, lifecycle=lifecycle, cut_power=cut_power), ["n1"], errno.EIO
+    )
     assert [injection.verify(), injection.verify()] == [None, True]
     injection.undo()
     assert steps == ["allow exit", "fail syncs", "cut power", "forbid exit", "repair", "start"]

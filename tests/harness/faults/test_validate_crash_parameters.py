@@ -5,7 +5,7 @@ import pytest
 
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
+from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
 from splitbrain.harness.util.errors import UsageError
 

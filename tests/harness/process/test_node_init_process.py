@@ -31,7 +31,7 @@ def start_node() -> Iterator[StartNode]:
     yield start_under_init
     for node in nodes:
         if node.poll() is None:
-            tree.signal_tree(node.pid, signal.SIGKILL)
+            tree.signal_process_tree(node.pid, signal.SIGKILL)
         node.wait()
         assert node.stdout
         node.stdout.close()
@@ -106,6 +106,6 @@ def test_process_with_an_exited_main_thread_counts_as_stopped_only_if_all_thread
     assert tree.descendant_pids(node.pid) == {store_pid}
     node.send_signal(signal.SIGSTOP)
     wait_until(lambda: Path(f"/proc/{node.pid}/stat").read_text().split()[2] == "T")
-    assert not tree.is_tree_stopped(node.pid)
-    tree.signal_tree(node.pid, signal.SIGSTOP)
-    wait_until(lambda: tree.is_tree_stopped(node.pid))
+    assert not tree.is_process_tree_stopped(node.pid)
+    tree.signal_process_tree(node.pid, signal.SIGSTOP)
+    wait_until(lambda: tree.is_process_tree_stopped(node.pid))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.format_findings import format_finding_for_terminal, format_reason
+from splitbrain.harness.reports.format_findings import format_finding_as_line, format_finding_for_terminal
 
 STALE_READ_EXPLANATION = (
     "Read by process 9 of key r2 returned 59 at 2.231 s, a stale read: only 72 was possible, because write 72 had"
@@ -29,7 +29,7 @@ def test_invalid_history_has_a_short_first_line_and_one_fact_per_line() -> None:
 
 
 def test_stored_reason_of_an_invalid_history_stays_on_one_line() -> None:
-    reason = format_reason(make_history_finding(STALE_READ_EXPLANATION))
+    reason = format_finding_as_line(make_history_finding(STALE_READ_EXPLANATION))
     assert reason == f"safety: register is not linearizable: {STALE_READ_EXPLANATION}"
 
 
@@ -43,4 +43,4 @@ def test_broken_invariant_is_split_into_clauses_only_if_it_is_long() -> None:
     long_finding = Finding(Outcome.VIOLATION, Check.INVARIANT, "read-safety", evidence="; ".join(clauses))
     assert format_finding_for_terminal(long_finding) == [f"safety: read-safety: {clauses[0]}", *clauses[1:]]
     short_finding = Finding(Outcome.VIOLATION, Check.INVARIANT, "read-safety", evidence="; ".join(clauses[:2]))
-    assert format_finding_for_terminal(short_finding) == [format_reason(short_finding)]
+    assert format_finding_for_terminal(short_finding) == [format_finding_as_line(short_finding)]

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.harness.reports.correctness_rule_descriptions import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
 from splitbrain.harness.reports.outcome_explanation import explain_outcome, format_secondary_findings
-from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.sentence_splitting import split_outside_quotes_and_brackets
 from splitbrain.harness.util.units import SECOND

@@ -11,14 +11,14 @@ from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import show
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.counterexample import describe_violation_context
+from splitbrain.harness.reports.export_csv_and_parquet import build_unavailability_table
 from splitbrain.harness.reports.log_excerpts import select_violation_log_lines
 from splitbrain.harness.reports.outcome_explanation import explain_outcome
 from splitbrain.harness.reports.run_loader import list_elections, read_run
 from splitbrain.harness.reports.run_report import render_report, write_report
-from splitbrain.harness.reports.violation_causes import describe_responding_node, explain_violation_causes
+from splitbrain.harness.reports.violation_causes import describe_node_that_gave_wrong_response, explain_violation_causes
 from splitbrain.harness.reports.visualiser import write_visualiser
-from splitbrain.harness.reports.visualiser_chapters import build_run_animation_chapters
-from splitbrain.harness.reports.write_run_tables import build_unavailability_table
+from splitbrain.harness.reports.visualiser_chapters import build_step_by_step_animation
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
@@ -50,9 +50,9 @@ def test_election_ends_only_the_leadership_in_its_own_role(tmp_path):
 
 def test_leader_is_not_deposed_by_an_election_in_another_shard(tmp_path):
     run = read_sharded_run(tmp_path, FAILOVER_IN_EAST)
-    assert describe_responding_node(run) == "The impossible response came from west1, the leader."
+    assert describe_node_that_gave_wrong_response(run) == "The impossible response came from west1, the leader."
     assert "deposed" not in " ".join(explain_violation_causes(run))
-    last_step = build_run_animation_chapters(run).chapters[0].steps[-1]
+    last_step = build_step_by_step_animation(run).chapters[0].steps[-1]
     roles = {node.id: node.role for node in last_step.nodes if node.role != "follower"}
     assert roles == {"west1": "leader", "east1": "deposed", "east2": "leader"}
 
@@ -159,7 +159,7 @@ def test_pass_lists_the_roles_and_names_those_never_hit(tmp_path):
 
 
 def test_show_names_the_roles_that_a_pass_never_hit(tmp_path, capsys):
-    show.run_cli_command(str(write_passing_web_service_run(tmp_path)))
+    show.print_saved_run_summary(str(write_passing_web_service_run(tmp_path)))
     assert "never hit cache, by kill faults worker, by any fault" in " ".join(capsys.readouterr().out.split())
 
 

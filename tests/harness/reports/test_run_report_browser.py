@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser
 
+from splitbrain.harness.reports.export_csv_and_parquet import write_csv_and_parquet_tables
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
-from splitbrain.harness.reports.write_run_tables import write_tables
 from tests.support.harness.browser_page import BrowserPage
 from tests.support.harness.sample_run_folder import BROKEN_INVARIANT, write_broken_invariant_run, write_run_folder
 
@@ -34,7 +34,7 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ("20261124T101600.000Z-local-bug-7", True),
     ):
         folder = write_run_folder(results_folder / "runs" / name, violation=violation)
-        write_tables(folder)
+        write_csv_and_parquet_tables(folder)
         write_counterexample(folder)
         write_report(folder)
     write_run_index_page(results_folder)

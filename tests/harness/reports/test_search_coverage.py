@@ -105,7 +105,9 @@ def test_search_without_any_options_is_not_reported_as_complete():
 
 
 def test_show_prints_the_coverage_without_control_characters(tmp_path, capsys):
-    show.run_cli_command(str(write_run_with_coverage(tmp_path / "run", *make_long_search_coverage(has_failed=True))))
+    show.print_saved_run_summary(
+        str(write_run_with_coverage(tmp_path / "run", *make_long_search_coverage(has_failed=True)))
+    )
     printed = capsys.readouterr().out
     assert "coverage    the search has not tried everything yet" in printed
     assert "[link](x)\\x1b[31m" in printed

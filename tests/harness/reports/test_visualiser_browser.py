@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from playwright.sync_api import Browser
 
-from splitbrain.harness.commands.lessons import PAGE_NAME, run_cli_command
+from splitbrain.harness.commands.lessons import PAGE_NAME, write_raft_lessons_page
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.reports.run_report import write_report
 from splitbrain.harness.reports.visualiser import write_visualiser
@@ -37,7 +37,7 @@ def passing_run_page(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def lessons(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Returns the page that `splitbrain lessons` writes."""
     out = tmp_path_factory.mktemp("lessons")
-    run_cli_command(str(out))
+    write_raft_lessons_page(str(out))
     return out / PAGE_NAME
 
 

@@ -12,10 +12,10 @@ from benchmarks.bugs import chaos_plan_for_bug
 from splitbrain.harness.campaigns.bug_detection_stats import read_bug_detection_stats
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.correctness_rule_descriptions import RULE_DESCRIPTIONS
 from splitbrain.harness.reports.find_causal_messages import TRACE_FILE, find_causal_messages
-from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.visualiser_chapters import Chapter, build_run_animation_chapters
+from splitbrain.harness.reports.visualiser_chapters import Chapter, build_step_by_step_animation
 from splitbrain.harness.reports.visualiser_events import ENTRY_LABELS_FILE
 from splitbrain.harness.reports.visualiser_steps import (
     ClusterStateTracker,
@@ -38,7 +38,7 @@ def passing_run(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def find_chapter(folder: Path, title_prefix: str) -> Chapter:
-    chapters = build_run_animation_chapters(read_run(folder)).chapters
+    chapters = build_step_by_step_animation(read_run(folder)).chapters
     return next(chapter for chapter in chapters if chapter.title.startswith(title_prefix))
 
 
@@ -81,7 +81,7 @@ def test_replicated_entry_starts_uncommitted_and_ends_committed_on_every_node(pa
 
 
 def test_first_chapter_of_an_invalid_history_ends_with_the_impossible_response(tmp_path: Path) -> None:
-    walkthrough = build_run_animation_chapters(read_run(write_run_folder(tmp_path / "run", violation=True)))
+    walkthrough = build_step_by_step_animation(read_run(write_run_folder(tmp_path / "run", violation=True)))
     assert walkthrough.violated_rule == RULE_DESCRIPTIONS["linearizable"]
     assert walkthrough.violation_step
     assert walkthrough.chapters[0].title == "Where it broke"
@@ -91,13 +91,13 @@ def test_first_chapter_of_an_invalid_history_ends_with_the_impossible_response(t
 
 
 def test_first_chapter_of_a_broken_invariant_ends_with_that_invariant(tmp_path: Path) -> None:
-    walkthrough = build_run_animation_chapters(read_run(write_broken_invariant_run(tmp_path / "run")))
+    walkthrough = build_step_by_step_animation(read_run(write_broken_invariant_run(tmp_path / "run")))
     assert walkthrough.chapters[0].steps[-1].text.startswith("Here a rule is broken: ")
 
 
 def test_run_without_events_has_no_chapters(tmp_path: Path) -> None:
     (tmp_path / "run.json").write_bytes(msgspec.json.encode({"outcome": "pass", "plan": {"nodes": 3}}))
-    assert build_run_animation_chapters(read_run(tmp_path)).chapters == []
+    assert build_step_by_step_animation(read_run(tmp_path)).chapters == []
 
 
 def test_tracker_drops_truncated_and_compacted_entries() -> None:
@@ -126,7 +126,7 @@ def test_broken_invariant_is_preceded_by_the_messages_that_caused_it(tmp_path: P
     plan = msgspec.structs.replace(chaos_plan_for_bug(detection.bug, detection.seed), out=str(tmp_path))
     result = run_plan(plan, SilentProgress())
     assert result.outcome == Outcome.VIOLATION
-    texts = list_step_texts(build_run_animation_chapters(read_run(Path(result.run))).chapters[0])
+    texts = list_step_texts(build_step_by_step_animation(read_run(Path(result.run))).chapters[0])
     request, response, violation = texts[-3:]
     assert " after entry " in request
     assert "I have your log up to entry" in response
@@ -156,4 +156,4 @@ def test_corrupt_labels_and_incomplete_events_still_give_chapters(tmp_path: Path
     kinds = ("leader-elected", "cut", "appended", "committed", "role", "started", "configured", "no-such-kind")
     for path in folder.glob("nodes/*/events.jsonl"):
         path.write_text(path.read_text() + "".join(f'{{"t": 5, "kind": "{kind}"}}\n' for kind in kinds) + "{torn")
-    assert build_run_animation_chapters(read_run(folder)).chapters
+    assert build_step_by_step_animation(read_run(folder)).chapters

@@ -124,7 +124,7 @@ def test_verdict_is_kept_if_the_report_cannot_be_written(
     def raise_disk_full(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(import_external_history, "write_imported_report", raise_disk_full)
+    monkeypatch.setattr(import_external_history, "write_report_for_imported_history", raise_disk_full)
     (tmp_path / "a.jsonl").write_text(JSON_LINES)
     result = splitbrain("check", str(tmp_path / "a.jsonl"), "--model", "register", "--report", "--out", str(tmp_path))
     assert result.returncode == 1

@@ -595,7 +595,7 @@ def test_interrupt_does_not_hide_a_violation(make_run: MakeRun) -> None:
     assert make_run(cluster).outcome == "violation"
 
 
-@pytest.mark.parametrize("where", ["close", "check", "write_tables"])
+@pytest.mark.parametrize("where", ["close", "check", "write_csv_and_parquet_tables"])
 def test_interrupt_after_the_load_keeps_the_results_so_far(
     make_run: MakeRun, monkeypatch: pytest.MonkeyPatch, where: str
 ) -> None:
@@ -605,14 +605,14 @@ def test_interrupt_after_the_load_keeps_the_results_so_far(
     def raise_interrupt(*_: Any) -> None:
         raise KeyboardInterrupt
 
-    owner = {"close": cluster, "check": analyze, "write_tables": write_results}[where]
+    owner = {"close": cluster, "check": analyze, "write_csv_and_parquet_tables": write_results}[where]
     monkeypatch.setattr(owner, where, raise_interrupt)
     result = make_run(cluster, with_report=True)
     assert result.outcome == "inconclusive"
     assert result.is_interrupted
     assert "interrupted before the end" in result.reasons
     stored = json.loads((Path(result.run) / "run.json").read_text())
-    assert stored["phase"] == ("checked" if where == "write_tables" else "reported")
+    assert stored["phase"] == ("checked" if where == "write_csv_and_parquet_tables" else "reported")
     if where == "check":
         assert json.loads((Path(result.run) / "checks" / "append.json").read_text())["verdict"] == "unknown"
 
@@ -625,7 +625,7 @@ def test_interrupt_during_the_report_does_not_hide_a_violation(
 
     cluster = FakeCluster()
     cluster.respond = lose_all_updates
-    monkeypatch.setattr(write_results, "write_tables", raise_interrupt)
+    monkeypatch.setattr(write_results, "write_csv_and_parquet_tables", raise_interrupt)
     assert make_run(cluster, with_report=True).outcome == "violation"
 
 

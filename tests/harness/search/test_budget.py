@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import run as run_command
 from splitbrain.harness.commands import run_multiple_seeds
-from splitbrain.harness.commands.budget_option import parse_budget_seconds
+from splitbrain.harness.commands.parse_time_budget import parse_budget_seconds
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
@@ -60,7 +60,7 @@ def test_store_that_does_not_start_ends_the_search(monkeypatch):
 
 def invoke_run(*arguments):
     app = typer.Typer()
-    app.command()(run_command.run_cli_command)
+    app.command()(run_command.run_store_test)
     return CliRunner().invoke(app, arguments)
 
 

@@ -17,8 +17,8 @@ from splitbrain.harness.sim.cluster import MAX_EVENTS_PER_SECOND, EventStormDete
 from splitbrain.harness.sim.cluster_factory import look_up_node_build_by_name, open_simulated_cluster
 from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.sim.env.scheduler import SimulationScheduler
+from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation, ObservedHost
-from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress

@@ -16,7 +16,7 @@ from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner import write_results
 from splitbrain.harness.runner.run import run_plan
-from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
+from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.sim.trace import TraceRecorder
 from splitbrain.harness.util.progress import SilentProgress

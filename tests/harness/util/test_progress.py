@@ -10,7 +10,7 @@ import pytest
 from rich.markup import escape
 from rich.table import Table
 
-from splitbrain.checker.terminal_escaping import escape_controls, escape_json_controls
+from splitbrain.checker.terminal_escaping import escape_control_characters, escape_json_control_characters
 from splitbrain.harness.util.progress import MAX_SILENCE_SECONDS, EscapingConsole, EscapingFormatter, LineProgress
 
 
@@ -70,13 +70,13 @@ def test_console_escapes_control_characters_and_does_not_render_emoji() -> None:
         console.print(printed)
     LineProgress(console).print_message("\x9b31m and \udcff")
     output = file.getvalue()
-    assert escape_controls(output) == output
+    assert escape_control_characters(output) == output
     for escaped_text in (r"key \x1b[2J :x:", r"\x1b]0;title\x07", r"\u202ecell\r", r"\x9b31m and \udcff"):
         assert escaped_text in output
 
 
 def test_json_with_escaped_controls_decodes_to_the_same_value() -> None:
     value = {"\x1b[2J\x9b": "a\tb\nc\u202e\x7f"}
-    text = escape_json_controls(json.dumps(value, ensure_ascii=False, indent=1))
-    assert escape_controls(text) == text
+    text = escape_json_control_characters(json.dumps(value, ensure_ascii=False, indent=1))
+    assert escape_control_characters(text) == text
     assert json.loads(text) == value

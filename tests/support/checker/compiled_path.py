@@ -9,7 +9,7 @@ from splitbrain.checker import Budget, History, Op, Verdict, check, choose_linea
 from splitbrain.checker.history import HistoryBuilder
 from splitbrain.checker.models import history_warnings
 from splitbrain.checker.models.base import Model
-from splitbrain.checker.models.function_aliases import normalize_history_functions
+from splitbrain.checker.models.operation_name_aliases import normalize_history_functions
 from tests.support.checker import brute_force as referee
 
 _IS_VALID = {"valid": True, "invalid": False}

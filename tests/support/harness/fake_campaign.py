@@ -20,7 +20,7 @@ from splitbrain.harness.campaigns.jobs import PlanRunner, run_job
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.format_findings import format_reasons
+from splitbrain.harness.reports.format_findings import format_findings_as_lines
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from tests.support.harness.inline_pool import InlinePool
@@ -48,7 +48,9 @@ def make_result_with_findings(plan: Plan, *findings: Finding) -> RunResult:
     if not findings:
         return replace(make_run_result(plan, Outcome.PASS, []), reasons=["fine"])
     outcome = worst_outcome(finding.outcome for finding in findings)
-    return replace(make_run_result(plan, outcome, []), reasons=format_reasons(findings), findings=list(findings))
+    return replace(
+        make_run_result(plan, outcome, []), reasons=format_findings_as_lines(findings), findings=list(findings)
+    )
 
 
 class FakeRunner:

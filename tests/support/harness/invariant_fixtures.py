@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
-from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
 from splitbrain.raftnode.messages import Effect, Event, Limits, Put, Ticked
 from splitbrain.raftnode.replica import Core
 from splitbrain.raftnode.rules import RAFT, Rules

@@ -6,7 +6,7 @@ from splitbrain.harness.cluster import Completion, Fault, NodeEvent, OperationRe
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.env.environment_parameters import Conditions
-from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
+from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import CURRENT
 

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures import shrink_passes
-from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRate
 from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
-from splitbrain.harness.failures.shrink_sim import check_reproduction_per_timing_seed, reproduces_failure
+from splitbrain.harness.failures.shrink_metrics import FailureRate
+from splitbrain.harness.failures.shrink_simulated_failure import check_reproduction_per_timing_seed, reproduces_failure
 
 
 def single_removal_candidates(scenario: Scenario) -> dict[str, Scenario]:

@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.adapters.api import Node, NotDone, Unreachable
-from splitbrain.harness.adapters.catalog import compute_store_digest, find_adapter, prepare_adapter
+from splitbrain.harness.adapters.catalog import find_adapter, hash_store_code, prepare_adapter
 from splitbrain.harness.adapters.loader import AdapterError
-from splitbrain.harness.adapters.maelstrom.adapter import Maelstrom, grid_topology, json_to_scalar
+from splitbrain.harness.adapters.maelstrom.adapter import Maelstrom, build_grid_topology, encode_json_as_int_or_string
 from splitbrain.harness.adapters.maelstrom.node import MessageLog
 from splitbrain.harness.adapters.validate_operation_results import find_result_error, normalize_result
 from splitbrain.harness.cluster import ClusterError
@@ -235,9 +235,13 @@ def test_different_json_values_stay_different(start_cluster: StartCluster) -> No
         {"a": 1, "b": [2]},
         "n1-5",
     ]
-    assert len({(type(value), value) for value in map(json_to_scalar, identifiers)}) == len(identifiers)
-    assert json_to_scalar({"a": 1, "b": 2}) == json_to_scalar({"b": 2, "a": 1})
-    assert [json_to_scalar("n1-5"), json_to_scalar(5), json_to_scalar("5")] == ["n1-5", 5, "'5'"]
+    assert len({(type(value), value) for value in map(encode_json_as_int_or_string, identifiers)}) == len(identifiers)
+    assert encode_json_as_int_or_string({"a": 1, "b": 2}) == encode_json_as_int_or_string({"b": 2, "a": 1})
+    assert [
+        encode_json_as_int_or_string("n1-5"),
+        encode_json_as_int_or_string(5),
+        encode_json_as_int_or_string("5"),
+    ] == ["n1-5", 5, "'5'"]
     cluster = start_cluster("register", "answering", 1).await_listening()
     for identifier in (["n1", 5], 5.5, {"a": 1}):
         cluster.adapter.call(cluster.nodes[0], "write", value={"type": "generate_ok", "id": identifier})
@@ -370,10 +374,10 @@ def test_relative_paths_in_the_command_are_resolved_and_bad_commands_are_refused
 def test_the_digest_changes_with_the_program(tmp_path: Path) -> None:
     program = tmp_path / "node.py"
     program.write_text("1")
-    first = compute_store_digest(f"maelstrom:python3 {program}", "current", "local", print)
-    assert compute_store_digest(f"maelstrom:python3 {program} ", "current", "local", print) == first
+    first = hash_store_code(f"maelstrom:python3 {program}", "current", "local", print)
+    assert hash_store_code(f"maelstrom:python3 {program} ", "current", "local", print) == first
     program.write_text("2")
-    assert compute_store_digest(f"maelstrom:python3 {program}", "current", "local", print) != first
+    assert hash_store_code(f"maelstrom:python3 {program}", "current", "local", print) != first
 
 
 def test_message_ids_of_any_type_are_logged_as_scalars(tmp_path: Path) -> None:
@@ -386,10 +390,10 @@ def test_message_ids_of_any_type_are_logged_as_scalars(tmp_path: Path) -> None:
 
 
 def test_neighbours_are_connected_and_mutual() -> None:
-    assert grid_topology(["n1", "n2", "n3", "n4", "n5"])["n2"] == ["n1", "n3", "n5"]
+    assert build_grid_topology(["n1", "n2", "n3", "n4", "n5"])["n2"] == ["n1", "n3", "n5"]
     for count in range(1, 10):
         names = [f"n{number}" for number in range(count)]
-        neighbours, reached = grid_topology(names), {"n0"}
+        neighbours, reached = build_grid_topology(names), {"n0"}
         assert all(name in neighbours[other] for name in names for other in neighbours[name])
         for _ in names:
             reached |= {other for name in reached for other in neighbours[name]}

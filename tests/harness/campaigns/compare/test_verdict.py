@@ -14,7 +14,7 @@ from splitbrain.harness.campaigns.compare.comparison_result import format_compar
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics
 from splitbrain.harness.campaigns.compare.verdict import analyze_comparison
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.format_findings import format_reason
+from splitbrain.harness.reports.format_findings import format_finding_as_line
 from tests.support.harness.comparison_samples import (
     compare_measured_runs,
     make_measured_run,
@@ -53,7 +53,7 @@ class TestSafety:
                 [INCONCLUSIVE_CHECK],
                 [],
                 Outcome.INCONCLUSIVE,
-                f"no run of current was conclusive: {format_reason(INCONCLUSIVE_CHECK)}",
+                f"no run of current was conclusive: {format_finding_as_line(INCONCLUSIVE_CHECK)}",
             ),
             ([], [INFRASTRUCTURE_PROBLEM], Outcome.INFRASTRUCTURE, "no run of bug:no-dedup was conclusive"),
             ([INCONCLUSIVE_CHECK], [STALE], Outcome.VIOLATION, "only bug:no-dedup had violations"),
@@ -87,7 +87,8 @@ class TestSafety:
         assert comparison.outcome == outcome
         too_few_message = (
             f"only {conclusive} of 5 pairs of runs were conclusive on both sides (5 of 5 runs of current,"
-            f" {conclusive} of 5 of bug:no-dedup): too few to compare; one of the reasons: {format_reason(problem)}"
+            f" {conclusive} of 5 of bug:no-dedup): too few to compare;"
+            f" one of the reasons: {format_finding_as_line(problem)}"
         )
         assert (comparison.message == too_few_message) == (outcome != Outcome.PASS)
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from splitbrain.harness.net.netns.bridge_network import create_partition_table
+from splitbrain.harness.net.netns.bridge_network import create_packet_drop_nft_table
 from splitbrain.harness.net.netns.configure_interfaces import NetworkInterfaces
 from splitbrain.harness.net.netns.nftables import AddressPairTable, _parse_packet_counts, remove_orphaned_tables
 from splitbrain.harness.util.errors import HostError
@@ -25,7 +25,7 @@ A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 @pytest.fixture
 def table() -> Iterator[AddressPairTable]:
     try:
-        partition_table = create_partition_table(f"{TABLE_PREFIX}a")
+        partition_table = create_packet_drop_nft_table(f"{TABLE_PREFIX}a")
     except HostError as error:
         pytest.skip(str(error))
     yield partition_table
@@ -83,7 +83,7 @@ def test_failed_transaction_changes_nothing(table: AddressPairTable) -> None:
 
 def test_second_table_with_the_same_name_is_rejected(table: AddressPairTable) -> None:
     with pytest.raises(HostError, match="an nftables table of the bridge family cannot be created"):
-        create_partition_table(table.name)
+        create_packet_drop_nft_table(table.name)
 
 
 def test_closing_deletes_the_table_and_may_be_repeated(table: AddressPairTable) -> None:
@@ -97,9 +97,9 @@ def test_closing_deletes_the_table_and_may_be_repeated(table: AddressPairTable) 
 def test_table_works_while_another_process_creates_and_deletes_tables(table: AddressPairTable) -> None:
     """Any change of a table interrupts all running dumps. libnftables 1.0.6 aborted its process in this situation."""
     churn_script = f"""
-from splitbrain.harness.net.netns.bridge_network import create_partition_table
+from splitbrain.harness.net.netns.bridge_network import create_packet_drop_nft_table
 for _ in range(200):
-    table = create_partition_table({TABLE_PREFIX + "churn"!r})
+    table = create_packet_drop_nft_table({TABLE_PREFIX + "churn"!r})
     table.add_pairs([({A!r}, {B!r})])
     table.close()
 """
@@ -115,8 +115,8 @@ for _ in range(200):
 def test_table_stays_while_its_owner_lives_and_disappears_on_sigkill() -> None:
     table_name = f"{TABLE_PREFIX}owned"
     owner_script = f"""
-from splitbrain.harness.net.netns.bridge_network import create_partition_table
-table = create_partition_table({table_name!r})
+from splitbrain.harness.net.netns.bridge_network import create_packet_drop_nft_table
+table = create_packet_drop_nft_table({table_name!r})
 print("created", flush=True)
 input()
 """

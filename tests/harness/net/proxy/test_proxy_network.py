@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.containers.docker_engine import labels_for_run
+from splitbrain.harness.containers.docker_engine import make_docker_labels_for_run
 from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
 from splitbrain.harness.net.local_network import NetworkProcessHandle, ProxyNetwork
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
@@ -339,7 +339,7 @@ def test_process_handles_report_exit_statuses_and_fatal_signals(proxy: ProxyFixt
     assert os.getsid(child_pid) == shell.pid
     assert shell.poll() is None
     assert shell.wait(0.01) is None
-    tree.signal_tree(shell.pid, signal.SIGKILL)
+    tree.signal_process_tree(shell.pid, signal.SIGKILL)
     assert shell.wait(TIMEOUT_SECONDS) == shell.poll() == -signal.SIGKILL
     wait_until(lambda: not does_process_exist(child_pid))
 
@@ -351,7 +351,7 @@ def test_sigkill_reaches_a_descendant_in_another_session(proxy: ProxyFixture) ->
     wait_until(lambda: proxy.read_log("shell"))
     child_pid = int(proxy.read_log("shell")[0])
     assert os.getsid(child_pid) != shell.pid
-    tree.signal_tree(shell.pid, signal.SIGKILL)
+    tree.signal_process_tree(shell.pid, signal.SIGKILL)
     assert shell.wait(TIMEOUT_SECONDS) == -signal.SIGKILL
     wait_until(lambda: not does_process_exist(child_pid))
 
@@ -512,7 +512,7 @@ def test_proxy_network_works_in_a_container_with_default_settings(engine: Any, u
             str(PROJECT_ROOT / package): {"bind": f"/beside/splitbrain/{package}", "mode": "ro"}
             for package in ("harness", "workloads", "checker")
         },
-        labels=labels_for_run("test"),
+        labels=make_docker_labels_for_run("test"),
         remove=True,
         stderr=True,
     )

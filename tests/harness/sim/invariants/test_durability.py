@@ -21,7 +21,7 @@ from splitbrain.raftnode.messages import (
     Send,
     Ticked,
 )
-from splitbrain.raftnode.rules import ACKNOWLEDGEMENT, QUESTION, RAFT, REFUSAL, VOTE, required_persist
+from splitbrain.raftnode.rules import ACKNOWLEDGEMENT, QUESTION, RAFT, REFUSAL, VOTE, disk_write_required_before_send
 from splitbrain.raftnode.storage import Recovered
 from tests.support.harness.invariant_fixtures import (
     create_checked_cluster,
@@ -46,9 +46,11 @@ from tests.support.raftnode.buggy_builds import buggy_build
 )
 def test_message_that_does_not_wait_for_its_persist_violates_promise_kept(message_kind: str, message_part: str) -> None:
     def skip_persist_for_one_kind(kind: str, *persists: Any) -> int:
-        return 0 if kind == message_kind else required_persist(kind, *persists)
+        return 0 if kind == message_kind else disk_write_required_before_send(kind, *persists)
 
-    find_violation("promise-kept", message_part, rules=replace(RAFT, required_persist=skip_persist_for_one_kind))
+    find_violation(
+        "promise-kept", message_part, rules=replace(RAFT, disk_write_required_before_send=skip_persist_for_one_kind)
+    )
 
 
 def test_host_that_sends_before_its_disk_has_synced_violates_release_order() -> None:

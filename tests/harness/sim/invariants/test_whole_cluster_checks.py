@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
+from splitbrain.harness.sim.invariants.check_after_each_event import MIN_CHANGES_BETWEEN_FULL_CHECKS
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
-from splitbrain.harness.sim.invariants.step_checks import MIN_CHANGES_BETWEEN_FULL_CHECKS
 from splitbrain.raftnode.messages import Entry, Noop, Put, Register
 from splitbrain.raftnode.replica import LEADER, Core
 from splitbrain.raftnode.storage import Recovered

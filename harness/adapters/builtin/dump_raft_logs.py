@@ -30,14 +30,14 @@ def write_log_dump(folder: Path, logs: Iterable[Log]) -> None:
         first_index = max(log.base + 1, log.last_index - MAX_ENTRIES_PER_LOG + 1)
         for index, entry in enumerate(log.entries_from(first_index), first_index):
             if (index, entry.term) not in commands:
-                commands[index, entry.term] = format_command(entry.command)
+                commands[index, entry.term] = format_log_entry_command(entry.command)
     lines = [msgspec.json.encode([index, term, text]) + b"\n" for (index, term), text in sorted(commands.items())]
     temporary_file = folder / f"{LOG_DUMP_FILE}.new"
     temporary_file.write_bytes(gzip.compress(b"".join(lines), 6, mtime=0))
     temporary_file.replace(folder / LOG_DUMP_FILE)
 
 
-def format_command(command: Any) -> str:
+def format_log_entry_command(command: Any) -> str:
     """Formats the command of a log entry as a short text, such as `x = 5`."""
     match command:
         case Put(key, value):
@@ -51,12 +51,12 @@ def format_command(command: Any) -> str:
         case Get(key):
             text = f"read {key}"
         case Txn():
-            text = ", ".join(map(format_command, command.then))
+            text = ", ".join(map(format_log_entry_command, command.then))
             if command.compares:
                 conditions = [f"{compare.key} {compare.how} {_to_json(compare.value)}" for compare in command.compares]
                 text = f"if {' and '.join(conditions)}: {text}"
         case Batch():
-            text = ", ".join(map(format_command, command.operations))
+            text = ", ".join(map(format_log_entry_command, command.operations))
         case Noop():
             text = "start of a term"
         case Register():

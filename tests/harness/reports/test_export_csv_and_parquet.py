@@ -13,8 +13,12 @@ from splitbrain.checker import HistoryError
 from splitbrain.checker.check_history_file import check_file
 from splitbrain.checker.formats.history_loader import load
 from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.reports.export_csv_and_parquet import (
+    OPERATION_COLUMNS,
+    build_unavailability_table,
+    write_csv_and_parquet_tables,
+)
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.write_run_tables import OPERATION_COLUMNS, build_unavailability_table, write_tables
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from tests.support.harness.run_file_edits import make_operation_events, write_minimal_run
 from tests.support.harness.sample_run_folder import write_run_folder
@@ -35,7 +39,7 @@ def make_election_event(node: str, term: int, seconds: float) -> dict[str, Any]:
 @pytest.fixture(scope="module")
 def run_with_tables(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = write_run_folder(tmp_path_factory.mktemp("tables") / "run", violation=True)
-    write_tables(folder)
+    write_csv_and_parquet_tables(folder)
     return folder
 
 
@@ -100,7 +104,9 @@ def test_latency_table_groups_ok_operations_by_the_phase_of_their_invocation(tmp
         *make_operation_events(3, "read", 1500, 1540),
         *make_operation_events(4, "write", 2600, 2605),
     ]
-    write_tables(write_minimal_run(tmp_path, events, faults=make_fault_lines("f1", "partition", 1.0, 2.0)))
+    write_csv_and_parquet_tables(
+        write_minimal_run(tmp_path, events, faults=make_fault_lines("f1", "partition", 1.0, 2.0))
+    )
     table = pd.read_csv(tmp_path / "tables" / "latency.csv").set_index(["phase", "f"])
     assert table.loc[("before", "read"), ["count", "p50_ms", "max_ms"]].tolist() == [2, 20, 30]
     assert table.loc[("during", "read"), ["count", "p50_ms"]].tolist() == [1, 40]
@@ -114,7 +120,7 @@ def test_availability_table_has_a_row_for_a_second_without_completions(tmp_path:
         *make_operation_events(1, "write", 200, 2300, "info"),
         *make_operation_events(2, "read", 2310, 2320),
     ]
-    write_tables(write_minimal_run(tmp_path, events))
+    write_csv_and_parquet_tables(write_minimal_run(tmp_path, events))
     table = pd.read_csv(tmp_path / "tables" / "availability.csv")
     totals = table[table["f"] == "all"].set_index("second")
     assert totals.index.tolist() == [0, 1, 2]
@@ -168,7 +174,7 @@ def test_summary_has_the_figures_for_comparing_builds(run_with_tables: Path) -> 
 def test_empty_or_corrupt_history_gives_tables_without_rows(tmp_path: Path, history: bytes) -> None:
     (tmp_path / "run.json").write_text("{}")
     (tmp_path / "history.jsonl").write_bytes(history)
-    write_tables(tmp_path)
+    write_csv_and_parquet_tables(tmp_path)
     assert pd.read_parquet(tmp_path / "tables" / "operations.parquet").empty
     assert list(pd.read_parquet(tmp_path / "tables" / "operations.parquet").columns) == list(OPERATION_COLUMNS)
     assert pd.read_csv(tmp_path / "tables" / "summary.csv").set_index("name").loc["operations", "value"] == 0
@@ -179,7 +185,7 @@ def test_operation_with_a_truncated_completion_is_indeterminate(tmp_path: Path) 
     folder = write_minimal_run(tmp_path, events)
     with (folder / "history.jsonl").open("a") as file:
         file.write('{"i":3,"t":210')
-    write_tables(folder)
+    write_csv_and_parquet_tables(folder)
     table = pd.read_parquet(folder / "tables" / "operations.parquet")
     assert table["type"].tolist() == ["ok", "info"]
     assert pd.isna(table["end"].iloc[1])
@@ -187,6 +193,8 @@ def test_operation_with_a_truncated_completion_is_indeterminate(tmp_path: Path) 
 
 
 def test_latency_excludes_the_backoff_between_attempts(tmp_path: Path) -> None:
-    write_tables(write_minimal_run(tmp_path, make_operation_events(1, "write", 0, 49, waited=40 * MILLISECOND)))
+    write_csv_and_parquet_tables(
+        write_minimal_run(tmp_path, make_operation_events(1, "write", 0, 49, waited=40 * MILLISECOND))
+    )
     table = pd.read_parquet(tmp_path / "tables" / "operations.parquet")
     assert table[["end", "latency"]].to_numpy().tolist() == [[49 * MILLISECOND, 9 * MILLISECOND]]

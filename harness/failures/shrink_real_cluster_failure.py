@@ -44,9 +44,9 @@ from splitbrain.harness.failures.prepare_scripted_faults_for_replay import (
 )
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
-from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRate, scenario_digest, scenario_size
+from splitbrain.harness.failures.shrink_metrics import FailureRate, scenario_digest, scenario_size
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields, restrict_scenario_to_nodes
-from splitbrain.harness.failures.shrink_sim import ShrinkBudgetExceeded, ShrinkEnd, ShrinkResult
+from splitbrain.harness.failures.shrink_simulated_failure import ShrinkBudgetExceeded, ShrinkEnd, ShrinkResult
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.catalog import describe_fault
@@ -90,7 +90,7 @@ MAX_FAULTS_IN_SUMMARY = 6
 CANDIDATE_RUNS_FOLDER = "r"
 
 
-def shrink_real_run(
+def shrink_real_cluster_run(
     scenario: Scenario,
     failed_run: Path,
     scratch_folder: Path,
@@ -121,7 +121,7 @@ def shrink_real_run(
         shrinker.best,
         recurrence=(rate.failed, rate.tried),
         stop_at_violation=False,
-        summary=summarize_real_scenario(shrinker.best),
+        summary=describe_scenario_settings_and_faults(shrinker.best),
     )
     result = ShrinkResult(
         scenario=shrunk_scenario,
@@ -138,7 +138,7 @@ def shrink_real_run(
     return result, shrinker.last_failed_run
 
 
-def summarize_real_scenario(scenario: Scenario) -> tuple[str, ...]:
+def describe_scenario_settings_and_faults(scenario: Scenario) -> tuple[str, ...]:
     """Describes a scenario in a few lines: its randomly chosen store settings, and its faults if there are few."""
     plan = scenario.plan
     lines = []

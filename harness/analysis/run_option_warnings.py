@@ -21,7 +21,7 @@ from splitbrain.harness.util.text import join_with_and
 OPERATIONS_PER_RAREST_SUCCESS = 10
 
 
-def plan_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
+def iter_run_option_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
     """Yields warnings about a run that would test too little. Each warning says which option to change."""
     # Do not warn for `--faults chaos`. A single chaos run is not meant to cover every fault type, and chaos has its own
     # report of what was not tested.

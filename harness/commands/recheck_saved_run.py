@@ -17,11 +17,11 @@ from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_workload_history
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
-from splitbrain.harness.commands.check_command_options import CheckSettings
-from splitbrain.harness.commands.check_progress import CheckProgressDisplay
+from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
+from splitbrain.harness.commands.history_checker_options import CheckSettings
 from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.format_findings import format_reason
+from splitbrain.harness.reports.format_findings import format_finding_as_line
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.catalog import WORKLOADS
 
@@ -145,7 +145,7 @@ def describe_violation_not_visible_in_history(history: Path) -> str | None:
         return None
     page = history.with_name("report.html")
     location = escape_single_line(page if page.is_file() else history.parent)
-    reason = format_reason(violations[0])
+    reason = format_finding_as_line(violations[0])
     return f"the run was a violation for another reason than its history: {reason} (see {location})"
 
 

@@ -12,7 +12,7 @@ from ..models.base import Model, State
 from ..models.user_model_validation import strip_undeclared_fields
 
 
-def make_caching_model(model: Model, meter: BudgetMeter) -> Model:
+def copy_model_with_memoized_methods(model: Model, meter: BudgetMeter) -> Model:
     """Returns a copy of the model that adds caching and a time limit.
 
     - `effect`, `readonly`, `blind` and `observes` cache their result for each operation.

@@ -86,7 +86,7 @@ class _WriteGap(NamedTuple):
     killed_node_count: int = 0
 
 
-def write_tables(folder: Path) -> None:
+def write_csv_and_parquet_tables(folder: Path) -> None:
     """Writes all tables of a run into its folder. An empty or truncated history gives tables with fewer rows.
 
     Raises:

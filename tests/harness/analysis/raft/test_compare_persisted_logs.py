@@ -6,7 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.analysis.raft.disk_comparison import NOTHING_COMMITTED, DiskComparison, compare_disks
+from splitbrain.harness.analysis.raft.compare_persisted_logs import (
+    NOTHING_COMMITTED,
+    DiskComparison,
+    compare_raft_logs_on_disk,
+)
 from splitbrain.raftnode.files import LocalFiles
 from splitbrain.raftnode.log import Log
 from splitbrain.raftnode.messages import NO_LOG, Entry, HardState, Persist, Put
@@ -37,7 +41,7 @@ def test_matching_disks_have_no_findings_and_stay_unchanged(tmp_path: Path) -> N
     write_node_log(tmp_path, "n2", *entries)
     write_node_log(tmp_path, "n3", *entries[:2])
     files_before = read_all_files(tmp_path)
-    comparison, _ = compare_disks(tmp_path, (3, log.digest_at(3)))
+    comparison, _ = compare_raft_logs_on_disk(tmp_path, (3, log.digest_at(3)))
     assert comparison == DiskComparison(NODES, 3)
     assert read_all_files(tmp_path) == files_before
 
@@ -46,14 +50,14 @@ def test_commit_on_a_minority_of_disks_violates_durability(tmp_path: Path) -> No
     log = write_node_log(tmp_path, "n1", make_entry(1, 1), make_entry(1, 2))
     write_node_log(tmp_path, "n2", make_entry(1, 1))
     write_node_log(tmp_path, "n3", make_entry(1, 1))
-    comparison, _ = compare_disks(tmp_path, (2, log.digest_at(2)))
+    comparison, _ = compare_raft_logs_on_disk(tmp_path, (2, log.digest_at(2)))
     assert comparison.messages == ("durability: index 2 was committed, and of 3 disks n1 has it",)
 
 
 def test_same_entry_after_different_prefixes_violates_log_matching(tmp_path: Path) -> None:
     for node, first_value in zip(NODES, (1, 1, 7), strict=True):
         write_node_log(tmp_path, node, make_entry(1, first_value), make_entry(2, 2))
-    comparison, _ = compare_disks(tmp_path, NOTHING_COMMITTED)
+    comparison, _ = compare_raft_logs_on_disk(tmp_path, NOTHING_COMMITTED)
     assert comparison.messages == (
         "log-matching: the disks of n1 and n3 have different logs up to index 2 of term 2",
         "log-matching: the disks of n2 and n3 have different logs up to index 2 of term 2",
@@ -70,12 +74,12 @@ def test_corrupt_disk_is_a_violation_unless_a_fault_corrupted_it(
     content = bytearray(segment.read_bytes())
     content[10] ^= 1
     segment.write_bytes(content)
-    comparison, _ = compare_disks(tmp_path, NOTHING_COMMITTED, excluded_nodes)
+    comparison, _ = compare_raft_logs_on_disk(tmp_path, NOTHING_COMMITTED, excluded_nodes)
     assert [finding.rule for finding in comparison.findings] == rules
 
 
 def test_data_directory_without_a_known_log_is_a_read_error_and_no_violation(tmp_path: Path) -> None:
     (tmp_path / "n1" / "data").mkdir(parents=True)
-    comparison, _ = compare_disks(tmp_path, (5, "aa"))
+    comparison, _ = compare_raft_logs_on_disk(tmp_path, (5, "aa"))
     assert (comparison.readable_nodes, comparison.findings) == ((), ())
     assert comparison.read_errors == (f"n1: {tmp_path}/n1/data has no log",)

@@ -169,7 +169,7 @@ class InvariantChecker(StepObserver):
                 # when a leader committed them, so they need no second check.
                 node.commit = index
             else:
-                commits.check_commit_change(cluster, node, event, as_leader=as_leader)
+                commits.check_commit_index_change(cluster, node, event, as_leader=as_leader)
         if core.applied != node.applied:
             commits.check_state_after_applying_entries(cluster, node)
         if core.role == LEADER and (core.leader != node.id or core.vote != node.id):
@@ -232,7 +232,7 @@ class InvariantChecker(StepObserver):
         self._nodes.pop(host.id, None)
 
     def run_full_check(self) -> None:
-        entry_count = whole_cluster_checks.check_whole_cluster(self.shadow)
+        entry_count = whole_cluster_checks.check_cluster_wide_invariants(self.shadow)
         interval = MIN_CHANGES_BETWEEN_FULL_CHECKS + EXTRA_CHANGES_PER_CHECKED_ENTRY * entry_count
         self._next_full_check = self.change_count + interval
 

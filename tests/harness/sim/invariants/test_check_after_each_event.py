@@ -248,12 +248,12 @@ def test_direct_change_of_the_voters_violates_joint_consensus(monkeypatch: pytes
 
 
 def test_success_of_an_incomplete_membership_change_violates_change_made(monkeypatch: pytest.MonkeyPatch) -> None:
-    target_configuration = configuration.target_configuration
+    target_configuration = configuration.build_target_configuration
 
     def ignore_removals(current: Configuration, change: Change) -> Configuration:
         return target_configuration(current, msgspec.structs.replace(change, remove=()))
 
-    monkeypatch.setattr(configuration, "target_configuration", ignore_removals)
+    monkeypatch.setattr(configuration, "build_target_configuration", ignore_removals)
     with pytest.raises(InvariantViolation, match=r"^change-made: n1 answers Change"):
         run_membership_change(Change(voters=(Member("n2", "new:1"),), remove=("n3",)))
 

@@ -30,17 +30,17 @@ import msgspec
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.failures import shrink_passes
-from splitbrain.harness.failures.failure_summary import simulate_with_events, summarize_scenario
-from splitbrain.harness.failures.scenario_size_and_failure_rate import (
+from splitbrain.harness.failures.failure_summary import simulate_and_record_events, simulate_and_summarize_failure
+from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
+from splitbrain.harness.failures.shrink_metrics import (
     FailureRate,
     ScenarioSize,
     scenario_digest,
     scenario_size,
 )
-from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
 from splitbrain.harness.failures.shrink_passes import ScenarioEdit, prune_unused_scenario_data, replace_scenario_fields
+from splitbrain.harness.failures.simulation_process_pool import create_worker_pool
 from splitbrain.harness.failures.validate_scenario import explain_unsurvivable_faults
-from splitbrain.harness.failures.worker_pool import create_worker_pool
 from splitbrain.harness.faults.triggers import drop_references_to_removed_faults
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
@@ -182,7 +182,7 @@ def shrink_simulated_run(
         except KeyboardInterrupt:
             ended_by = ShrinkEnd.INTERRUPT
         result = ShrinkResult(
-            scenario=replace_scenario_fields(shrinker.best, summary=summarize_scenario(shrinker.best)),
+            scenario=replace_scenario_fields(shrinker.best, summary=simulate_and_summarize_failure(shrinker.best)),
             before=scenario_size(original),
             after=scenario_size(shrinker.best),
             minimal=ended_by == ShrinkEnd.COMPLETED,
@@ -305,7 +305,7 @@ class _SimulatedShrinker:
         # Try to start each fault on an event, such as an election, instead of at a fixed time. That makes a failure
         # depend less on timing: in measurements, it reproduced in 27 % of the runs instead of 4 %.
         for fault in shrink_passes.select_faults_starting_at_fixed_time(self.best):
-            events = simulate_with_events(self.best).trigger_events
+            events = simulate_and_record_events(self.best).trigger_events
             self._accept_most_reliable_candidate(
                 shrink_passes.generate_scenarios_with_event_trigger(self.best, fault, events)
             )

@@ -14,11 +14,16 @@ from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures import shrink_passes
-from splitbrain.harness.failures.failure_summary import simulate_with_events
-from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRate
+from splitbrain.harness.failures.failure_summary import simulate_and_record_events
 from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
+from splitbrain.harness.failures.shrink_metrics import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.shrink_sim import ShrinkEnd, ShrinkResult, reproduces_failure, shrink_simulated_run
+from splitbrain.harness.failures.shrink_simulated_failure import (
+    ShrinkEnd,
+    ShrinkResult,
+    reproduces_failure,
+    shrink_simulated_run,
+)
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
@@ -188,7 +193,7 @@ def test_operations_and_faults_after_the_end_of_a_shortened_run_are_removed() ->
 def test_fixed_time_becomes_a_trigger_that_fires_at_the_same_time() -> None:
     timed = msgspec.structs.replace(LEADER_PARTITION, at=900_000_000, until=1_200_000_000)
     scenario = replace_scenario_fields(FIVE_NODE_SCENARIO, faults=(timed,), build="current", seconds=2.0)
-    simulation = simulate_with_events(scenario)
+    simulation = simulate_and_record_events(scenario)
     candidates = list(shrink_passes.generate_scenarios_with_event_trigger(scenario, timed, simulation.trigger_events))
     assert {candidate.faults[0].at.on for candidate in candidates} >= {"appended", "op-ok"}
     for candidate in candidates:

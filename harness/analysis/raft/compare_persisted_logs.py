@@ -38,7 +38,7 @@ class DiskComparison(msgspec.Struct, frozen=True):
     read_errors: tuple[str, ...] = msgspec.field(default=(), name="unread")
 
 
-def compare_disks(
+def compare_raft_logs_on_disk(
     nodes_dir: Path, committed: tuple[int, str], excluded_nodes: Collection[str] = ()
 ) -> tuple[DiskComparison, RaftLogs]:
     """Compares the data directories `<nodes_dir>/<node>/data`, and returns the result together with the logs.

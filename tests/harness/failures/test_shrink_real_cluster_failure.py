@@ -21,11 +21,11 @@ from splitbrain.harness.adapters import skeleton
 from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.expand_test_matrix import expand_campaign
-from splitbrain.harness.campaigns.save_regression_tests import add_regression
+from splitbrain.harness.campaigns.save_regression_tests import save_failure_as_regression_test
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
-from splitbrain.harness.failures import replay, shrink_real
+from splitbrain.harness.failures import replay, shrink_real_cluster_failure
 from splitbrain.harness.failures.bug_report import write_bug_report
 from splitbrain.harness.failures.find_faults_that_caused_violation import (
     LOAD_BEFORE_FAULTS_NS,
@@ -34,8 +34,11 @@ from splitbrain.harness.failures.find_faults_that_caused_violation import (
     violation_interval_ns,
 )
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_replay_source
-from splitbrain.harness.failures.shrink_real import find_or_reproduce_failed_run, shrink_real_run
-from splitbrain.harness.failures.shrink_sim import ShrinkEnd, ShrinkResult
+from splitbrain.harness.failures.shrink_real_cluster_failure import (
+    find_or_reproduce_failed_run,
+    shrink_real_cluster_run,
+)
+from splitbrain.harness.failures.shrink_simulated_failure import ShrinkEnd, ShrinkResult
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_loader import read_run
@@ -79,8 +82,8 @@ def shrink_with_fake_store(
             run_result = make_run_result(scenario.plan, Outcome.VIOLATION if has_failed else Outcome.PASS, [])
             return replace(run_result, run=str(folder), findings=read_run(failed_run).findings if has_failed else [])
 
-        monkeypatch.setattr(shrink_real, "run_scenario", run_scenario)
-        return shrink_real_run(SCENARIO, failed_run, failed_run / "t", budget, SilentProgress())[0]
+        monkeypatch.setattr(shrink_real_cluster_failure, "run_scenario", run_scenario)
+        return shrink_real_cluster_run(SCENARIO, failed_run, failed_run / "t", budget, SilentProgress())[0]
 
     return run_shrinker
 
@@ -111,7 +114,7 @@ def test_result_has_only_the_faults_clients_and_keys_that_the_failure_needs(
     assert (result.ended_by, result.rate.share, result.scenario.recurrence) == (
         ShrinkEnd.COMPLETED,
         1.0,
-        (shrink_real.MEASUREMENT_RUNS, shrink_real.MEASUREMENT_RUNS),
+        (shrink_real_cluster_failure.MEASUREMENT_RUNS, shrink_real_cluster_failure.MEASUREMENT_RUNS),
     )
 
 
@@ -131,8 +134,8 @@ def test_rarely_failing_candidates_are_rejected_and_the_rate_comes_from_new_runs
         lambda scenario: bool(scenario.faults) and next(runs) % (10 if scenario.plan.concurrency >= 6 else 4) > 2
     )
     assert result.scenario.plan.concurrency >= 3
-    assert result.rate.tried == shrink_real.MEASUREMENT_RUNS
-    assert result.rate.share >= shrink_real.MIN_MEASURED_FAILURE_SHARE
+    assert result.rate.tried == shrink_real_cluster_failure.MEASUREMENT_RUNS
+    assert result.rate.share >= shrink_real_cluster_failure.MIN_MEASURED_FAILURE_SHARE
 
 
 def test_failure_that_never_recurs_leaves_the_scenario_unchanged(
@@ -172,8 +175,8 @@ def test_earlier_violation_of_another_kind_does_not_hide_the_expected_one(
             findings = [replace(finding, rule="no-order") for finding in findings]
         return replace(make_run_result(scenario.plan, Outcome.VIOLATION, ["x"]), run=str(folder), findings=findings)
 
-    monkeypatch.setattr(shrink_real, "run_scenario", run_scenario)
-    result, _ = shrink_real_run(SCENARIO, failed_run, failed_run / "t", 3600.0, SilentProgress())
+    monkeypatch.setattr(shrink_real_cluster_failure, "run_scenario", run_scenario)
+    result, _ = shrink_real_cluster_run(SCENARIO, failed_run, failed_run / "t", 3600.0, SilentProgress())
     assert ran_to_end.count(False) == 1
     assert result.rate.share == 1.0
 
@@ -185,9 +188,9 @@ def test_infrastructure_errors_in_all_runs_raise_an_error_instead_of_counting_as
         (tmp_path / "run").mkdir()
         return replace(make_run_result(scenario.plan, Outcome.INFRASTRUCTURE, ["no room"]), run=str(tmp_path / "run"))
 
-    monkeypatch.setattr(shrink_real, "run_scenario", run_scenario)
+    monkeypatch.setattr(shrink_real_cluster_failure, "run_scenario", run_scenario)
     with pytest.raises(ClusterError, match="no room"):
-        shrink_real_run(SCENARIO, failed_run, failed_run / "t", 3600.0, SilentProgress())
+        shrink_real_cluster_run(SCENARIO, failed_run, failed_run / "t", 3600.0, SilentProgress())
 
 
 @pytest.mark.parametrize(
@@ -212,7 +215,7 @@ def test_ctrl_c_ends_the_attempts_to_reproduce_the_failure(tmp_path: Path, monke
         )
         return SimpleNamespace(runs=[stopped])
 
-    monkeypatch.setattr(shrink_real, "replay_on_real_cluster", interrupted_replay)
+    monkeypatch.setattr(shrink_real_cluster_failure, "replay_on_real_cluster", interrupted_replay)
     with pytest.raises(KeyboardInterrupt):
         find_or_reproduce_failed_run(ReplaySource(tmp_path / "small.json", SCENARIO), tmp_path, SilentProgress())
     assert len(calls) == 1
@@ -236,8 +239,8 @@ def test_candidate_with_too_few_nodes_for_the_store_is_rejected(
             findings=read_run(failed_run).findings,
         )
 
-    monkeypatch.setattr(shrink_real, "run_scenario", run_scenario)
-    result, _ = shrink_real_run(SCENARIO, failed_run, failed_run / "t", 3600.0, SilentProgress())
+    monkeypatch.setattr(shrink_real_cluster_failure, "run_scenario", run_scenario)
+    result, _ = shrink_real_cluster_run(SCENARIO, failed_run, failed_run / "t", 3600.0, SilentProgress())
     assert (result.scenario.plan.nodes, result.scenario.plan.concurrency) == (5, 1)
 
 
@@ -286,8 +289,8 @@ def test_regression_is_repeated_often_enough_to_reproduce_its_failure(
     monkeypatch.chdir(tmp_path)
     folder = write_bug_report(replace(make_example_store_scenario(tmp_path), recurrence=(4, 8)), failed_run, None)
     file, nightly = tmp_path / "regressions.toml", tmp_path / "nightly.toml"
-    assert "[[scenario]]" in add_regression(folder, file)
-    assert add_regression(folder / "scenario.json", file) == "", "a duplicate is not added"
+    assert "[[scenario]]" in save_failure_as_regression_test(folder, file)
+    assert save_failure_as_regression_test(folder / "scenario.json", file) == "", "a duplicate is not added"
     nightly.write_text('name = "x"\nregressions = "regressions.toml"\n[[matrix]]\nseeds = "1"\n')
     first, other = expand_campaign(read_campaign(nightly), nightly, "x")
     assert (first.regression, first.scenario, first.count) == (True, "my_store-stale-read/scenario.json", 11)
@@ -300,7 +303,7 @@ def test_run_that_its_seed_does_not_determine_becomes_a_scenario_regression(fail
     shutil.copytree(failed_run, run)
     metadata = json.loads((run / "run.json").read_text())
     (run / "run.json").write_text(json.dumps({**metadata, "command": "splitbrain replay x"}))
-    assert 'file = "run.json"' in add_regression(run, tmp_path / "regressions.toml")
+    assert 'file = "run.json"' in save_failure_as_regression_test(run, tmp_path / "regressions.toml")
     operations = load_replay_source(tmp_path, str(tmp_path / "run.json")).scenario.operations
     assert operations
     assert isinstance(operations[0], PlannedOp)
@@ -405,6 +408,10 @@ def test_failed_run_of_the_example_store_shrinks_to_a_small_scenario(
     assert run_command_line(["shrink", "latest-violation", "--out", "small", "--budget", "3000"]) == 0
     shrunk_scenario = load_replay_source(tmp_path, "small/scenario.json").scenario
     assert not shrunk_scenario.faults
-    assert shrunk_scenario.plan.concurrency <= shrink_real.SMALL_CLIENT_COUNT
-    assert shrunk_scenario.recurrence[0] >= shrink_real.MIN_MEASURED_FAILURE_SHARE * shrunk_scenario.recurrence[1] > 0
+    assert shrunk_scenario.plan.concurrency <= shrink_real_cluster_failure.SMALL_CLIENT_COUNT
+    assert (
+        shrunk_scenario.recurrence[0]
+        >= shrink_real_cluster_failure.MIN_MEASURED_FAILURE_SHARE * shrunk_scenario.recurrence[1]
+        > 0
+    )
     assert not list(tmp_path.glob("results/shrink-*"))

@@ -11,11 +11,11 @@ from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft import invariants as raft_invariants
 from splitbrain.harness.campaigns.bug_detection_stats import read_bug_detection_stats
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS, find_violated_rule
-from splitbrain.harness.sim.invariants import step_checks
+from splitbrain.harness.reports.correctness_rule_descriptions import RULE_DESCRIPTIONS, find_violated_rule
+from splitbrain.harness.sim.invariants import check_after_each_event
 
 
-@pytest.mark.parametrize("module", [step_checks, raft_invariants], ids=["step_checks", "raft_invariants"])
+@pytest.mark.parametrize("module", [check_after_each_event, raft_invariants], ids=["step_checks", "raft_invariants"])
 def test_every_invariant_in_a_module_docstring_has_a_description(module: ModuleType) -> None:
     # Each row of the docstring's table starts with a name, followed by at least two spaces. "name" is a heading.
     invariant_names = set(re.findall(r"(?m)^([a-z-]+) {2,}\S", module.__doc__ or "")) - {"name"}

@@ -23,7 +23,9 @@ _MAX_OPS_PER_OBJECT = 1 << 10
 _OPS_PER_BATCH = 1 << 13
 
 
-def check_in_batches(model: Model, checks: Sequence[KeyCheck], meter: BudgetMeter) -> Iterator[list[KeyCheck]]:
+def check_small_keys_in_batches(
+    model: Model, checks: Sequence[KeyCheck], meter: BudgetMeter
+) -> Iterator[list[KeyCheck]]:
     """Checks many small keys together in one search, which is much faster than one search per key.
 
     After each batch, yields the keys that were proved valid, with the result recorded in their `KeyCheck`. The caller

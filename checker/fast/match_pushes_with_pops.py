@@ -64,7 +64,7 @@ class Matching(msgspec.Struct):
         )
 
 
-def list_operation_indices_of_elements(elements: Iterable[Element]) -> list[int]:
+def list_insert_and_remove_op_indices(elements: Iterable[Element]) -> list[int]:
     """Returns the indices of the operations that inserted or removed these elements."""
     indices = []
     for element in elements:
@@ -171,7 +171,7 @@ def linearize_removals_that_found_empty(problem: Problem, matching: Matching) ->
         gap = spans.first_free_gap(invoked, returned)
         if gap is None:
             covering_elements = find_elements_keeping_queue_nonempty(matching.elements, invoked, returned)
-            return Invalid(problem.operations_at([*list_operation_indices_of_elements(covering_elements), take]))
+            return Invalid(problem.operations_at([*list_insert_and_remove_op_indices(covering_elements), take]))
         gaps[take] = gap
     return gaps
 
@@ -200,7 +200,7 @@ class _SpanUnion:
         return None
 
 
-def sort_elements_by_presence_start(elements: Iterable[Element]) -> list[Element]:
+def list_definitely_present_elements(elements: Iterable[Element]) -> list[Element]:
     """Returns the elements that were certainly present for some period, sorted by the start of that period."""
     with_span = [element for element in elements if element.put_end < element.take_start]
     return sorted(with_span, key=lambda element: element.put_end)
@@ -211,7 +211,7 @@ def find_elements_keeping_queue_nonempty(elements: Sequence[Element], start: int
 
     They show that the queue or stack was never empty in this period. The caller must already know that this is so.
     """
-    candidates = sort_elements_by_presence_start(elements)
+    candidates = list_definitely_present_elements(elements)
     cover: list[Element] = []
     next_candidate = 0
     while start < end:

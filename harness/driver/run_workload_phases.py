@@ -14,8 +14,8 @@ from collections.abc import Collection
 
 from splitbrain.harness.analysis.pass_criteria import (
     PassCriterion,
+    check_enough_ops_succeeded_before_faults,
     find_criteria_needing_longer_run,
-    list_unmet_criteria_before_faults,
 )
 from splitbrain.harness.analysis.run_log import (
     describe_fault_with_actual_target,
@@ -24,9 +24,9 @@ from splitbrain.harness.analysis.run_log import (
 )
 from splitbrain.harness.driver.fault_injection import (
     end_or_cancel_remaining_faults,
+    inject_extra_fault_for_coverage,
     list_active_faults,
     run_due_fault_actions,
-    start_extra_fault_in_extended_run,
 )
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.poll_cluster_events import poll_cluster
@@ -59,7 +59,7 @@ def run_load(loop: LoopState, until_ns: int) -> None:
         poll_cluster(loop, loop.start_ns + wake_at_ns)
 
 
-def run_baseline(loop: LoopState) -> None:
+def run_fault_free_baseline(loop: LoopState) -> None:
     """Runs the fault-free first phase of a run, which shows that the store works at all.
 
     The phase lasts until enough operations of each kind have succeeded. If it takes 2 s longer than planned, for
@@ -69,9 +69,13 @@ def run_baseline(loop: LoopState) -> None:
     if loop.latest_end_ns == loop.end_ns:
         return
     run_load(loop, log.baseline_end_ns)
-    if unmet := list_unmet_criteria_before_faults(log):
+    if unmet := check_enough_ops_succeeded_before_faults(log):
         _announce_extension(loop, unmet)
-    while list_unmet_criteria_before_faults(log) and loop.end_ns < loop.latest_end_ns and not loop.should_stop_load():
+    while (
+        check_enough_ops_succeeded_before_faults(log)
+        and loop.end_ns < loop.latest_end_ns
+        and not loop.should_stop_load()
+    ):
         delay_ns = min(RETRY_INTERVAL_NS, loop.latest_end_ns - loop.end_ns)
         loop.end_ns += delay_ns
         log.baseline_end_ns += delay_ns
@@ -98,7 +102,7 @@ def run_load_until_fault_finishes(loop: LoopState) -> None:
         loop.log.extended_ns = max(0, loop.elapsed_ns() - loop.plan.end_ns)
 
 
-def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
+def extend_run_if_coverage_too_low(loop: LoopState) -> None:
     """Extends a run that has tested too little to pass, for example because too few operations succeeded.
 
     Extra faults are injected one at a time during the extension.
@@ -124,7 +128,7 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
         if loop.elapsed_ns() >= loop.latest_end_ns or loop.should_stop_load():
             break
         if unmet and not loop.unrecovered_faults and has_live_leader(log):
-            start_extra_fault_in_extended_run(loop, next(iter(unmet.values())))
+            inject_extra_fault_for_coverage(loop, next(iter(unmet.values())))
         run_load(loop, min(loop.elapsed_ns() + check_interval_ns, loop.latest_end_ns))
         log.faults_end_ns = loop.elapsed_ns()
         log.extended_ns = log.faults_end_ns - loop.plan.end_ns
