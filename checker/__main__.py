@@ -153,9 +153,9 @@ def _follow_and_check(args: argparse.Namespace, init: Any, model_options: dict[s
     options = FollowOptions(path, model, args.workload, args.idle, args.parent, args.allow_torn_tail)
     verdict = check_growing_history_file(options, budget)
     if args.parent is not None:
-        # Only Splitbrain's test harness passes `--parent`, and it always names the model. Other callers may leave the
-        # checker to guess the model from the first events. For them, `recheck_whole_file` checks the complete history
-        # again in case a guess was wrong. The harness does not need that second check.
+        # Skip `recheck_whole_file` below. That second check is needed because a model that was guessed from the first
+        # events may turn out to be wrong. But `--parent` means that the caller is Splitbrain's test harness, which
+        # always names the model.
         return verdict
     return recheck_whole_file(path, verdict, model, args.workload, budget)
 

@@ -25,9 +25,11 @@ import msgspec
 _Number = TypeVar("_Number", int, float)
 _Item = TypeVar("_Item")
 
-# A search must read the clock to notice its deadline, but a reading costs about a third of a microsecond, which is too
-# much for every step. So the clock is read once every N steps, and N is called the stride. A step can take from a tenth
-# of a microsecond to seconds, so the stride adapts to keep the time between readings within the limits below.
+# The initial stride, which is the number of search steps between two readings of the clock.
+#
+# A search must read the clock to notice its deadline. A reading costs about a third of a microsecond, which is too slow
+# to do at every step. One step can take from a tenth of a microsecond to seconds, so the stride adapts to keep the time
+# between readings within the limits below.
 _INITIAL_STRIDE = 16
 _MAX_STRIDE = 1024
 _MIN_CHECK_INTERVAL_SECONDS = 0.005
@@ -101,7 +103,10 @@ def require_budget_instance_or_none(budget: object) -> None:
 
 
 class OutOfBudgetError(Exception):
-    """Raised when a limit of the budget is reached. If `out_of_memory` is true, time and steps may still be left."""
+    """Raised when a check reaches its limit on time, search steps or memory.
+
+    If `out_of_memory` is true, the memory limit was reached, and there may still be time to try another algorithm.
+    """
 
     def __init__(self, message: str, *, out_of_memory: bool = False) -> None:
         super().__init__(message)
@@ -150,7 +155,7 @@ class BudgetMeter:
 
     @property
     def progress(self) -> tuple[int, int]:
-        """The running algorithm's place in the history, as (index of the current event, index of the last event)."""
+        """How far the running algorithm has got, as (index of the current event, index of the history's last event)."""
         return self._progress
 
     @progress.setter
@@ -230,13 +235,13 @@ class BudgetMeter:
         return now
 
     def add_steps(self, steps: int) -> None:
-        """Counts steps that were spent in this process or in a worker, without checking any limit."""
+        """Adds search steps to the count without checking any limit. The steps may have run in a worker process."""
         self.steps += steps
         if self._parent is not None:
             self._parent.add_steps(steps)
 
     def is_exhausted(self) -> bool:
-        """Checks, without raising, whether the time or the steps are used up."""
+        """Returns True if the time limit or the limit on search steps has been reached. Never raises."""
         budget = self.budget
         if budget.seconds is not None and self.elapsed_seconds() >= budget.seconds:
             return True
@@ -259,7 +264,7 @@ class BudgetMeter:
         return max(0, self.budget.steps - self.steps)
 
     def make_sub_meter(self, *, steps: int | None = None, seconds: float | None = None) -> BudgetMeter:
-        """Returns a meter for the rest of this budget, further limited to `steps` and `seconds` if they are given."""
+        """Returns a child meter that may use the remaining budget, but at most `steps` and `seconds` if given."""
         budget = Budget(
             steps=_tighter_limit(self.steps_left(), steps),
             seconds=_tighter_limit(self.seconds_left(), seconds),

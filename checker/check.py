@@ -168,7 +168,8 @@ class _InterpretationSearch:
         self._meter = meter
         self._workers = workers
         self._progress = progress
-        # Caches the results of `_check_relaxed_interpretation`. The dictionary key is the id() of its argument.
+        # Caches the results of `_check_relaxed_interpretation`, keyed by the id() of the interpretation that was
+        # checked.
         self._relaxed_attempts: dict[int, _InterpretationVerdict] = {}
 
     def find_best_attempt(self, interpretations: Sequence[Interpretation]) -> _InterpretationVerdict:
@@ -241,9 +242,10 @@ class _InterpretationSearch:
             attempt.explain(self._meter)
         furthest = max(attempts, key=_InterpretationVerdict.violation_position)
         if furthest.interpretation.is_fallback:
-            # The chosen violation was found under a lenient interpretation, such as "a cas may fail for any reason".
-            # Another interpretation may have failed at an operation that is part of this same violation. If so, report
-            # that failure: it shows the same problem, and may be earlier and simpler to explain.
+            # Prefer a simpler report of the same problem. The violation in `furthest` was found under a lenient
+            # assumption, such as "a cas may fail for any reason". A check under another assumption may have rejected
+            # one of the operations in that violation. If so, report the result of that check, which may be earlier and
+            # easier to explain.
             for attempt in attempts:
                 if furthest.has_in_core(attempt.verdict.first_impossible):
                     return attempt
@@ -277,8 +279,8 @@ class _InterpretationSearch:
         cached, because the same copy is needed again for each meaning that is tried.
         """
         if id(relaxed) not in self._relaxed_attempts:
-            # This preliminary check can be slow. It ignores data such as version numbers, which would help to rule out
-            # orders of the operations. So give it only part of the budget, and leave the rest for the main check.
+            # Give this preliminary check only part of the budget, so that enough is left for the main check. It can be
+            # slow, because it ignores data that would narrow the search, such as version numbers.
             self._relaxed_attempts[id(relaxed)] = self._check_interpretation(
                 relaxed, self._make_budget_share(_RELAXED_SHARES)
             )
@@ -290,9 +292,9 @@ class _InterpretationSearch:
         _mark_keys_interrupted(key_checks)
         verdict = _merge_key_verdicts(history, model, key_checks)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
-        # The user pressed Ctrl-C. If the history can be interpreted in several ways, report "unknown" even if a
-        # violation was found, because another interpretation might be valid. This case is recognized by `meter`: each
-        # interpretation gets its own meter for its share of the budget.
+        # If `meter` covers only a share of the budget, Ctrl-C interrupted the check of one of several interpretations
+        # of an ambiguous history. Report "unknown" even if that check found a violation, because the history might be
+        # valid under another interpretation.
         if meter is not self._meter:
             return Verdict(verdict=UNKNOWN, reason="interrupted", model=model.name, operations=verdict.operations)
         with contextlib.suppress(KeyboardInterrupt):
@@ -302,11 +304,11 @@ class _InterpretationSearch:
 
 
 def _normalize_keys_and_functions(history: History, model: Model) -> tuple[History, History]:
-    """Rewrites a history into the form that the model expects, and returns two versions of it.
+    """Rewrites a history into the form that the model expects, and returns the result of each of two steps.
 
-    1. In the first, each value of the form [key, value] is split into a key and a value. This is skipped for a
-       user-defined model, which expects values as they were recorded.
-    2. In the second, the functions are also renamed to the model's names.
+    1. Split each value of the form [key, value] into a key and a value. This step is skipped for a user-defined model,
+       which expects values as they were recorded.
+    2. Rename each operation's function (`f`) to the name that the model uses.
     """
     keyed = history
     if is_builtin_model(model):
@@ -321,7 +323,7 @@ def _list_interpretations(keyed: History, normalized: History, model: Model) -> 
 
 
 def _format_ambiguity_message(invalid: _InterpretationVerdict, valid: Interpretation) -> str:
-    """Returns the message that asks the user to choose between two interpretations."""
+    """Returns a message that asks what the results in a history mean, because the verdict depends on the answer."""
     invalid_choices = invalid.interpretation.choices
     strict = [choice for choice in invalid_choices if choice.option not in _format_option_names(valid.choices)]
     lenient = [choice for choice in valid.choices if choice.option not in _format_option_names(invalid_choices)]
@@ -389,7 +391,7 @@ def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verd
 
 
 def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> Verdict | None:
-    """Runs the model's own checking algorithm, such as the bank's. Returns None if the model has none."""
+    """Checks the history with the model's own algorithm, or returns None if it has none. The bank model has one."""
     try:
         verdict = model.judge(history, meter)
     except OutOfBudgetError as error:
@@ -402,8 +404,8 @@ def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> 
         # `rule` tells the user what was violated. For transactions it is the first forbidden anomaly, such as "G1c".
         # Some models, such as the bank, do not classify anomalies. For them `rule` is the name of the model.
         verdict.rule = next((kind for kind, row in verdict.anomalies.items() if row["forbidden"]), model.name)
-        # In a history that tests watches, writes return revision numbers. These could be mistaken for stored values of
-        # the wrong type, so do not warn about value types there.
+        # Skip the warning about mixed value types in tests of watches (change notifications). Their writes return
+        # revision numbers, which could be mistaken for stored values of the wrong type.
         if verdict.way != watch_anomalies.ALGORITHM:
             verdict.warnings = [*verdict.warnings, *collect_type_mismatch_warnings(history)]
     return verdict
@@ -453,7 +455,7 @@ def _find_linearizations(
 
 
 def _mark_keys_interrupted(key_checks: Sequence[KeyCheck]) -> None:
-    """Adds a remark about the Ctrl-C to the reason of every undecided key."""
+    """Adds "interrupted" to the reported reason for each key that had no verdict when the user pressed Ctrl-C."""
     for key_check in key_checks:
         result = key_check.result
         if isinstance(result.outcome, GaveUp):
@@ -490,7 +492,7 @@ def _merge_key_verdicts(history: History, model: Model, key_checks: Sequence[Key
 
 
 def _describe_undecided_keys(undecided: Sequence[KeyCheck]) -> str:
-    """Returns the reason for an unknown verdict, which describes the first undecided key and counts the others."""
+    """Explains an "unknown" verdict: says why the first undecided key has no verdict, and how many more there are."""
     first = undecided[0]
     reason = f"{len(first.operations):,} operations: {first.reason}"
     if first.key is not None:

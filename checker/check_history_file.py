@@ -120,9 +120,9 @@ def check_file(
 def record_input_dropped_by_conversion(
     verdict: Verdict, original: History, budget: Budget, init: Any, options: Mapping[str, Any] | None
 ) -> None:
-    """Extends a verdict's list of ignored input with the parts of the user's file that conversion dropped.
+    """Adds to `verdict.ignored` the parts of the user's history file that were dropped when the file was converted.
 
-    The checker saw only a converted copy of the file, so it could not report these parts, such as non-event lines.
+    An example is a line that is not an event. The checker saw only the converted copy, so it could not report them.
 
     Raises `ModelError` if a counter history may be valid only because the results of its adds were ignored.
     """
@@ -197,10 +197,10 @@ def resolve_model(name: str, init: Any = None, options: Mapping[str, Any] | None
 
 
 def _require_same_verdict_by_time(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
-    """Raises `HistoryError` if sorting the events by timestamp, instead of keeping the file's order, flips the verdict.
+    """Checks the history again with its events sorted by timestamp, and raises `HistoryError` if the verdict flips.
 
-    The user must then say which order is the true one. Events with index numbers are not checked again, because those
-    numbers settle their order.
+    The error asks the user whether to trust the timestamps or the order in the file. The check is skipped if the events
+    have index numbers, because those numbers define the order.
     """
     if not timestamp_order.can_order_by_time(history.columns):
         return

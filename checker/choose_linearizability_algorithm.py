@@ -96,8 +96,9 @@ def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, wi
     If `witness` is true, a `Valid` outcome includes its linearization.
     """
     yield from _iter_data_type_algorithms(problem, meter)
-    # Each element of a set is checked as a separate object, so a set causes very many tiny searches.
-    # Preparing the faster searches below would cost more than it saves, so try a plain breadth-first search first.
+    # Try a plain breadth-first search first for small histories of set elements. Each element of a set is checked
+    # separately, so there are many tiny searches. Setting up the faster algorithms below for each would cost more time
+    # than it saves.
     if isinstance(problem.model, ElementSet) and len(problem.input_operations) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
     search = _prepare_search(problem, meter, witness=witness)
@@ -109,9 +110,10 @@ def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, wi
 
 
 def _iter_data_type_algorithms(problem: Problem, meter: BudgetMeter) -> Algorithms:
-    """Yields the algorithms for particular data types. Each gives up at once if the model is of another type.
+    """Yields the linearizability algorithms that are specialized for one data type, such as queues or locks.
 
-    Each also verifies its own preconditions, such as unique values, and can prove either verdict.
+    An algorithm gives up if the model has another data type, or if a precondition such as unique values does not hold.
+    Each can prove both "valid" and "invalid".
     """
     yield "prefixes", lambda: append_only.check_append_only_history(problem)
     yield "counter", lambda: counters.check_counter_history(problem, meter)
@@ -217,7 +219,7 @@ def _describe_budget_exhaustion(
 
 
 def can_quickly_prove_nonlinearizable(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> bool:
-    """Checks whether a cheap algorithm proves one object invalid. False does not mean that the object is valid."""
+    """Returns True if a fast algorithm proves that the operations are not linearizable. False proves nothing."""
     try:
         problem = build_linearizability_problem(model, operations, meter)
     except OutOfBudgetError:

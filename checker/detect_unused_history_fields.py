@@ -43,8 +43,8 @@ def _optional_fields(op: Op) -> Iterator[str]:
     yield from op.fields or ()
     yield from op.result_fields or ()
     if op.workload:
-        # Only Splitbrain's own runs set `workload`. They also record `error`, `node` and `op` as a matter of course.
-        # Leave these fields out, or every run would tell the user that the checker ignored them.
+        # An operation with a `workload` comes from a Splitbrain test run, and those runs routinely record `error`,
+        # `node` and `op`. Skip these fields, or every run would warn that the checker ignored them.
         return
     if op.type == OK and op.error is not None:
         yield "error"
@@ -55,7 +55,7 @@ def _optional_fields(op: Op) -> Iterator[str]:
 
 
 def _group_rows_by_fields(history: History) -> Iterator[tuple[int, int]]:
-    """Groups the rows by the optional fields that they have, and yields the first row and the size of each group."""
+    """Groups the operations by which optional fields they have. Yields (first row index, size) for each group."""
     columns = history.columns
     traits = [(columns.type == OK_CODE) & (columns.error != 0)]
     traits += [codes != 0 for codes in (columns.node, columns.op, columns.workload) if codes is not None]

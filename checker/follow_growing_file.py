@@ -72,8 +72,9 @@ class FollowOptions(NamedTuple):
     idle_seconds: float = 5.0
     parent_pid: int | None = None
     allow_torn_tail: bool = False
-    # True if the values are [key, value] pairs, as in Jepsen's independent-key tests. The check starts with False. If
-    # it finds a violation and the values look like pairs, it starts over with True.
+    # True if the values are [key, value] pairs, as in Jepsen's independent-key tests. A file is first checked with
+    # `keyed=False`. If that finds a violation and the values look like pairs, the file is checked again with
+    # `keyed=True`.
     keyed: bool = False
 
 
@@ -102,7 +103,8 @@ def check_growing_history_file(
                         return check_growing_history_file(options._replace(keyed=True), budget, watch)
                     return feeder.finish()
         except KeyboardInterrupt:
-            # After Ctrl-C, the last line may still be being written. So an incomplete line causes only a warning.
+            # Ctrl-C may have come while the writer was in the middle of a line, so only warn if the last line is
+            # incomplete.
             feeder.feed_partial_line(growing_file, is_writer_done=False)
             verdict = feeder.finish_after_interrupt()
             if verdict.verdict == INVALID and _should_restart_with_keys(options, growing_file.line_count):
@@ -209,8 +211,8 @@ class _LineFeeder:
             self._candidate_models = find_models_supporting_functions(self._functions)
             fits_no_model = not self._candidate_models and not self._functions <= Versioned.functions
             if len(previous_candidates) == 1 and fits_no_model:
-                # Only one model was still possible, and it does not support this new operation. Choose that model
-                # anyway, so that the user gets an error that names the unsupported operation.
+                # The earlier operations fit exactly one model, and that model does not support this new operation.
+                # Choose it anyway, so that the user gets an error that names the unsupported operation.
                 return previous_candidates[0]
         has_enough_events = self._track_result(event) or len(self._buffered_events) == _MAX_SAMPLE_EVENTS
         candidates = self._candidate_models
@@ -244,7 +246,10 @@ class _LineFeeder:
         return verdict
 
     def feed_partial_line(self, growing_file: _GrowingFile, *, is_writer_done: bool) -> None:
-        """Processes the text after the last newline. If `is_writer_done`, an incomplete event there is an error."""
+        """Processes the text after the file's last newline.
+
+        An incomplete event in that text is an error only if `is_writer_done` is true.
+        """
         text = growing_file.partial_line
         if not text.strip():
             return

@@ -108,7 +108,7 @@ class Op(msgspec.Struct, frozen=True, kw_only=True):
     # with one row per operation, all extra columns go here.
     fields: Mapping[str, Any] | None = None
     # The completion's extra fields, such as `etag`, or None if there are none. The value of a "fail" or "info"
-    # completion normally goes here too, under "value" (see `split_completion_value`).
+    # completion normally goes here too, under "value" (see `parse_completion_value_as_result`).
     result_fields: Mapping[str, Any] | None = None
 
     def as_dict(self) -> dict[str, Any]:
@@ -185,9 +185,9 @@ class EventPairer:
         return [_make_operation(process, invocation, None, INFO, {}) for process, invocation in still_open]
 
     def _validate_index(self, event: Mapping[str, Any], line: int | None) -> int | None:
-        """Raises `HistoryError` unless the event's index is an integer above the previous event's index.
+        """Raises `HistoryError` if the event has an index that is not an integer greater than the previous index.
 
-        Returns the latest index seen. An event need not have one.
+        Returns the event's index, or the previous index if the event has none.
         """
         index = event.get("i", event.get("index"))
         if index is None:
@@ -335,12 +335,10 @@ class HistoryBuilder:
 
 
 def remap_operation_row_numbers(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
-    """Renumbers the keys of a {row number: operation} dictionary after a history was filtered or reordered.
+    """Updates the row numbers in `inexact_ops` after the rows of a history were filtered or reordered.
 
-    `rows[i]` is the old number of the new row i.
-
-    A history can be stored as a table of integers, with one row per operation. The dictionary holds the operations that
-    do not fit that table exactly, such as one with a fractional timestamp.
+    `inexact_ops` maps row numbers to the operations that cannot be stored exactly in integer columns, such as one with
+    a fractional timestamp. `rows[i]` is the old number of the row that is now row i.
     """
     return {new_row: inexact_ops[row] for new_row, row in enumerate(rows.tolist()) if row in inexact_ops}
 
@@ -464,7 +462,7 @@ class History:
         columns = self.columns
         code = columns.values.find_code(name or None)
         if code is None:
-            code = -1  # No row has the code -1, so the result is empty.
+            code = -1  # The workload does not occur in this history. -1 matches no row, so the result is empty.
         workload_codes = columns.workload
         if workload_codes is None:
             workload_codes = np.zeros(len(columns), dtype=np.int64)
@@ -588,7 +586,7 @@ def decode_operation(row: Sequence[int], columns: Columns) -> Op:
 
 
 def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...], bool]:
-    """Returns the row for an operation, and whether the row represents it exactly rather than approximately."""
+    """Encodes an operation as a row of integers. Returns the row, and True if no information was lost."""
     intern = builder.values.intern
     is_exact = True
     numbers = []
@@ -609,9 +607,9 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
     row = (
         process,
         builder.intern_function(op.f),
-        # Store a key such as (1, 2) as the list [1, 2]. The table of interned values has one entry for both forms, and
-        # keeps the form that it sees first. If it kept the tuple, then an operation that returned the list [1, 2] would
-        # later appear to have returned a tuple.
+        # Store a tuple key such as (1, 2) as the list [1, 2]. `intern` treats the two as the same value, and keeps
+        # whichever it sees first. If it kept the tuple, an operation that returned the list [1, 2] would later appear
+        # to have returned a tuple.
         intern(thaw(op.key)),
         intern(op.value),
         intern(op.result),
@@ -630,9 +628,9 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
 
 
 def has_kafka_style_messages(value: Any) -> bool:
-    """Checks whether the value of a completion lists messages that were sent to or polled from a log such as Kafka.
+    """Checks whether a completion's value lists messages that were sent to or polled from a log such as Kafka.
 
-    These messages were observed even if the operation as a whole failed or is indeterminate.
+    Such a value matters even if the operation failed or timed out, because the client still saw those messages.
     """
     if not isinstance(value, list):
         return False

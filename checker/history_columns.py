@@ -121,7 +121,7 @@ class ColumnsBuilder:
     def finish(self) -> tuple[Columns, Integers | None]:
         """Returns the columns, and the permutation that sorted the rows (None if they were added in order).
 
-        The columns take over the builder's buffers without copying them, so the builder must not be used afterwards.
+        Do not use the builder afterwards, because the returned columns share its memory.
         """
         arrays = {name: self._pop_column(name) for name in FIELDS}
         invoked = arrays["invoked"]

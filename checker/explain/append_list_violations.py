@@ -185,7 +185,7 @@ def diagnose_missing_elements(
 
 def _diagnose_wrong_order(elements: _Elements, impossible: Op, appends: _Appends) -> Diagnosis | None:
     """Looks for two elements whose order in the list contradicts the real-time order of their appends."""
-    # The loop walks the list from the front. `latest` is the most recently invoked append that it has passed.
+    # Of the appends of all elements visited so far, `latest` is the one that was invoked last.
     latest: Op | None = None
     for element in elements:
         append = _find_first_append(appends, element)
@@ -205,7 +205,7 @@ def _diagnose_wrong_order(elements: _Elements, impossible: Op, appends: _Appends
 
 
 def _include_appends_of_elements(operations: list[Op], appends: _Appends, elements: Sequence[Hashable]) -> list[Op]:
-    """Returns the operations together with the appends of these elements, in order of invocation."""
+    """Returns `operations` plus the operation that appended each of `elements`, sorted by invocation."""
     return sort_and_deduplicate_operations(
         [*operations, *(_find_first_append(appends, element) for element in elements)]
     )

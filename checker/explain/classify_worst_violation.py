@@ -43,7 +43,7 @@ _MIN_OPS_FOR_ARRAYS = 10_000
 
 
 class WorstViolation(NamedTuple):
-    """The most severe violation in one object."""
+    """The most severe consistency violation in the history of one key."""
 
     rule: str | None
     """A rule that represents the severity, or None if the severity is not known."""
@@ -187,7 +187,8 @@ class _ReadAnalysis:
         if (
             self._can_prove_loss(late_reads)
             and isinstance(self._check_updates_with_reads(late_reads), Invalid)
-            # Confirm that lost updates are the cause: the reads must be legal if updates are allowed to be lost.
+            # Confirm that a lost update explains these reads: they must become linearizable when the check may skip
+            # acknowledged updates.
             and isinstance(self._check_with_optional_updates(late_reads), Valid)
         ):
             return final_run
@@ -235,9 +236,9 @@ class _ReadAnalysis:
         return WorstViolation(rules.DIVERGED, ())
 
     def _bisect_reads(self, reads: Sequence[Op], *extra_reads: Op) -> int:
-        """Finds the first read that makes the history invalid even if stale reads are allowed, and returns its index.
+        """Returns the index of the first read whose result cannot be explained even as a stale read.
 
-        The search is a bisection over prefixes of `reads`. Each check also includes all updates and `extra_reads`.
+        Bisects over prefixes of `reads`. Each prefix is checked together with all updates and `extra_reads`.
         """
 
         def is_invalid_up_to(index: int) -> bool:

@@ -1,7 +1,7 @@
-"""Explains impossible responses of queues, stacks, sets, counters, locks and ID generators.
+"""Explains linearizability violations in queues, stacks, sets, counters, locks and ID generators.
 
-Each function examines the prefix of the history that ends with the impossible operation. For queues and stacks, the
-evidence comes from running the corresponding algorithm in `fast/` on that prefix.
+Each function examines the history up to the first operation that cannot be linearized. For queues and stacks, the
+conflicting operations are found by running the algorithm from `fast/` on that part of the history.
 """
 
 from __future__ import annotations
@@ -87,8 +87,8 @@ def _diagnose_queue_or_stack(
     takes = {freeze(op.result): op for op in evidence if op.f == model.takes and not model.is_empty_response(op)}
     has_indeterminate_take = any(op.f == model.takes and op.returned is None for op in prefix)
     if has_indeterminate_take and any(freeze(op.value) not in takes for op in puts):
-        # An indeterminate removal may have removed the element, so the message must not claim that it was never
-        # removed.
+        # Give up, because the message below would say that an element was "never taken". That may be false: a dequeue
+        # or pop with an unknown outcome could have removed it.
         return None
 
     contents = text_formatting.join_and_truncate_list(
@@ -155,7 +155,7 @@ def _diagnose_uninserted_element(model: ElementContainer, impossible: Op, all_op
 
 
 def _describe_fifo_violation(puts: Sequence[Op], takes: dict[Hashable, Op]) -> str:
-    """Describes two elements of a queue, of which the one that was enqueued second was dequeued first."""
+    """Describes a FIFO violation, in which an element was dequeued ahead of one that was enqueued before it."""
     first, second = puts
     if not _was_dequeued_out_of_order(first, second, takes):
         first, second = second, first
@@ -174,13 +174,13 @@ def _describe_fifo_violation(puts: Sequence[Op], takes: dict[Hashable, Op]) -> s
 
 
 def _was_dequeued_out_of_order(first: Op, second: Op, takes: dict[Hashable, Op]) -> bool:
-    """Checks whether `second` is the enqueue whose element jumped the queue.
+    """Checks whether the element enqueued by `second` overtook the element enqueued by `first`.
 
-    The caller knows that the elements of these two enqueues violate FIFO order, but not which one overtook the other.
-    The element of `second` did so if it certainly entered the queue later, and some dequeue returned it.
+    The caller knows that one of the two overtook the other, but not which. The result is True if `second` began after
+    the other element was known to be enqueued, and a dequeue returned the element of `second`.
     """
-    # The first element has certainly been enqueued once its enqueue returns. The same is true once a dequeue returns
-    # that element, which may happen earlier.
+    # Two events can prove that the element of `first` has been enqueued: the enqueue returns, or a dequeue returns that
+    # element. Either may come first.
     first_ops = (first, takes.get(freeze(first.value)))
     returns = [op.returned for op in first_ops if op is not None and op.returned is not None]
     return any(end < second.invoked for end in returns) and freeze(second.value) in takes
@@ -266,7 +266,7 @@ def _diagnose_conflicting_set_read(elements: set[Hashable], impossible: Op, pref
 
 
 def _diagnose_counter(model: Counter, impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
-    """Checks whether a read lies outside of the bounds that the completed and the concurrent additions allow."""
+    """Explains a counter read that is too low or too high, no matter which concurrent adds took effect."""
     if impossible.f != "read":
         return None
     adds = [op for op in prefix if op.f == "add"]
@@ -285,7 +285,7 @@ def _diagnose_counter(model: Counter, impossible: Op, prefix: Sequence[Op]) -> D
 
 
 def _diagnose_mutex(impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
-    """Looks for a period in which a lock was acquired too often for the number of releases, or the other way around.
+    """Looks for a period in which a lock had too many acquires or too many releases.
 
     Acquires and releases must alternate. For example, 3 successful acquires need at least 2 releases between them.
     """

@@ -171,8 +171,8 @@ def _explain_worst_object(
 
     ops_by_key = {other_key: invalid_object.operations for other_key, invalid_object in invalid.items()}
     if violations[key].operations is ops_by_key[key]:
-        # `location.operations` and `ops_by_key[key]` hold the same operations. Prefer `location.operations`, because it
-        # may already be a list of `Op` objects, which are slow to create for a large history.
+        # Use the copy of this key's operations that was made while locating the violation. It may already be a list of
+        # `Op` objects, which would be slow to create again for a large history.
         ops_by_key[key] = location.operations
     verdict.rule = violations[key].rule or ""
     verdict.key = key
@@ -399,7 +399,7 @@ def _add_weaker_guarantees(
     invalid: Mapping[Hashable, InvalidObject],
     violations: Mapping[Hashable, WorstViolation],
 ) -> None:
-    """Reports which consistency guarantees that are weaker than linearizability still hold."""
+    """Adds to the verdict a summary of which consistency guarantees still hold, although linearizability does not."""
     ops_by_key = {key: invalid[key].operations for key in islice(invalid, _MAX_CLASSIFIED_OBJECTS)}
     undecided_count = sum(1 for row in verdict.per_key if row["verdict"] == UNKNOWN)
     undecided_count += len(invalid) - len(ops_by_key)

@@ -3,7 +3,7 @@
 If each value is written only once, `register_value_lifetimes.py` computes the answer directly.
 
 Otherwise, the values are tested one by one. To test the value 3, the operation is replaced by an artificial read of 3,
-called a probe. The value is possible if the history up to the violation is then linearizable.
+called a probe. If that makes the history up to the violation linearizable, the operation could have seen 3.
 """
 
 from __future__ import annotations
@@ -75,10 +75,10 @@ def find_states_op_could_have_observed(model: Model, failure: FirstFailure, mete
 
 
 def merge_possible_states(definite_states: Iterable[State], indeterminate: Iterable[State]) -> PossibleStates:
-    """Sorts two collections of states and joins them into one `PossibleStates`, which is marked as complete.
+    """Builds the complete, sorted list of the states that an operation could have observed.
 
-    `definite_states` goes first. `indeterminate` holds the states that only updates with an unknown outcome can
-    produce.
+    `definite_states` come first. They are followed by the states in `indeterminate`, which only updates with an unknown
+    outcome can produce.
     """
     last_states = sorted(indeterminate, key=_state_sort_key)
     states = sorted(definite_states, key=_state_sort_key) + last_states
@@ -105,7 +105,7 @@ def _candidates_from_lifetimes(lifetimes: ValueLifetimes, invoked: int) -> list[
 
 
 def _candidates_from_sweep(model: Model, failure: FirstFailure, meter: BudgetMeter) -> tuple[list[State], bool]:
-    """Runs a breadth-first search to collect the states that can occur while the non-linearizable operation runs.
+    """Collects the states that the object could be in during the non-linearizable operation, by breadth-first search.
 
     Returns the states, and whether the list is complete.
     """

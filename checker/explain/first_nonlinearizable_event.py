@@ -33,7 +33,7 @@ If these prefixes keep being invalid, the search moves back only one event at a 
 
 
 class FirstFailure(NamedTuple):
-    """Describes the first violation on one key, and holds the key's history up to and including that violation."""
+    """The first linearizability violation on one key, with the key's history up to and including that violation."""
 
     key: Hashable
     relevant: list[Op]
@@ -56,10 +56,10 @@ class FirstFailure(NamedTuple):
 
 
 def truncate_history_at(model: Model, operations: Sequence[Op], end_position: int) -> list[Op]:
-    """Returns the operations as they were known just after the event at position `end_position`.
+    """Cuts off the history after the event at `end_position`, and returns the remaining operations.
 
-    An update that was still running at that point gets an unknown outcome. A read that was still running is dropped. So
-    is a running operation that is known to fail later.
+    An update that was still running at that point gets an unknown outcome. A running operation is dropped if it is a
+    read, or if it is known to fail later.
     """
     prefix = []
     for op in operations:
@@ -166,8 +166,8 @@ def _build_failure(
     prefix = truncate_history_at(model, relevant, end)
     in_prefix = {op.invoked for op in prefix}
     if not all(op.invoked in in_prefix and (op.returned or 0) <= end for op in evidence):
-        # Discard the conflicting operations (`evidence`) that the checking algorithm reported. They are not all within
-        # the history up to the first violation, so they may belong to a later violation.
+        # `evidence` holds the operations that the checking algorithm found to conflict. Some of them lie outside the
+        # history up to the first violation, so they may show a later violation. Discard them.
         evidence = ()
     return FirstFailure(key, relevant, impossible, prefix, tuple(evidence), outcome_before)
 

@@ -90,9 +90,10 @@ def _describe_rechecked_objects(invalid: _OpsByKey, sample_size: int) -> str:
 def _make_model_with_unknown_initial_value(
     model: Versioned | ResultCheckingModel, failure: FirstFailure
 ) -> Model | None:
-    """Returns a variant of the model that accepts any initial value, or None if there is no suitable variant.
+    """Returns a variant of the model that accepts any initial value.
 
-    If the history is valid under this variant, the user may simply have given the wrong initial value.
+    If the history is valid under this variant, the user may simply have given the wrong initial value. Returns None if
+    the model or the history does not support this test, for example because the history contains appends.
     """
     if isinstance(model, Versioned):
         return model.with_unknown_start()
@@ -133,8 +134,9 @@ def _guess_initial_values(model: Model, failure: FirstFailure, invalid: _OpsByKe
     elif isinstance(model, OwnerLock) and impossible.f == "release":
         yield get_lock_client_id(impossible)
     elif isinstance(model, ElementSet):
-        # Guess that the set started with the initial elements that the user gave, plus every element whose check
-        # failed. Each element is checked as a separate key, so `invalid` has one entry per failed element.
+        # Guess that every element with a violation was in the set from the start, along with the initial elements that
+        # the user gave. Each element is checked as a separate key, so `invalid` has one entry per element with a
+        # violation.
         yield [thaw(element) for element in model.init] + [operations[0].value for operations in invalid.values()]
     elif isinstance(model, ElementContainer):
         all_ops = invalid[failure.key]
@@ -152,7 +154,7 @@ def _has_producer(model: Model, operations: Sequence[Op], state: State) -> bool:
 
 
 def _guess_initial_contents(model: Model, impossible: Op, prefix: Sequence[Op]) -> Iterator[Any]:
-    """Guesses what a counter or collection held at the start, from the result of the impossible read.
+    """Guesses the initial value of a counter or collection from the result of a non-linearizable read.
 
     For example, if a counter read returned 12 after adds that sum to 2, the counter may have started at 10.
     """

@@ -69,7 +69,7 @@ class EncodedObject:
         self._op_cache: dict[int, Op] = {}
 
     def get_operations(self, indices: Iterable[int]) -> list[Op]:
-        """Returns the operations with these indices, in the given order. An index always yields the same object."""
+        """Returns the `Op` for each of these indices, in order. Repeated calls return the same `Op` objects."""
         requested = list(indices)
         uncached = [index for index in dict.fromkeys(requested) if index not in self._op_cache]
         if uncached:
@@ -82,14 +82,14 @@ class EncodedObject:
         return self.get_operations([index])[0]
 
     def prefix_at(self, end: int) -> ProblemArrays:
-        """Returns the history as it was just after position `end`, like `truncate_history_at`."""
+        """Returns the history up to and including event number `end`. This is `truncate_history_at` for arrays."""
         encoded = self.encoded
         count = int(np.searchsorted(encoded.invoked, end, "right"))
         returned = np.where(encoded.returned[:count] <= end, encoded.returned[:count], NEVER)
         return encoded.select(np.flatnonzero((encoded.kinds[:count] != OpKind.READER) | (returned != NEVER)), returned)
 
     def decode_state(self, state_index: int) -> State:
-        """Converts the integer code of a register value back to the value itself.
+        """Returns the register value that the integer `state_index` stands for in the NumPy arrays.
 
         There is no lookup table, so the value is taken from an operation that writes or reads it.
         """
@@ -214,8 +214,8 @@ def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: B
     if len(evidence) == 1 and evidence[0].returned is not None:
         suspect = next(iter(np.flatnonzero(encoded.invoked == evidence[0].invoked).tolist()), None)
     for _ in range(_MAX_SWEEPS):
-        # Turn off the `merging` optimization, because it looks ahead: it lumps together the values that no later
-        # operation needs. To find the first violation, the search must not depend on later events.
+        # Turn off the `merging` optimization, which treats values as equal if no later operation needs them. To find
+        # the first violation, the search must not depend on later events.
         sweep = CompiledSweep(encoded, None, meter, _MAX_SWEEP_WIDTH, reductions=Reductions(merging=False))
         possible = None
         if suspect is not None:
@@ -303,8 +303,8 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
     is_old = encoded.returned <= start
     recent = np.flatnonzero(is_in_prefix & ~is_old)
 
-    # An operation near the violation may use a value that was written long before. So the excerpt also gets the last
-    # few older writes of every value that is read or written near the violation.
+    # Add the last few older writes of every value that is read or written near the violation. They are needed because
+    # an operation near the violation may have read a value that was written long before.
     states = np.union1d(encoded.requires[recent], encoded.produces[recent])
     producers = np.flatnonzero(is_in_prefix & is_old & np.isin(encoded.produces, states[states != NONE]))
     producers = producers[np.argsort(-encoded.returned[producers])]
@@ -314,7 +314,7 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
         old_ops += producers[latest].tolist()
         producers = np.delete(producers, latest)
 
-    # Add two kinds of old reads to the excerpt of the history:
+    # Besides the operations near the violation, keep two kinds of older reads:
     #
     # - The first read of the value that the non-linearizable operation saw.
     # - The first read of a value whose write was not acknowledged before the violation. This read proves that the write
@@ -344,8 +344,8 @@ def find_possible_states_at_failure(
     for op, effect in zip(window.prefix, effects, strict=True):
         is_old_cas = op.f == "cas" and op.type == OK and (op.returned or 0) <= window.window_start
         if is_old_cas and effect and effect.requires not in produced:
-            # Only a part of the history is kept here, and it lacks the write of the value that this cas expected. The
-            # cas would therefore look impossible. Replace it with a plain write of its new value.
+            # Replace this cas with a plain write of its new value. The write of the value that it expected lies outside
+            # this excerpt of the history, so the cas would wrongly look like a violation.
             prefix.append(msgspec.structs.replace(op, f="write", value=op.value[1]))
         else:
             prefix.append(op)
@@ -353,10 +353,10 @@ def find_possible_states_at_failure(
 
 
 def find_late_or_failed_writes_of_read_value(failure: EncodedFailure, all_ops: Sequence[Op]) -> list[Op]:
-    """Returns the failed or late writes of a value that was read although no write could have supplied it.
+    """Finds the writes that match the value of a non-linearizable read, but that failed or began too late.
 
-    For example, the non-linearizable read returned 5, but one write(5) failed and another began only after the read had
-    ended. Both writes are returned.
+    For example, the read returned 5, but one write(5) failed and another began only after the read had ended. Both
+    writes are returned.
 
     Returns an empty list if the value is the initial value, or if some write of it began in time and did not fail.
     """

@@ -114,9 +114,10 @@ def shrink_to_minimal_counterexample(
 
 
 def add_writes_observed_by_reads(model: Model, failure: FirstFailure, evidence: Sequence[Op]) -> list[Op]:
-    """Returns the operations in `evidence`, plus the writes of the values that they read, transitively.
+    """Returns the operations in `evidence`, plus the updates that wrote the values they read.
 
-    A checking algorithm may leave these writes out of its evidence, but a counterexample must be self-contained.
+    An added cas also reads a value, so the write of that value is added too, and so on. A checking algorithm may leave
+    these writes out of its evidence, but a counterexample must be self-contained.
     """
     lifetimes = collect_value_lifetimes(model, failure.prefix)
     included = {op.invoked for op in evidence}
@@ -270,10 +271,10 @@ def _shrink_invalid_operations(
 
 
 def _weaken_chunk(is_read: _IsRead, operations: Sequence[Op], start: int, stop: int, impossible: Op) -> list[Op]:
-    """Returns a copy of the history with fewer constraints, for one attempt at shrinking a counterexample.
+    """Returns a copy of the history in which `operations[start:stop]` is simplified, to shrink a counterexample.
 
-    Within `operations[start:stop]`, reads are dropped and updates lose their responses. The operation that shows the
-    violation (`impossible`) is never changed.
+    In that range, reads are dropped and updates get an unknown outcome. The operation that shows the violation
+    (`impossible`) is never changed.
     """
     weakened = []
     for index, op in enumerate(operations):

@@ -49,7 +49,8 @@ class ValueLifetimes(NamedTuple):
     model: Model
     by_state: dict[State, ValueLifetime]
     effects: dict[int, Effect]  # Maps the position of each operation's invocation to its `Effect`.
-    is_assignment_form: bool  # True if `Model.effect` describes every operation.
+    # True if `Model.effect` says, for every operation, which value it reads and which it writes.
+    is_assignment_form: bool
 
     def lifetime_of(self, state: State) -> ValueLifetime:
         """Returns the operations that wrote or observed a value. Both lists are empty if there are none."""
@@ -65,8 +66,9 @@ class ValueLifetimes(NamedTuple):
         )
 
     def required_states(self) -> set[State]:
-        """Returns the values that completed operations observed, plus the values from which a cas can produce those.
+        """Returns the register values that may be needed to explain the results of the completed operations.
 
+        These are the observed values, and every value that a series of cas operations can turn into an observed one.
         For example, if a read returned 2 and there is a cas(1, 2), the result contains both 2 and 1.
         """
         required = {state for state, lifetime in self.by_state.items() if lifetime.observers}
@@ -158,8 +160,8 @@ def group_writes_with_their_reads(lifetimes: ValueLifetimes) -> list[ValueBlock]
             if old_state is NOTHING:
                 roots.append((state, op))
             elif replaced_by.setdefault(old_state, op) is not op:
-                # Two cas operations replaced the same value, such as cas(1, 2) and cas(1, 3). Give up, because a group
-                # must be a single chain of values and cannot branch.
+                # Two cas operations replaced the same value, such as cas(1, 2) and cas(1, 3). Give up, because this
+                # algorithm needs each value to have at most one successor.
                 return None
     return [_build_block(lifetimes, replaced_by, state, write) for state, write in roots]
 
@@ -174,8 +176,8 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
     if write is None:
         block.first_return = BEFORE_ALL
     producer = write
-    # The register's values in order, such as 1 and 2 for write(1), cas(1, 2). Each entry is (value, event number). The
-    # event is the first completion of a write or read of that value.
+    # The values that the register takes in turn, such as 1 and 2 for write(1), cas(1, 2). Each is paired with the
+    # number of the first event at which a write or read of that value returned.
     chain: list[tuple[State, int]] = []
     while True:
         members = [op for op in lifetimes.lifetime_of(state).observers if not lifetimes.is_replacement(op)]
@@ -216,17 +218,19 @@ def find_legal_read_values(
     2. Values that it may never have held, because their updates are indeterminate and no read has seen them.
     """
     unobserved = _group_unobserved_updates(lifetimes)
-    # The new read can return the value of any indeterminate write that no read has seen. Such a write may take effect
-    # arbitrarily late, so both it and the new read can go at the very end of the linearization. These values get the
-    # marker BEFORE_ALL in place of an event number.
+    # `extra_values` maps values from indeterminate updates to the earliest event at which the added read can see them.
+    #
+    # Start with the indeterminate writes that no read has seen. The added read can return any of their values, because
+    # both the write and the read can go at the very end of the linearization. BEFORE_ALL marks these values as
+    # unrestricted.
     extra_values = {
         get_value_written_by_operation(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())
     }
-    # `horizon` lets `can_extend` quickly rule out values that were overwritten before the new read began.
+    # `horizon` is an event number that lets `can_extend` quickly rule out overwritten values.
     #
-    # A block is a write plus the operations that depend on it. Once one operation of a block has returned, its write
-    # has taken effect. Among the blocks that got this far before the read began, `horizon` is the latest invocation of
-    # any operation.
+    # A block is a write plus the operations that depend on it. Consider the blocks in which some operation returned
+    # before the added read began. Their writes took effect before that read. `horizon` is the latest invocation of any
+    # operation in those blocks.
     horizon = max(
         (block.last_invocation for block in blocks if block.first_return < invoke_position), default=BEFORE_ALL
     )
@@ -234,12 +238,12 @@ def find_legal_read_values(
 
     def can_extend(block: ValueBlock, last_invocation: int) -> bool:
         if block.first_return < horizon and block.last_invocation < horizon:
-            # The values of this group of operations are too old for the new read. Some other write is known to take
-            # effect after the whole group and before the read.
+            # The read cannot return a value from `block`, because it would be stale. Another write took effect after
+            # all operations in `block` and before the read.
             return False
-        # Each write forms a block with the reads and cas operations that depend on it. Try adding the new read to
-        # `block`. The history stays linearizable unless real time now forces some other block to come both before and
-        # after this one. `fast/unique_value_registers.py` proves this.
+        # Check whether the read can join `block`, which is a write plus the reads and cas operations that depend on it.
+        # The read can join unless real time would then force another block to come both before and after this one. The
+        # proof is in `fast/unique_value_registers.py`.
         return not any(
             other.first_return < last_invocation and block.first_return < other.last_invocation
             for other in blocks
@@ -282,12 +286,11 @@ def _group_unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]
 def _find_values_reachable_by_cas(
     lifetimes: ValueLifetimes, unobserved: dict[State, list[Op]], last_value: State, last_invocation: int
 ) -> dict[State, int]:
-    """Returns the values that cas operations with an unknown outcome could have turned `last_value` into.
+    """Returns the values that can be reached from `last_value` through cas operations with an unknown outcome.
 
-    The result maps each value to the earliest event at which it can appear. For example, suppose that cas(1, 2) is
-    invoked at event 10 and cas(2, 3) at event 20. Starting from the value 1, the result is {2: 10, 3: 20}.
-
-    Any event number that is less than the argument `last_invocation` is raised to `last_invocation`.
+    The result maps each value to the earliest event at which it can appear, but never to an event before
+    `last_invocation`. For example, suppose that cas(1, 2) is invoked at event 10 and cas(2, 3) at event 20. With
+    `last_value` 1 and `last_invocation` 15, the result is {2: 15, 3: 20}.
     """
     earliest: dict[State, int] = {}
     stack = [(last_value, last_invocation)]

@@ -93,7 +93,7 @@ def _diagnose_superseded_producers(
 
 
 def _diagnose_unwritten_value(model: Model, impossible: Op, observed: State, all_ops: Sequence[Op]) -> Diagnosis:
-    """Explains an observed value that was not written before: its write failed, came later, or does not exist."""
+    """Explains why an operation saw a value that had not been written: the write failed, came later, or is missing."""
     value = model.describe(observed)
     end = impossible.returned or 0
     failed = (op for op in all_ops if op.type == FAIL and op.invoked < end and op is not impossible)
@@ -162,8 +162,8 @@ def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, obser
 
 def _find_overwrites(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> list[_Overwrite]:
     old = lifetimes.lifetime_of(observed)
-    # Find the first moment at which a write or a read of the observed value returned. The value must have been written
-    # by then.
+    # Find a time by which the value `observed` must have been written: the earliest return of another operation that
+    # wrote or read it.
     completed = [op for op in old.all_operations() if op is not impossible and op.returned is not None]
     first_completed = min(completed, key=lambda op: op.returned or 0, default=None)
     if not old.producers:
@@ -214,7 +214,7 @@ def _describe_overwrite(lifetimes: ValueLifetimes, impossible: Op, observed: Sta
 
     finished = text_formatting.describe_op_with_interval(before_impossible)
     if not lifetimes.lifetime_of(observed).producers:
-        # The stale value is the initial value, so it obviously came before the value that overwrote it.
+        # The stale value is the initial value, so the message need not show that it came before the newer value.
         return f"{new} had overwritten {old}: {finished} completed {deadline}"
     if after_old is before_impossible:
         finished = "that"

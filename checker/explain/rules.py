@@ -1,15 +1,16 @@
-"""Names the kinds of violation. The names are stable, so programs should compare them instead of explanations.
+"""Defines the names of the kinds of violation, such as "stale-read".
 
-Violations by transactions have the names that Elle uses, such as G-single. Violations of a user-defined model may have
-no specific name. `severity` defines the order in which the violations in a history are reported.
+The names are stable, so programs should match on them and not on the text of an explanation. Transaction anomalies have
+the names that Elle uses, such as G-single. Violations of a user-defined model may have no specific name. `severity`
+defines the order in which the violations in a history are reported.
 """
 
 STALE = "stale-read"
-STALE_VALUE = "stale-refusal"  # A cas was refused because of an outdated value.
+STALE_VALUE = "stale-refusal"  # A cas failed because it saw a value that had already been overwritten.
 REFUSED_WRONGLY = "wrong-refusal"  # A cas was refused although it found the value that it expected.
 LOST = "lost-update"  # An acknowledged update appears in no later response.
-# An acknowledged write of a transaction, or a message in a log, was lost. The name "lost-update" is avoided here
-# because Elle uses it for another anomaly: two transactions that both read and overwrite the same version.
+# The violation in which an acknowledged transactional write or log message is lost. It is not called "lost-update",
+# because Elle uses that name for two transactions that both read and overwrite the same version.
 LOST_WRITE = "lost-write"
 REFUSED = "refused-update-happened"
 TWICE = "update-happened-twice"

@@ -40,7 +40,7 @@ def capitalize_first(text: str) -> str:
 
 
 def describe_request(op: Op) -> str:
-    """Describes the request, such as "write 2" or "cas from 3 to 4". A transaction includes the values that it read."""
+    """Describes an operation's request, such as "write 2". For a transaction, also shows the values that it read."""
     if op.f == "cas":
         return f"cas from {format_value(op.value[0])} to {format_value(op.value[1])}"
     if op.f == "txn" and op.type == OK:
@@ -165,8 +165,9 @@ def format_completion_time(op: Op) -> str:
 def format_event_time(time_ns: int | None, index: int | None, position: int | None) -> str:
     """Formats the time of an event, such as "at 11.870 s", or "at event 7" if it has no time.
 
-    The user must be able to find the event in the file. Jepsen and Splitbrain count time from the start of the test, so
-    milliseconds are precise enough. Other files may use any clock, so every digit is printed.
+    The time must be precise enough for the user to find the event in the history file. Milliseconds are enough for
+    Jepsen and Splitbrain histories, which count from the start of the test. Other histories may use any clock, so their
+    times are printed in full.
     """
     if time_ns is None and index is None:
         return f"at event {position}"
@@ -187,5 +188,5 @@ def format_event_time(time_ns: int | None, index: int | None, position: int | No
 
 
 def _format_second_fraction(nanoseconds: int) -> str:
-    """Returns three, six or nine digits, as many as the fraction of a second needs."""
+    """Formats a fraction of a second as three, six or nine digits, using the fewest that lose no precision."""
     return f"{nanoseconds:09d}".removesuffix("000").removesuffix("000")

@@ -27,8 +27,8 @@ from . import text_formatting
 def describe_type_mismatch(model: Model, impossible_op: Op, all_ops: Sequence[Op], meter: BudgetMeter) -> str | None:
     """Describes a value that was written as one type and read back as another, or returns None if there is none.
 
-    The description also says if the mismatch is the only problem. To find out, the history is checked again with
-    strings such as "7" converted to integers.
+    The description also says whether the mismatch is the history's only problem. To find out, the history is checked
+    again with strings such as "7" converted to integers.
     """
     if isinstance(model, EtcdModel | Versioned):
         # Do not look for type mismatches if responses also contain version numbers, as in etcd. If a client writes the
@@ -65,7 +65,8 @@ def _find_mismatch(impossible: Op, all_ops: Sequence[Op]) -> tuple[Any, Any] | N
             observed_by_counterpart[counterpart] = observed
     if not observed_by_counterpart:
         return None
-    # Fast path: search the history's distinct values first, to avoid creating an `Op` for every row.
+    # Fast path: if a read returned "6" but 6 occurs nowhere in the history, there is no type mismatch. Looking that up
+    # in the table of distinct values avoids creating an `Op` for every operation.
     if isinstance(all_ops, SelectedOperations) and not any(
         map(all_ops.columns.values.may_contain, observed_by_counterpart)
     ):

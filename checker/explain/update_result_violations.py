@@ -1,4 +1,7 @@
-"""Explains violations that the results of updates reveal, such as two successful writes against the same version."""
+"""Explains violations that show up in the results of updates.
+
+For example, two conditional writes may both succeed although they required the same version of a key.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from .violation_diagnosis import Diagnosis
 def diagnose_impossible_update_result(
     model: Versioned | ResultCheckingModel, impossible_op: Op, prefix: Sequence[Op]
 ) -> Diagnosis | None:
-    """Works out which rule an impossible result breaks. For example, a cas may have been wrongly refused.
+    """Names the kind of violation behind an update's non-linearizable result, such as a wrongly refused cas.
 
     `prefix` is the history up to the return of `impossible_op`. The diagnosis contains no counterexample, because a
     separate search finds one afterwards.

@@ -1,4 +1,4 @@
-"""Composes the main sentence of an explanation: the impossible response, the possible states, and the reason."""
+"""Composes the sentence that explains a violation: what an operation returned, what it could have seen, and why."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ class FailureAnalysis(NamedTuple):
 
 
 def find_original_operations(operations: Sequence[Op], recorded_ops: Sequence[Op]) -> dict[int, Op]:
-    """Looks up the original, recorded form of each simplified operation. The result is keyed by `Op.invoked`."""
+    """Returns a counterexample's operations as they were recorded, before shrinking. The keys are `Op.invoked`."""
     positions = {op.invoked for op in operations}
     return {op.invoked: op for op in recorded_ops if op.invoked in positions}
 
 
 def compose_violation_message(model: Model, impossible_op: Op, analysis: FailureAnalysis) -> str:
-    """Returns one or two sentences that explain why the operation is impossible."""
+    """Returns one or two sentences that explain why the operation cannot be linearized."""
     possible = analysis.possible
     reason = analysis.diagnosis.reason
     headline = response_formatting.describe_operation_and_its_result(model, impossible_op)
@@ -97,7 +97,7 @@ def _has_only_raw_description(model: Model, possible: PossibleStates) -> bool:
 
 
 def _could_observe(model: Model, possible: PossibleStates, impossible: Op) -> bool:
-    """Checks whether the state that the operation requires is among the possible states."""
+    """Checks whether the value that the operation saw is one of the values that it could legally have seen."""
     effect = model.effect(impossible)
     return effect is not None and effect.requires is not NOTHING and effect.requires in possible.states
 

@@ -54,7 +54,7 @@ def _build_levels(
     if is_set and not inserts.keys().isdisjoint(previous_content):
         return GaveUp("an added element was already in the initial value")
     levels: list[list[int]] = [[]]
-    previous_read: list[int] = []  # This list stays empty until the first read has been processed.
+    previous_read: list[int] = []  # Holds the index of the previous read, or nothing before the first read.
     occurrences: Counter[Hashable] = Counter()
     # Visit the reads from shortest to longest. Elements are never removed, so each read must extend the previous one.
     for read in sorted(reads, key=lambda index: (len(reads[index]), problem.invoked[index])):

@@ -71,9 +71,9 @@ def check_counter_history(problem: Problem, meter: BudgetMeter) -> Outcome:
 
 
 def _check_counter_with_add_results(problem: Problem, model: ResultCheckingModel) -> Outcome:
-    """Checks a counter whose adds all have the same amount and return the counter's old or new value.
+    """Checks a counter history in which every add has the same amount and returns the counter's old or new value.
 
-    Such a counter never has the same value twice. So the result of an add fixes its place in the order.
+    This counter never has the same value twice, so the result of an add determines its position in the linearization.
     """
     amounts = {op.value for op in problem.operations if op.f == "add"}
     if len(amounts) != 1 or 0 in amounts:
@@ -129,13 +129,14 @@ def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum
 
     Equal adds are interchangeable, so no search is needed: each add is simply applied as late as possible.
 
-    The exception is an add that returned the counter's value, because that value fixes its place. `add_by_old_sum` maps
-    the counter's value just before such an add to the add's operation index.
+    The exception is an add that returned the counter's value, which determines when that add took effect. For these
+    adds, `add_by_old_sum` maps the counter's value before the add to the add's operation index.
     """
     total = problem.model.init
     order: list[int] = []
     is_linearized = [False] * len(problem)
-    open_adds: list[tuple[int, int]] = []  # A heap of (return position, index).
+    # The running adds, as a heap of (event number of the return, operation index).
+    open_adds: list[tuple[int, int]] = []
     info_adds: deque[int] = deque()
     reads_by_result: dict[int, list[int]] = {}
     future_adds_with_results = set(add_by_old_sum.values())
@@ -224,9 +225,9 @@ class _CounterSweep:
             bit = self._bits[index]
             reached: _Frontier = {}
             for configuration, trail in self._frontier.items():
-                # Operation `index` is returning, so every search state must have linearized it by now. A state that
-                # already has is kept as it is. Other operations can wait until a return forces them (just-in-time
-                # linearization, Lowe 2017).
+                # Operation `index` returns at this event, so it must have taken effect by now. If this search state has
+                # already linearized it, keep the state unchanged. Other running operations are linearized only when a
+                # later return requires it (just-in-time linearization, Lowe 2017).
                 if (configuration[1] | configuration[2]) & bit:
                     reached.setdefault(configuration, trail)
                 else:
@@ -280,8 +281,8 @@ class _CounterSweep:
             other_reads = reads_by_adds.setdefault((adds & ~bit, used), [])
             open_reads = reads & ~bit
             if len(reached) > 1 and any(open_reads & ~other == 0 for other in other_reads):
-                # Skip this search state, because it is redundant. A state that was already kept has applied the same
-                # adds, and has explained at least the same reads.
+                # Skip this search state, because it is redundant. A state that was already kept has linearized the same
+                # adds, and every read that this state has linearized.
                 continue
             other_reads.append(open_reads)
             frontier[total, adds & ~bit, open_reads, used] = trail
@@ -324,8 +325,8 @@ class _CounterSweep:
                 # The counter only grows, so the pending read with the smallest result must come next. For example, if
                 # reads of 3 and 5 are pending and the counter goes to 5 first, it can never be 3 again.
                 wanted_sums = {min(wanted_sums)}
-            # For each result that a read is waiting for, apply just the adds that produce it, and then the read. All
-            # other adds are postponed, because they can just as well take effect after `target`.
+            # For each value that a running read will return, apply only the adds that bring the counter to that value,
+            # and then the read. Postpone all other adds, because they can just as well take effect after `target`.
             pools = self._group_available_adds_by_amount(adds | target_bit, used)
             for wanted_sum in wanted_sums:
                 subsets = _iter_add_subsets_with_sum(
@@ -396,8 +397,8 @@ class _AddPool(NamedTuple):
     # first. Adds with an unknown outcome come last, because they have no deadline for taking effect.
     indices: list[int]
     completed_count: int
-    # Each search state counts its indeterminate adds in a tuple, with one entry per amount. This is the index of the
-    # entry for `amount`, or -1 if no add of that amount is indeterminate.
+    # An index into the tuple `used`, in which a search state counts the indeterminate adds that it has applied, with
+    # one entry per amount. It is -1 if no add of this amount is indeterminate.
     info_group: int
 
 
@@ -505,7 +506,7 @@ def _iter_add_subsets_with_sum(
 
 
 def _add_counts_matching_total(total: int, amount: int, max_count: int) -> list[int]:
-    """Lists each n from 0 to `max_count` for which `n * amount` equals `total`. There is at most one."""
+    """Returns [n] if `n * amount == total` for some n from 0 to `max_count`, and otherwise an empty list."""
     count, remainder = divmod(total, amount)
     if remainder or not 0 <= count <= max_count:
         return []

@@ -48,15 +48,15 @@ class OnlineListChecker:
         self._model = model
         self.chain: list[Hashable] = list(model.init)
         self._appends: dict[Hashable, _InvokedAppend] = {}
-        # The latest invocation (as an event number) of any append whose element has been read. An unread append has to
-        # come later in the list, so it is a violation if one returned before this event.
+        # The event number of the latest invocation among the appends whose elements have been read. Unread elements
+        # must come after those in the list. So if an unread append returned before this event, the history is invalid.
         self._latest_chain_invocation = -1
         self._longest_read = len(model.init)
         # Appends that were acknowledged before any read saw their element, in the order of acknowledgment.
         self._unread_appends: deque[_InvokedAppend] = deque()
-        # A read is stale if it lacks an element that was acknowledged before the read began. To detect that, these two
-        # arrays pair an element's position in the list with the event at which it was acknowledged. Both are in
-        # increasing order, to allow a binary search.
+        # These two parallel arrays hold an element's position in the list, and the event at which its append was
+        # acknowledged. Both are sorted, to allow a binary search. They are used to detect stale reads, which lack an
+        # element that was acknowledged before the read began.
         self._chain_lengths: list[int] = []
         self._chain_returns: list[int] = []
         # Maps each running read, by the event index of its invocation, to the minimum number of elements that it must
@@ -124,9 +124,9 @@ class OnlineListChecker:
             if not self._extend_chain(element, op):
                 return False
 
-        # Find the earliest acknowledged append whose element no read has seen. That append must take effect after this
-        # read, and after the appends of all elements that reads have seen. The history is therefore invalid if the
-        # append returned before this read began, or before any of those other appends began.
+        # Check that no acknowledged append was skipped. Take the earliest acknowledged append whose element has never
+        # been read, and call it X. X must take effect after this read, and after every append whose element has been
+        # read. So the history is invalid if X returned before any of those operations began.
         unread = self._unread_appends
         while unread and unread[0].chain_length:
             unread.popleft()
@@ -146,7 +146,8 @@ class OnlineListChecker:
         # Reject an element that no client has appended, or that is already in the list.
         if append is None or append.chain_length:
             return False
-        # Reject the element if its append finished before the append of an element ahead of it in the list began.
+        # Reject the element if its position contradicts real time: it follows an element X in the list, but its append
+        # finished before append(X) began.
         if append.returned is not None and append.returned < self._latest_chain_invocation:
             return False
         self.chain.append(element)

@@ -29,7 +29,7 @@ class _CriticalSection(msgspec.Struct):
     """The operations of one holder, from acquiring the lock to releasing it or to the end of the history."""
 
     ops: list[int]
-    earliest_return: int  # This is the position at which the first acquire returned.
+    earliest_return: int  # The event index at which the first acquire returned.
     # The event index at which the final release was invoked, or NEVER if the lock was not released.
     latest_invocation: int = NEVER
 
@@ -92,9 +92,9 @@ def _split_into_critical_sections(
     for index in holder_ops:
         is_info = problem.returned[index] == NEVER
         if problem.operations[index].f == "acquire":
-            # Assume that an indeterminate acquire never took effect. It never returns, so the overlap check above
-            # ensures that it is this client's last operation. No later operation of the client can need the lock, and
-            # holding it could only block other clients.
+            # Skip an indeterminate acquire, as if it never took effect. This cannot cause a false violation. The
+            # acquire is this client's last operation, because it never returns and overlapping operations were rejected
+            # above. So the client has no further use for the lock, and holding it could only block other clients.
             if is_info:
                 continue
             if hold_count and not reentrant:

@@ -114,9 +114,9 @@ def match_removals_with_insertions(problem: Problem, model: ElementContainer) ->
             take_start = max(invoked[take], invoked[put])
             matching.elements.append(Element(put, invoked[put], put_end, take, take_start, returned[take]))
         elif returned[put] != NEVER:
-            # No removal is known to have returned this element. Keep it only if its insertion was acknowledged, because
-            # an indeterminate insertion can be assumed not to have happened. That is safe even if an indeterminate
-            # removal took the element: a linearization stays legal without both operations.
+            # This element was inserted, but no dequeue or pop returned it. Keep it only if the insertion was
+            # acknowledged. An indeterminate insertion can be treated as if it never happened. Even if an indeterminate
+            # removal took its element, a linearization stays legal when both operations are left out.
             matching.elements.append(Element(put, invoked[put], returned[put]))
     matching.info_takes.sort(key=invoked.__getitem__)
     return matching
@@ -177,7 +177,7 @@ def linearize_removals_that_found_empty(problem: Problem, matching: Matching) ->
 
 
 class _SpanUnion:
-    """Stores the periods in which some element was certainly present, as sorted, disjoint intervals."""
+    """The periods in which a queue or stack cannot have been empty, as sorted, disjoint intervals."""
 
     def __init__(self, elements: Sequence[Element]) -> None:
         self._starts: list[int] = []
@@ -201,15 +201,16 @@ class _SpanUnion:
 
 
 def list_definitely_present_elements(elements: Iterable[Element]) -> list[Element]:
-    """Returns the elements that were certainly present for some period, sorted by the start of that period."""
+    """Returns the elements whose insertion finished before their removal began, sorted by the end of the insertion."""
     with_span = [element for element in elements if element.put_end < element.take_start]
     return sorted(with_span, key=lambda element: element.put_end)
 
 
 def find_elements_keeping_queue_nonempty(elements: Sequence[Element], start: int, end: int) -> list[Element]:
-    """Returns as few elements as possible such that at least one is present at all times from `start` to `end`.
+    """Returns a smallest set of elements that proves that the queue or stack was never empty from `start` to `end`.
 
-    They show that the queue or stack was never empty in this period. The caller must already know that this is so.
+    At every moment of that period, at least one of these elements must have been present. The caller must ensure that
+    such a set exists.
     """
     candidates = list_definitely_present_elements(elements)
     cover: list[Element] = []

@@ -32,7 +32,8 @@ from .match_pushes_with_pops import (
     match_removals_with_insertions,
 )
 
-# Operations with the same linearization point are sorted in this order.
+# The kinds of queue operation: a dequeue that finds the queue empty, an enqueue, and a dequeue that returns an element.
+# The numbers break ties between operations with the same linearization point.
 _EMPTY_TAKE, _PUT, _TAKE = range(3)
 
 
@@ -56,12 +57,12 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
     )
     if isinstance(outcome, Valid):
         return outcome
-    # The check above failed with one guess about which elements the indeterminate dequeues removed. It gave the
-    # earliest dequeue to the element that had to leave first, and so on.
+    # If no dequeue found the queue empty, the failed check above proves the history invalid.
     #
-    # If no dequeue found the queue empty, every other guess would fail too. Suppose that the third dequeue began too
-    # late for the third element. Then three elements had to be gone at a time when at most two of these dequeues had
-    # begun. (This is Hall's marriage theorem.)
+    # That check tried only one assignment of the missing elements to the indeterminate dequeues: the earliest dequeue
+    # removes the element that must leave first, and so on. But no other assignment can do better. Suppose that the
+    # third dequeue began too late for the third element. Then three elements had to be gone at a time when at most two
+    # of these dequeues had begun. (This is Hall's marriage theorem.)
     if not matching.empty_takes:
         # More elements vanished from the queue than the indeterminate dequeues can account for. Return no evidence: the
         # operations listed in `outcome` conflict only under one guess about which dequeue removed which element.
@@ -98,15 +99,17 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
     empty_take_gaps = linearize_removals_that_found_empty(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
-    # Cut the history into segments at the moments at which dequeues found the queue empty. The call above chose these
-    # moments so that no element is certainly in the queue at any of them. So every element can either leave the queue
-    # before a cut, or enter the queue after that cut.
+    # Cut the history into segments wherever a dequeue found the queue empty. The call above placed each cut at a moment
+    # when the queue could be empty. So no element has to stay in the queue across a cut: it can either leave before the
+    # cut or enter after it.
     gaps = sorted(set(empty_take_gaps.values()))
     segments: list[list[Element]] = [[] for _ in range(len(gaps) + 1)]
     for element in matching.elements:
-        # Put the element into the segment in which its enqueue ends, which is the latest one possible. This keeps FIFO
-        # order between segments. If X must be ahead of Y, then X's enqueue ends first, so X never lands in a later
-        # segment than Y. That holds wherever the segments are cut, so the cuts can be chosen independently.
+        # The history is cut into segments wherever the queue was empty. Put the element into the latest segment that it
+        # can be in, which is the one where its enqueue ends.
+        #
+        # This preserves FIFO order. If X must be ahead of Y, then X's enqueue ends first, so X never lands in a later
+        # segment than Y. That holds wherever the cuts are, so they can be chosen independently.
         segments[bisect_left(gaps, element.put_end)].append(element)
     # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between events i and i + 1.
     points = [(2 * gap + 1, _EMPTY_TAKE, 0, take) for take, gap in empty_take_gaps.items()]
@@ -119,15 +122,15 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
             return Invalid(problem.operations_at(list_insert_and_remove_op_indices(order)))
         for element in order:
             rank += 1
-            # Let this enqueue take effect as early as possible: after its own invocation, and after the enqueues ahead
-            # of it. This is never too late. If another enqueue began only after this one had returned, `order` has that
-            # element further back, so this enqueue does not wait for it.
+            # Linearize this enqueue as early as possible: after its own invocation, and after the enqueues ahead of it
+            # in `order`. That point cannot lie after this enqueue's return, because all enqueues ahead of it began
+            # before that return.
             put_point = max(put_point, 2 * element.put_start)
             points.append((put_point, _PUT, rank, element.put))
             if element.take is not None:
-                # Let this dequeue take effect as early as possible: after its own invocation, its element's enqueue,
-                # and the dequeues ahead of it. This is never too late. If another dequeue began only after this one had
-                # returned, `order` has that element further back, so this dequeue does not wait for it.
+                # Linearize this dequeue as early as possible: after its own invocation, its element's enqueue, and the
+                # dequeues ahead of it in `order`. That point cannot lie after this dequeue's return, because all those
+                # operations began before that return.
                 take_point = max(take_point, put_point, 2 * element.take_start)
                 points.append((take_point, _TAKE, rank, element.take))
     points.sort()
@@ -192,16 +195,16 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
         if matching.info_takes:
             return GaveUp("indeterminate dequeues may have removed the missing elements")
         return empty_take_gaps
-    # Build the linearization without the indeterminate dequeues. Their only use would be to empty the queue for a
-    # dequeue that found it empty. The check above showed that no such help is needed.
+    # Leave the indeterminate dequeues out of the linearization. They could only help to explain why another dequeue
+    # found the queue empty, and the check above explained all empty results without them.
     #
     # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between two events. If an element is
     # enqueued and dequeued at the same time, the enqueue sorts first.
     points = [(2 * gap + 1, take, _EMPTY_TAKE, take) for take, gap in empty_take_gaps.items()]
     for element in matching.elements:
-        # Keep each element in the queue as briefly as possible, so that it is not in the way of a dequeue that found
-        # the queue empty. So enqueue it late and dequeue it early. If the two operations overlap, both take effect at
-        # the same moment.
+        # Enqueue each element as late as possible, and dequeue it as early as possible. This leaves the queue empty
+        # whenever it can be, for the dequeues that found it empty. If the enqueue and the dequeue overlap, both take
+        # effect at the same moment.
         if element.put_end < element.take_start:
             put_position = element.put_end
         else:

@@ -234,21 +234,21 @@ def _find_bottom_element(component: list[Element]) -> Element | None:
     # qualifies, there is no linearization.
     start = component[0].put_end
     end = max(element.take_start for element in component)
-    # Look for an element whose push begins before any other push returns, and whose pop returns after every other pop
-    # begins. Real time allows this element to be pushed first and popped last.
+    # Find an element that can be at the bottom of the stack. Its push must begin before any other push returns, and its
+    # pop must return after every other pop begins.
     #
-    # If several elements qualify, any of them will do. In any linearization, its push can be moved to the front and its
-    # pop to the end, and all other stack operations stay legal.
+    # If several elements qualify, any of them will do. In any linearization, the chosen element's push can be moved to
+    # the front and its pop to the end, and all other operations stay legal.
     return next((element for element in component if element.put_start < start and element.take_end > end), None)
 
 
 def _split_into_components(elements: Sequence[Element]) -> list[list[Element]]:
-    # Start a new group at each moment at which the stack could be empty. The groups can be checked separately, because
-    # any linearization can be rearranged to handle the earlier group first:
+    # Split the elements into groups, starting a new group whenever the stack could be empty. The groups can be checked
+    # separately, because any linearization can be rearranged so that one group finishes before the next begins:
     #
     # - Each group is legal alone, because a stack history stays legal when elements are left out.
     # - The earlier group leaves the stack empty, so the later group can follow it.
-    # - Real time is respected. All operations of the earlier group begin before that moment, and all operations of the
+    # - Real time is respected. All operations of the earlier group begin before the split, and all operations of the
     #   later group return after it.
     components: list[list[Element]] = []
     end = -1
@@ -280,7 +280,8 @@ class _RemainingElements:
         self._positions = sorted({*span_starts, *span_ends})
         self.gap_count = len(self._positions)
         gap_at = {position: gap for gap, position in enumerate(self._positions)}
-        # One extra entry, later than all real ones, stops the loop in `find_components` after the last element.
+        # For each element, the index of the time interval that starts when its push returns. A sentinel at the end
+        # stops the loop in `find_components`.
         self._start_gaps = [gap_at[position] for position in span_starts] + [self.gap_count]
         self._end_gaps = [gap_at[position] for position in span_ends]
         count_changes = [0] * (self.gap_count + 1)
@@ -312,10 +313,10 @@ class _RemainingElements:
         return open_pushes
 
     def find_components(self, first_rank: int, end_gap: int) -> list[_Component]:
-        """Splits the elements that are not yet linearized into groups that can be ordered independently.
+        """Splits the stack elements that are not yet linearized into groups that can be ordered independently.
 
-        A new group starts wherever the stack could be empty. The scan begins with element number `first_rank`. It stops
-        at the first element whose push returns in the time interval `end_gap` or later.
+        A new group starts wherever the stack could be empty. Only the elements from index `first_rank` onwards are
+        included, and only if their pushes returned before time interval number `end_gap`.
         """
         components = []
         while self._start_gaps[first_rank] < end_gap:
@@ -374,9 +375,9 @@ class _RemainingElements:
 
 
 class _SpanCountTree:
-    """Counts, in a segment tree, how many elements are certainly on the stack in each gap between two events.
+    """A segment tree that holds, for each interval between two events, how many elements must be on the stack.
 
-    `_offsets[node]` is an amount that applies to the node's whole subtree. `_minima[node]` is the smallest count in the
+    `_offsets[node]` is added to every count in the node's subtree. `_minima[node]` is the smallest count in the
     subtree, including the node's own offset but not those of its ancestors.
     """
 
@@ -389,7 +390,7 @@ class _SpanCountTree:
             self._minima[node] = min(self._minima[2 * node], self._minima[2 * node + 1])
 
     def remove_span(self, start_gap: int, end_gap: int) -> None:
-        """Subtracts 1 from the counts at the indices `start_gap` to `end_gap - 1`, because an element was removed."""
+        """Removes one element from the stack depth of each time interval from `start_gap` to `end_gap - 1`."""
         minima, offsets = self._minima, self._offsets
         left, right = start_gap + self._leaf_count, end_gap + self._leaf_count
         boundary_leaves = (left, right - 1)
@@ -425,8 +426,8 @@ class _SpanCountTree:
         while ancestor > 1:
             ancestor >>= 1
             ancestor_offset += offsets[ancestor]
-        # Each leaf of the tree is a time interval, and counts the elements that are certainly on the stack then. The
-        # goal is the first leaf with a count of 0. Move right, skipping every subtree whose smallest count is above 0.
+        # Find the first time interval in which the stack could be empty. Each leaf of the tree holds the minimum stack
+        # depth of one interval, so move right until a subtree contains a 0.
         while minima[node] + ancestor_offset:
             while node & 1:  # An odd node is a right child and has no right sibling, so climb to its parent.
                 node >>= 1

@@ -32,7 +32,7 @@ _INITIAL_PRODUCER = -2
 _BEFORE_HISTORY = -1
 """The position at which the initial value is produced."""
 
-# The loops below return one of these status codes.
+# The status codes that `index_writers_and_readers` and `group_writes_with_dependent_ops` return.
 _CONSISTENT = 0
 _INCONSISTENT = 1  # The history is invalid. The `evidence` array holds the operations that prove it.
 _SEVERAL_PRODUCERS = 2  # A value was written more than once, so this algorithm cannot decide the history.
@@ -46,9 +46,9 @@ class Blocks(NamedTuple):
     value.
     """
 
-    # These columns are indexed by value.
+    # The following arrays have one entry per register value.
     is_required: Column  # 1 if some read returned the value or some cas expected it, and 0 otherwise.
-    producer: Column  # The operation that produces the value, or `_INITIAL_PRODUCER`.
+    producer: Column  # For each register value, the operation that wrote it, or `_INITIAL_PRODUCER`.
     consumer: Column  # For each register value, the cas that overwrites it.
     first_reader: Column  # For each register value, the read of it that finished first.
     last_reader: Column  # Of the reads that returned the value, the one that was invoked last.
@@ -178,30 +178,30 @@ def check_register_with_unique_values(arrays: ProblemArrays, *, witness: bool = 
     blocks = group_operations_by_cas_chain(arrays)
     if not isinstance(blocks, Blocks):
         return blocks
-    # Sort the blocks to get a candidate linearization. (A block is a write with the reads and cas operations that
-    # depend on it.) Take two times from each block: its first return and its last invocation. The earlier of the two is
-    # the sort key.
+    # Sort the blocks to get a candidate linearization. A block is a write with the reads and cas operations that depend
+    # on it. Its sort key is the time of its first return or of its last invocation, whichever is earlier.
     #
     # On a tie, a block goes first if all its operations overlap. Gibbons & Korach call this a "backward zone".
     zone_starts = np.minimum(blocks.earliest_return, blocks.latest_invocation)
     is_forward_zone = blocks.earliest_return < blocks.latest_invocation
     order = np.argsort(2 * zone_starts + is_forward_zone, kind="stable")
-    # Check whether the sorted order of the blocks (each a write with its dependent operations) respects real time. If
-    # not, no other order does either. Suppose that block A is sorted before block B, although real time puts B first:
-    # B's first return is before A's last invocation.
+    # Check whether the sorted order of the blocks respects real time. A block is a write with its dependent operations.
+    #
+    # If this order fails, every order does, because two blocks must then each precede the other. To see why, suppose
+    # that A is sorted before B, but B must precede A: B's first return is before A's last invocation.
     #
     # 1. A block's sort key is its first return or its last invocation, whichever is earlier.
     # 2. So key(A) <= key(B) <= B's first return < A's last invocation.
-    # 3. A's key is therefore not its last invocation, and must be its first return.
-    # 4. So A's first return <= key(B) <= B's last invocation, and real time also puts A before B.
+    # 3. key(A) is therefore not A's last invocation, and must be its first return.
+    # 4. So A's first return <= key(B) <= B's last invocation, which means that A must also precede B.
     invocations = blocks.latest_invocation[order]
     conflicts = np.flatnonzero(blocks.earliest_return[order[1:]] < np.maximum.accumulate(invocations)[:-1])
-    # Report two blocks (each a write with its dependent operations) that must each precede the other. Two are always
-    # enough, even if real time forces a longer cycle such as A before B before C before A:
+    # As evidence, report two blocks that must each precede the other. A block is a write with its dependent operations.
+    # Even a longer cycle, such as A before B before C before A, always contains such a pair:
     #
-    # 1. Name the blocks so that A contains the latest invocation in the cycle.
+    # 1. Let A be the block with the latest invocation in the cycle.
     # 2. B must precede C, so some operation of B returned before some operation of C was invoked.
-    # 3. A's last invocation is later still, so B must also precede A. A and B are the two blocks.
+    # 3. A's last invocation is later still, so B must also precede A. The pair is A and B.
     if len(conflicts):
         later = conflicts[0] + 1
         earlier = int(np.argmax(invocations[:later]))
@@ -271,16 +271,15 @@ def _build_witness(arrays: ProblemArrays, blocks: Blocks, block_order: Int64Arra
 def _insert_noops(arrays: ProblemArrays, order: Int64Array, noops: Int64Array) -> Int64Array:
     """Inserts no-ops, such as reads with an unknown result, into `order`, a linearization of the other operations.
 
-    A no-op is legal in every state, so its place only has to respect real time. It goes directly after the last
-    operation in `order` that returned before the no-op began. Call that operation X.
+    A no-op is legal in every state, so its position only has to respect real time. It goes directly after X, the last
+    operation in `order` that returned before the no-op began.
 
-    The no-op must also precede every operation Y that began after the no-op returned. It does: X returned before Y
-    began, so `order` has Y somewhere after X, and therefore after the no-op.
+    This also puts the no-op before every operation Y that began after the no-op returned: X returned before Y began, so
+    Y comes after X in `order`.
     """
     by_return = np.argsort(arrays.returned[order], kind="stable")
-    # `prefix_lengths[k]` is the length of the shortest prefix of `order` that contains the first k operations to
-    # finish. If k operations had finished when a no-op began, the no-op must follow all of them. So it is inserted
-    # right after that prefix.
+    # Each no-op must be inserted after all operations that finished before it began. If there are k of those,
+    # `prefix_lengths[k]` is the first position in `order` that comes after all of them.
     prefix_lengths = np.concatenate([[0], np.maximum.accumulate(by_return + 1)])
     earlier_return_counts = np.searchsorted(arrays.returned[order][by_return], arrays.invoked[noops])
     indices = np.concatenate([order, noops])

@@ -84,9 +84,9 @@ def convert(
 
 
 def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, source: str | Path) -> list[str]:
-    """Writes each history to its path, and returns the writer's messages about lost information.
+    """Writes each history to its path, and returns warnings about data that the output format cannot hold.
 
-    All histories are written to temporary files first, so no target is replaced unless every write succeeds.
+    All histories are written to temporary files first, so no existing file is replaced unless every write succeeds.
     """
     real_paths = {target: _resolve_output_path(Path(target), source) for target in histories}
     temporary_paths = {target: path.with_name(f".{path.name}.new") for target, path in real_paths.items()}
@@ -96,8 +96,8 @@ def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, s
             with open(temporary_path, "wb") as file:
                 messages = write(histories[target], file)
             if len(histories) > 1:
-                # Each file may warn about data that the target format cannot hold. The warnings differ in the details
-                # after the colon. Cut those details off, so that duplicate warnings can be merged.
+                # Writing each file can produce the same warning about lost data, with different details after the
+                # colon. Remove the details, so that these warnings can be merged into one.
                 messages = [message.partition(": ")[0] for message in messages]
             losses += messages
         for target, temporary_path in temporary_paths.items():
@@ -144,7 +144,7 @@ def _split_by_key(history: History, target: str) -> dict[str, History]:
     histories: dict[str, History] = {}
     for key, operations in operations_by_key.items():
         key_text = key if isinstance(key, str) else format_frozen_value(key)
-        # The keys 7 and "7" would get the same file name, so the string keeps its quotes.
+        # The keys 7 and "7" would get the same file name. Add quotes to the string key until its name is unique.
         while (path := _path_for_key(target, key_text)) in histories or (isinstance(key, str) and key_text in reserved):
             key_text = format_frozen_value(key_text)
         histories[path] = History(operations)

@@ -92,9 +92,8 @@ class _EdnParser:
             return token[1:-1]
         if first == "#":
             if token.startswith("##"):
-                # Keep ##NaN and ##Inf as strings. The checker compares values for equality, and a float NaN does not
-                # equal itself, so a read of it would never match its write. None would be wrong too, because it stands
-                # for nil.
+                # Keep ##NaN and ##Inf as strings. A float NaN does not equal itself, so the checker could never match a
+                # read of NaN with its write. They cannot become None either, because None stands for nil.
                 return token
             return self.parse_next_form(token)
         if token in _CONSTANTS:
@@ -110,7 +109,10 @@ class _EdnParser:
         return token
 
     def parse_next_form(self, previous_token: str) -> Any:
-        """Parses the form after a tag or a `#_`. Discards can be nested: `#_ #_ a b` skips both `a` and `b`."""
+        """Parses the value that follows a tag or EDN's discard marker `#_`.
+
+        Discard markers can be nested: `#_ #_ a b` skips both `a` and `b`.
+        """
         while (token := self.next_token()) == _DISCARD:
             self.parse_next_form(token)
         if token is None:
@@ -172,9 +174,9 @@ class _EdnParser:
 
 
 def parse_top_level_values(text: str) -> Iterator[tuple[int, Any]]:
-    """Yields each top-level value with its first line number. For a top-level list or vector, yields the items.
+    """Yields each top-level EDN value together with the number of the line on which it starts.
 
-    Keywords are returned as strings that start with a colon.
+    If the text is a list or vector, its items are yielded instead. Keywords become strings that start with a colon.
 
     Raises `EdnError` if the text is not valid EDN.
     """

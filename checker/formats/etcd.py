@@ -34,9 +34,10 @@ _RESPONSE_FIELDS = ("Error", "Persisted", "Revision", "ClientError", "member-id"
 
 
 def load(*sources: Source) -> History:
-    """Merges the requests and watches of all clients into a history. Raises `HistoryError` for a malformed record.
+    """Merges the requests and watches of all etcd clients into one history.
 
-    Times are in nanoseconds, and intervals are closed. An operation with an error is indeterminate (`info`).
+    Times are in nanoseconds. Two operations overlap if one ends exactly when the other begins. An operation with an
+    error is indeterminate (`info`). Raises `HistoryError` for a malformed record.
     """
     operations: list[Op] = []
     for source in sources:

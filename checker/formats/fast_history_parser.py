@@ -95,11 +95,11 @@ class FastHistoryBuilder:
         self._row_count = 0
         self._next_position = 0
         self._last_index = -1
-        self._open_rows: dict[int, int] = {}  # The row of each process's pending operation.
+        self._open_rows: dict[int, int] = {}  # Maps each process to the row number of its pending operation.
         self._skipped = IgnoredTally()
-        # True if a failed or indeterminate operation was invoked with one value, but completed with a different value
-        # that is a list. This matters if the history writes its values as [key value] pairs. This parser does not split
-        # the pairs in such completions, so it then hands the history over to the slower parser.
+        # True if some "fail" or "info" event has a list as its value, and that list differs from the invocation's
+        # value. This parser cannot split such a list into [key value]. So if the history turns out to use [key value]
+        # pairs, it must be read by the slower, general parser.
         self._has_differing_list_value = False
 
     def add_events(self, events: Sequence[FastEvent], lines: Iterable[int]) -> None:
@@ -222,7 +222,7 @@ class FastHistoryBuilder:
         return keys is not None and self._builder.values.intern(key) == keys[row]
 
     def _set_optional_column_value(self, name: str, row: int, value: Any) -> None:
-        """Stores a value in one of `_LAZY_COLUMNS`, and allocates the column if this is its first value."""
+        """Stores a value in an optional column (see `_LAZY_COLUMNS`), and creates the column on first use."""
         column = self._builder.columns.get(name)
         if column is None:
             column = self._builder.columns[name] = _make_zero_column(len(self._builder.columns["type"]))
@@ -258,9 +258,9 @@ def _make_zero_column(length: int) -> array[int]:
 
 
 def _has_keyed_transactions(columns: Columns) -> bool:
-    """Checks whether transactions are wrapped as [key transaction], as by `jepsen.independent`.
+    """Checks whether the transactions have the form [key transaction], which `jepsen.independent` produces.
 
-    Only the first value that is a pair is tested. See `unwrap_jepsen_independent_transaction`.
+    Only the first two-element value in the history is tested. See `unwrap_jepsen_independent_transaction`.
     """
     first_items, _ = columns.values.element_codes()
     pair_codes = columns.value[first_items[columns.value] >= 0]

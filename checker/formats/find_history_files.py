@@ -62,8 +62,8 @@ def list_unread_files(path: Path, files_read: list[Path]) -> list[Ignored]:
             if entry.is_dir():
                 name += "/"
             other_entries.append(Ignored(IgnoredKind.FILE, name))
-    # When reporting the files that were not read, list those in the `client-*` folders first. Such a file may hold
-    # responses that the check has missed, so the user most needs to know about it.
+    # List the unread files in the `client-*` folders first. They matter most to the user, because they may contain
+    # responses that were not checked.
     return [*(_summarize_client_files(files) for files in client_files_by_name.values()), *other_entries]
 
 

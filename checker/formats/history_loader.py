@@ -316,7 +316,7 @@ def read_history_with_general_parser(
 
 
 def _has_integer_update_result(event: Mapping[str, Any]) -> bool:
-    """Returns whether the event is not a read and has an integer result field, as in `"result": 200`."""
+    """Returns whether the event belongs to an update and has an integer result field, as in `"result": 200`."""
     is_update = event.get("f") not in ("read", "get")
     return is_update and any(
         type(value) is int and infer_column_roles.is_result_column_name(name) for name, value in event.items()

@@ -55,7 +55,7 @@ def raise_if_over_memory_budget(size_bytes: int) -> None:
 
 
 def iter_with_budget_checks(items: Iterable[_Item]) -> Iterator[_Item]:
-    """Yields the items and checks the budget after every `ITEMS_PER_BUDGET_CHECK` of them."""
+    """Yields the items, and checks the time and memory limits once every `ITEMS_PER_BUDGET_CHECK` items."""
     for count, item in enumerate(items, 1):
         if count % ITEMS_PER_BUDGET_CHECK == 0:
             raise_if_read_budget_exhausted()

@@ -69,7 +69,7 @@ def read_edn_fast(source: Source) -> History:
     """
     pairing = FastHistoryBuilder()
     has_started = False
-    closing_bracket = None  # This variable is set if the first line opens a vector or list.
+    closing_bracket = None  # Becomes "]" or ")" if the first line opens a vector or list.
     is_closed = False
     first_line_number = 1
     for block in source.blocks():
@@ -152,7 +152,7 @@ def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
 
 @lru_cache(1 << 14)
 def _symbols_to_json(text: str) -> str:
-    """Translates a match of `_SYMBOLS` to JSON. For example, `, :type :ok` becomes `,"type":"ok"`."""
+    """Translates a run of EDN keywords and symbols to JSON. For example, `, :type :ok` becomes `,"type":"ok"`."""
     symbols = text.strip("{, ").split(" ")
     if text[0] not in "{,":
         # A field name always comes after a brace or a comma, as in `{:f :read, :value nil}`. `text` starts with neither
@@ -385,9 +385,9 @@ def write_jepsen_log(history: History, file: BinaryIO) -> list[str]:
     register = Register()
     if not register.functions.issuperset(history.functions()):
         return _write_event_lines(history, file, "jepsen-log", prefix)
-    # Leave out failed operations, because Porcupine's tests would treat them as still pending. The exception is a
-    # failed cas, which those tests read as "the comparison failed". Keep a failed cas if its error confirms a mismatch
-    # by reporting the value that it found.
+    # Leave out failed operations, because Porcupine's tests would treat them as still pending. A failed cas is
+    # different: those tests take it to mean that the register held another value. So keep a failed cas if its error
+    # reports that other value.
     filtered_history = History(op for op in history if op.type != FAIL or register.observes(op))
     losses = _write_event_lines(filtered_history, file, "jepsen-log", prefix)
     omitted_count = len(history) - len(filtered_history)

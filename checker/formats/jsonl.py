@@ -101,10 +101,10 @@ def _decode_lines(block: bytes) -> Sequence[FastEvent]:
 
 
 def convert_to_fast_reader_event(fields: dict[str, Any]) -> FastEvent:
-    """Converts an event that may have extra fields.
+    """Converts a decoded JSON object, which may have non-standard fields, to a `FastEvent`.
 
-    Raises `ValueError` if a field has an unusual type, and `FastPathError` if an extra field may be an alias of a
-    standard field.
+    Raises `ValueError` if a field has an unusual type. Raises `FastPathError` if a non-standard field may be another
+    name for a standard one, such as `register` for `key`.
     """
     event = msgspec.convert({name: fields[name] for name in EVENT_FIELDS.intersection(fields)}, FastEvent)
     event.extra = extract_extra_fields(fields)
@@ -114,7 +114,7 @@ def convert_to_fast_reader_event(fields: dict[str, Any]) -> FastEvent:
 
 
 def write_json_lines(history: History, file: BinaryIO) -> list[str]:
-    """Writes JSON lines, which lose no information. Raises `HistoryError` for a value that JSON cannot represent."""
+    """Writes the history losslessly as JSON lines. Raises `HistoryError` for a value that JSON cannot represent."""
     encoder = msgspec.json.Encoder()
     for event in iter_events(history):
         require_json_representable(event)
@@ -123,9 +123,9 @@ def write_json_lines(history: History, file: BinaryIO) -> list[str]:
 
 
 def read_json_array_events(text: str) -> NumberedEvents:
-    """Yields the events in a JSON array or in multi-line objects.
+    """Yields the events from a JSON array, or from a series of JSON objects that may span several lines.
 
-    Raises `HistoryError` if the text is not such JSON, and `TruncatedInputError` if it ends too early.
+    Raises `HistoryError` if the text is neither, and `TruncatedInputError` if it ends too early.
     """
     decoder = json.JSONDecoder(parse_constant=convert_nan_or_infinity_to_string)
     is_array = _OBJECT_START.match(text) is None

@@ -22,10 +22,10 @@ _REMOVE_FUNCTIONS = frozenset({"pop", "deq", "dequeue", "remove", "poll"})
 
 
 def read_limo_events(text: str) -> NumberedEvents:
-    """Yields the events in a log. The number in brackets becomes the process.
+    """Yields the events in a LiMo log, which has lines such as `[3] call push(5)`.
 
-    The result "empty", from a remove that found no element, becomes None. If the call of a remove already names the
-    element, as in `call pop(5)`, that element is the result.
+    The number in brackets becomes the process ID. A pop or dequeue that returned "empty" gets the result None. If its
+    call line names an element, as in `call pop(5)`, that element becomes the result.
 
     Raises `HistoryError` at a line that is neither a call nor a return.
     """

@@ -96,9 +96,9 @@ def _get_extra_field(op: Op, name: str) -> Any:
 
 
 def _apply_status_field(history: History, name: str) -> History:
-    # A missing HTTP status can mean that no response arrived. For example, if some puts have status 200, then a put
-    # with neither a status nor a result is treated as indeterminate. This applies only to the kinds of operation that
-    # have a success status somewhere in the history.
+    # Find the kinds of operation that got a successful HTTP status at least once. For these, a missing status can mean
+    # that no response arrived. For example, if some puts have status 200, then a put with neither a status nor a result
+    # is treated as indeterminate.
     functions_with_status = {
         op.f for op in history if http_status_to_outcome(parse_http_status_code(_get_extra_field(op, name))) == OK
     }
@@ -153,7 +153,8 @@ def _apply_status_to_operation(op: Op, name: str) -> Op:
         return msgspec.structs.replace(op, result=False, error=None)
     if op.error is None:
         op = msgspec.structs.replace(op, error=value)
-    elif code in REFUSALS:  # Keep the status too: the error text may not show that the request was refused.
+    # Store the HTTP status as well, because the error text alone may not show that the server refused the request.
+    elif code in REFUSALS:
         op = msgspec.structs.replace(op, result_fields={**(op.result_fields or {}), "status": code})
     if op.type == OK:
         return _with_outcome(op, outcome)

@@ -110,8 +110,8 @@ def _iter_rows(frame: Any) -> Iterator[tuple[int, dict[Any, Any]]]:
 def _row_to_event(row: dict[str, Any], line: int) -> dict[str, Any]:
     """Converts a data frame row to an event, and decodes the JSON text in its `value` and `error` cells.
 
-    The `key` cell is used as it is. If the keys were saved as text, the key 7 can no longer be told from the key "7".
-    That is harmless for Splitbrain's own histories, which never have both.
+    The `key` cell is not decoded. So if the keys were saved as text, the keys 7 and "7" become the same key. That is
+    harmless for Splitbrain's own histories, which never have both.
     """
     event = {name: cell for name, cell in row.items() if name in EVENT_FIELDS and cell is not None}
     event = {name: cell for name, cell in event.items() if cell != "" or name in {"f", "key"}}
@@ -129,7 +129,7 @@ def _row_to_event(row: dict[str, Any], line: int) -> dict[str, Any]:
 
 
 def _collect_extra_cells(row: dict[Any, Any], known: Collection[str]) -> dict[str, Any]:
-    """Returns the non-empty cells outside the `known` columns. Cells that are neither numbers nor text become text."""
+    """Returns the row's non-empty cells that are not in the `known` columns, each as a number or a string."""
     extra = {}
     for name, cell in row.items():
         if name not in known and normalize_cell(cell):

@@ -306,7 +306,7 @@ def _parse_call(f: str, arguments: list[Any], key: Any) -> Op:
 def _with_tuple_response(op: Op, response: list[Any], description: str) -> Op:
     """Returns a copy of `op` with the outcome and result taken from a response such as (value, version, "OK").
 
-    Key-value servers with versions send such responses. Raises `HistoryError` for any other tuple.
+    Versioned key-value stores respond in this form. Raises `HistoryError` for any other tuple.
     """
     match op.f, op.value, response:
         case "put", [value, version], [str(status)] if status in _VERSIONED_OUTCOMES and str(version).isdecimal():

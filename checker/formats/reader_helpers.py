@@ -58,7 +58,10 @@ def iter_numbered_lines(text: str) -> Iterator[tuple[int, str, bool]]:
 
 
 def strip_edn_keyword_colons(raw_event: Mapping[Any, Any]) -> dict[str, Any]:
-    """Removes the colon from EDN keywords that are field names or identifiers. Keywords in values keep their colon."""
+    """Removes the leading colon from an EDN event's field names, and from fields such as `type` and `f`.
+
+    Keywords inside the event's value keep their colon.
+    """
     event = {str(name).removeprefix(":"): value for name, value in raw_event.items()}
     for name in _KEYWORD_FIELDS:
         if isinstance(event.get(name), str):

@@ -51,7 +51,7 @@ def iter_events(history: History, *, echo: bool = False) -> Iterator[dict[str, A
                     "such a history could not be read back",
                     op.line,
                 )
-            # A process that invokes a new operation has abandoned its previous one.
+            # The process is starting a new operation, so first end its previous one with an `info` event.
             yield _build_completion_event(previous, echo=echo)
         latest_row[op.process] = row
         pending[row] = op
@@ -96,11 +96,11 @@ def _rows_with_info_event(columns: Columns) -> Integers:
 
 
 def _info_event_positions(columns: Columns, rows: Integers) -> Integers:
-    """Returns a position in the event order for each `info` event, because the history does not store one.
+    """Chooses where each `info` event goes in the output, because the history does not store its position.
 
-    Any position after the operation's invocation is correct. Gaps in the event numbers are filled first. For example,
-    if the other events are numbered 0, 1 and 3, then an `info` event probably was number 2. Any remaining `info` events
-    go at the end.
+    Any position after the operation's invocation is correct, but unused event numbers are preferred. For example, if
+    the other events are numbered 0, 1 and 3, then an `info` event probably was number 2. Any remaining `info` events go
+    at the end.
     """
     used = np.concatenate([columns.invoked, columns.returned[columns.returned < NEVER]])
     end = int(used.max(initial=-1)) + 1

@@ -31,18 +31,19 @@ class MeaningChoice(NamedTuple):
 
 
 class Interpretation(NamedTuple):
-    """One way to read a history with ambiguous results: the assumptions, and the history and model to check under them.
+    """One set of assumptions about what the ambiguous results in a history mean.
 
     For example, if a cas returned false, that may mean "the comparison failed" or just "not applied, for any reason".
+    The object also holds the history and the model, both adapted to these assumptions.
     """
 
     history: History
     model: Model
     choices: Sequence[MeaningChoice] = ()
     ignored: Sequence[Ignored] = ()
-    # True for a lenient interpretation that checks less, such as "a cas may fail for any reason". If the history is
-    # valid only under a lenient interpretation, the user has to choose. Accepting it could hide a violation, and
-    # rejecting it could blame a correct store.
+    # True if this interpretation is lenient, such as "a cas may fail for any reason". If only a lenient interpretation
+    # makes the history valid, the checker asks the user whether it is the right one. Silently accepting it could hide a
+    # violation, and rejecting it could blame a correct store.
     is_fallback: bool = False
     # A simpler version of this history and model, for the fast algorithms. It leaves out details such as version
     # numbers and the results of updates. If the simpler history is invalid, so is the full history. If the simpler
@@ -51,7 +52,7 @@ class Interpretation(NamedTuple):
 
 
 def summarize_unchecked_results(name: str, operations: Iterable[Op]) -> list[Ignored]:
-    """Builds the note in the verdict that tells the user that the results of these operations were not checked.
+    """Builds a note for the verdict, saying that the results of these operations were not checked.
 
     Returns a list with that one note, or an empty list if there are no operations.
     """

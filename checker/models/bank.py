@@ -116,7 +116,7 @@ class Bank(Model):
         return _sum_read_balances(first), "the first read had"
 
     def _find_balance_error(self, balances: Mapping[Any, Any]) -> str | None:
-        """Checks the individual balances of a read for nil, for unknown accounts and for negative amounts."""
+        """Returns an error message if a read shows a nil balance, an unknown account or a forbidden overdraft."""
         nil_accounts = [_account_name(account) for account, balance in balances.items() if balance is None]
         if nil_accounts:
             return f"names no balance of account {min(nil_accounts)}"
@@ -179,7 +179,7 @@ class Bank(Model):
         for account, change, lowest_change in state.accounts:
             if account not in balances:
                 return None
-            # If overdrafts are forbidden, the balance was at least 0 even at its lowest point. For example, an account
+            # If overdrafts are forbidden, reject a balance that implies an earlier overdraft. For example, an account
             # that sent 5 and then received 8 must now hold at least 8.
             if not self.negative_balances and balances[account] < change - lowest_change:
                 return None

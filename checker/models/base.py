@@ -42,7 +42,7 @@ class Start(enum.Enum):
 
 
 class Effect(NamedTuple):
-    """Describes an operation by the state that it needs to find, and the state that it leaves behind.
+    """Describes an operation by the state that it requires and the state that it produces.
 
     `NOTHING` means "any state" in `requires`, and "no change" in `produces`. For example:
 
@@ -50,8 +50,8 @@ class Effect(NamedTuple):
     - A read of v is (v, NOTHING).
     - A write of v is (NOTHING, v).
 
-    The code says that such operations are in *assignment form*. An increment is not, because it has no fixed pair of
-    states.
+    An operation that can be described this way is said to be in *assignment form*. An increment cannot, because it has
+    no fixed pair of states.
     """
 
     requires: Any
@@ -71,7 +71,7 @@ class Assignment(NamedTuple):
     matters: Flags
     # The number that encodes the initial state.
     initial: int
-    # How many different state numbers there are.
+    # The number of distinct encoded states.
     states: int
 
 
@@ -110,7 +110,7 @@ class Model:
     init: State = None
 
     def step(self, state: State, op: Op) -> State | None:
-        """Returns the state after the operation, or None if a machine in this state cannot give this response."""
+        """Returns the state after the operation, or None if the operation's result is illegal in `state`."""
         raise NotImplementedError
 
     def partition(self, op: Op) -> Hashable:
@@ -203,7 +203,10 @@ class Model:
         return None
 
     def suits(self, history: History) -> bool:
-        """Returns whether the history's responses look typical for this model. Only used if the user names no model."""
+        """Returns whether the history's responses look typical of this model.
+
+        The checker uses this only to guess a model when the user has not named one.
+        """
         return True
 
     def remarks(self, history: History) -> list[str]:
@@ -313,11 +316,10 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
 
 
 def can_use_fast_path_method(model: type[Model], method_name: str, dependencies: set[str]) -> bool:
-    """Returns whether the model implements the optional fast method `method_name`, and that method is safe to use.
+    """Returns whether the model has the optimized method `method_name`, and that method is safe to use.
 
-    A fast method duplicates the logic of the slower methods named in `dependencies`. Suppose that a subclass overrides
-    a slower method, such as `step`, but inherits the fast method. The two may now disagree, so the fast method is not
-    safe to use.
+    An optimized method duplicates the logic of the ordinary methods named in `dependencies`. It is unsafe if a subclass
+    inherits it but overrides one of those methods, such as `step`, because the two may then disagree.
     """
     for cls in model.__mro__:
         if method_name in vars(cls):
@@ -328,7 +330,7 @@ def can_use_fast_path_method(model: type[Model], method_name: str, dependencies:
 
 
 def is_integer(value: Any) -> bool:
-    """Returns whether the value is an int. Unlike Python, this does not count True and False."""
+    """Returns whether the value is an int and not a bool."""
     return isinstance(value, int) and not isinstance(value, bool)
 
 

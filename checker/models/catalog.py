@@ -147,7 +147,10 @@ _SAMPLE_SIZE = 1000
 
 
 def find_models_supporting_functions(functions: Collection[str]) -> list[str]:
-    """Returns the names of the most suitable models that support all of these functions, such as read and write."""
+    """Returns the names of the built-in models that support all of these functions, such as read and write.
+
+    If several do, only the closest matches are returned. For example, exact function names are preferred to aliases.
+    """
     # Skip the `Versioned` model: it is recognized by version fields in the history, not by function names.
     models = {name: model for name, model in MODELS.items() if model is not Versioned}
     if "watch" not in functions:
@@ -192,7 +195,7 @@ def infer_model_name(history: History) -> str:
         if _accepts_history(name, history) and make_model(name).suits(history):
             return name
     if len(suitable) == 1:
-        # Only one model looks right for this history, but that model finds some operation malformed. Choose it anyway,
+        # Only one model matches the history's responses, but it rejects some operation as malformed. Choose it anyway,
         # so that the user gets an error that names the malformed operation.
         return suitable[0]
     raise ModelError(
@@ -214,10 +217,10 @@ def _advice_for_unknown_functions(functions: Collection[str]) -> str:
 
 
 def list_other_models_fitting_history(name: str, history: History) -> list[str]:
-    """Returns other models that could also fit the history, besides the inferred model `name`.
+    """Returns the models that the user might have meant instead of the guessed model `name`.
 
-    For example, a history that looks like a mutex may come from a reentrant lock. An alternative is listed if the
-    responses look typical for it, or if it is among the best matches for the history's function names.
+    For example, a history that looks like a mutex may come from a reentrant lock. An alternative model is listed if the
+    history's responses are typical of it, or if it closely matches the history's function names.
     """
     if name == Versioned.name and is_version_field_possibly_metadata(history):
         return [other for other in _UNVERSIONED_MODELS if _accepts_history(other, history)]

@@ -40,9 +40,9 @@ also see all rows that were acknowledged before that row's write began.
         If row A was acknowledged before the write of row B began, a read that sees B must also see A.
         """
         writes = [op for op in operations if op.f == "write" and op.type != FAIL]
-        # Find the first write of each row. A read that sees row B must also see all rows acknowledged before B's write
-        # began. If B was written several times, we don't know which write the read saw. Assuming the first one demands
-        # the least of the read, so it cannot cause a false alarm.
+        # Find the first write of each row. A read that sees row B must also see all rows that were acknowledged before
+        # B's write began. If B was written several times, we don't know which write the read saw. Assume the first,
+        # because the read then has to see the fewest other rows. This cannot cause a false violation.
         first_writes: dict[Hashable, Op] = {}
         for op in writes:
             first_writes.setdefault(freeze(op.value), op)
@@ -223,7 +223,7 @@ def _to_micro_operations(
 
 
 def _get_number_before_inc(op: Op, returned_number: int) -> int:
-    """Returns the number that the operation read: the result of a read, or the result of an increment minus 1."""
+    """Returns the key's value before the operation. For an increment, that is the returned number minus 1."""
     if op.f == "txn":
         return returned_number - 1
     return returned_number

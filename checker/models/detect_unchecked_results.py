@@ -1,4 +1,4 @@
-"""Finds the operation results and errors that a user-defined model ignores, so that the user can be told."""
+"""Finds the operation results and errors that a user-defined model ignores, so that the verdict can list them."""
 
 from __future__ import annotations
 
@@ -36,7 +36,8 @@ def describe_results_that_model_ignores(history: History, model: Model, meter: B
 def _has_result(op: Op) -> bool:
     """Returns whether the operation's result is worth checking.
 
-    Null, a copy of the argument and a word like "OK" are not, because they say nothing about the state.
+    A result is not worth checking if it says nothing about the state: null, a copy of the argument, or a word like
+    "OK".
     """
     if op.type != OK or op.result is None or freeze(op.result) == freeze(op.value):
         return False

@@ -236,8 +236,8 @@ class _NarrowedEtcd(EtcdModel):
         if op.f == RANGE:
             self._record_range(op.value, op.result)
         elif has_put or any(result.get("Deleted") for result in results):
-            # This transaction changed something, so it created the revision in its response. Record that revision, so
-            # that the search does not try to assign it to an indeterminate operation.
+            # This transaction changed the store, so its response reports a revision that the transaction itself
+            # created. Record that revision, so that the search does not try to assign it to an indeterminate operation.
             self._acknowledged_revisions.add(op.result.get("Revision") or 0)
         for step, result in zip(steps, results, strict=False):
             self._record_range(step.get("Range") or {}, result)
@@ -284,7 +284,10 @@ def _is_condition_met(keys: Mapping[str, EtcdEntry], condition: Mapping[str, Any
 
 
 def _read_range(keys: Mapping[str, EtcdEntry], request: Mapping[str, Any]) -> dict[str, Any]:
-    """Reads the keys in [Start, End). Without an end it reads one key, and a zero byte as the end means no bound."""
+    """Executes an etcd range request, which reads the keys from `Start` up to but not including `End`.
+
+    If `End` is empty, only the key `Start` is read. If `End` is a zero byte, the range has no upper bound.
+    """
     start = request.get("Start") or ""
     end = request.get("End") or ""
     matches = []
@@ -329,7 +332,7 @@ def _apply_compaction(state: EtcdState, revision: int) -> tuple[EtcdState, dict[
 
 
 def _is_same_response(f: str, expected: Mapping[str, Any], recorded: Mapping[str, Any]) -> bool:
-    """Compares the model's response with the recorded one. A revision that was not recorded matches any."""
+    """Compares the model's response with the recorded one. The revision is compared only if it was recorded."""
     if (expected.get("ClientError") or "") != (recorded.get("ClientError") or ""):
         return False
     if f == COMPACT:
@@ -350,7 +353,7 @@ def _is_same_response(f: str, expected: Mapping[str, Any], recorded: Mapping[str
 
 
 def _is_same_result(expected: Mapping[str, Any], recorded: Mapping[str, Any]) -> bool:
-    """Compares the key-value pairs and the count of a range, or the number of keys that a delete removed."""
+    """Checks whether two etcd results agree: in their key-value pairs, their count and their number of deleted keys."""
     expected_kvs = expected.get("KVs") or ()
     recorded_kvs = recorded.get("KVs") or ()
     return (
@@ -361,7 +364,7 @@ def _is_same_result(expected: Mapping[str, Any], recorded: Mapping[str, Any]) ->
 
 
 def _is_same_key_value_pair(expected: Mapping[str, Any], recorded: Mapping[str, Any]) -> bool:
-    """Compares two key-value pairs. A revision or version that was not recorded matches any."""
+    """Compares two key-value pairs. The revision and the version are compared only if they were recorded."""
     return (
         expected["Key"] == recorded["Key"]
         and hash_value_if_long(expected["Value"]) == hash_value_if_long(recorded.get("Value"))
@@ -432,7 +435,7 @@ def _to_register_read(op: Op, request: Mapping[str, Any], response: Mapping[str,
 
 
 def _to_register_value(recorded: Mapping[str, Any]) -> Any:
-    """Returns the value from one of etcd's test records. A long value is recorded only as a hash, which is returned."""
+    """Returns a value that etcd's tests recorded, or {"Hash": ...} if they recorded only the hash of a long value."""
     if recorded.get("Hash"):
         return {"Hash": recorded["Hash"]}
     return recorded.get("Value", "")

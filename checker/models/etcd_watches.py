@@ -63,8 +63,8 @@ class RecordedResponse(msgspec.Struct, rename="pascal"):
     time: int = 0
 
     def __post_init__(self) -> None:
-        # A missing `Time` field would count as time 0. The watch events in this response would then seem to arrive
-        # before the writes that caused them.
+        # Require a `Time`. Without one, the time would default to 0, and the watch events in this response would seem
+        # to arrive before the writes that caused them.
         if self.events and not self.time:
             raise ValueError("a response with events needs a `Time`")
 
@@ -77,7 +77,7 @@ class RecordedWatch(msgspec.Struct, rename="pascal"):
 
 
 def parse_watch(op: Op) -> RecordedWatch:
-    """Raises `msgspec.ValidationError` if the operation is malformed."""
+    """Converts a watch operation to a `RecordedWatch`. Raises `msgspec.ValidationError` if it is malformed."""
     return msgspec.convert({"Request": op.value, **(op.result or {})}, RecordedWatch)
 
 
@@ -112,9 +112,10 @@ def _name_watch(watch: RecordedWatch) -> str:
 
 
 def _list_updates(op: Op) -> Iterator[KeyUpdate]:
-    """Yields the changes that an etcd transaction made.
+    """Yields the changes that an etcd transaction made or may have made.
 
-    If its outcome is unknown, either its "success" or its "failure" operations may have run, so both are included.
+    If the transaction's outcome is unknown, either its "success" or its "failure" branch may have run, so both are
+    included.
     """
     response: Mapping[str, Any] = op.result or {}
     branches = ["OperationsOnSuccess", "OperationsOnFailure"]
@@ -158,7 +159,7 @@ def _find_wrong_previous_values(op: Op, watch: RecordedWatch) -> Iterator[WatchA
 def _find_contradicting_field(event: RecordedEvent, last_change: KeyChange) -> str | None:
     if event.type == "put-operation" and event.is_create != (last_change.value is None):
         return "IsCreate"
-    previous = event.prev_value  # etcd leaves it out if it was compacted.
+    previous = event.prev_value  # etcd omits the previous value if that revision was compacted.
     if previous is None:
         return None
     if (hash_value_if_long(previous.value), previous.mod_revision) != (last_change.value, last_change.revision):

@@ -46,11 +46,13 @@ def split_keys_from_values(history: History) -> History:
 
 
 def _are_pairs_plain_values(lookups: Sequence[Op], updates: Sequence[Op]) -> bool:
-    """Returns whether a written list such as ["x", 5] is itself the stored value, and not the key "x" with the value 5.
+    """Returns True if write(["x", 5]) stores the whole list in this history, rather than storing 5 under the key "x".
 
-    For example, suppose that read("y") returns ["x", 5]. If the list were a key and a value, it would start with "y".
-    So one such read suggests that the store holds whole lists. To confirm that, every non-null result must equal a
-    whole list that was written.
+    Two conditions must hold:
+
+    - Some read returned a list that does not start with the key that was read. For example, read("y") returned ["x",
+      5].
+    - Every non-null result of a read equals a whole list that was written.
     """
     written = {freeze(op.value) for op in updates}
     responses: set[tuple[Hashable, Any]] = {

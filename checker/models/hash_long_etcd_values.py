@@ -1,4 +1,4 @@
-"""Makes the values in etcd's robustness reports comparable, although some are recorded only as a hash."""
+"""Hashes long values, so that they can be compared with the hashes that etcd's robustness tests record."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Warns about histories that test little, or in which values or keys differ only in their type."""
+"""Warns if a history has poor test coverage, or has values or keys that differ only in type, such as 1 and "1"."""
 
 from __future__ import annotations
 
@@ -95,7 +95,10 @@ def _collect_nested_scalars(values: Iterator[Any]) -> set[Hashable]:
 
 
 def _coverage_warnings(history: History, model: Model) -> list[str]:
-    """Warns if no operation, no read or no update succeeded: a valid verdict then says little about the store."""
+    """Warns if none of the operations, none of the reads, or none of the updates succeeded.
+
+    A "valid" verdict on such a history says little about the store.
+    """
     if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
         succeeded = {columns.names[f] for f in np.unique(columns.f[columns.type == OK_CODE]).tolist()}

@@ -27,7 +27,10 @@ def parse_http_status_code(content: Any) -> int | None:
 
 
 def http_status_to_outcome(code: int | None) -> str:
-    """Returns ok, fail or info. After a timeout, a redirect or a server error, the request may have taken effect."""
+    """Converts an HTTP status to an operation's outcome: ok, fail or info.
+
+    A timeout, a redirect or a server error gives info, because the request may have taken effect.
+    """
     if code is None or code in _TIMEOUTS:
         return INFO
     if 200 <= code < 300:

@@ -163,9 +163,10 @@ def _index_by_name(options: Sequence[Meaning]) -> dict[str, Meaning]:
 
 
 def _is_conditional_update(options: Sequence[Meaning]) -> bool:
-    """Returns whether an update is conditional, like a cas, given the possible interpretations of its result.
+    """Returns whether an update is conditional, like a cas.
 
-    It is conditional if one interpretation is "false means that the condition did not hold".
+    `options` lists what the update's result could mean. The update is conditional if one option is "false means that
+    the condition did not hold".
     """
     return any(meaning.name == _STRICT.name for meaning in options)
 
@@ -244,8 +245,8 @@ def list_result_interpretations(raw_history: History, history: History, model: M
     if not functions:
         return [Interpretation(history, model, ignored=ignored)]
     samples, fitting = _select_meanings_per_function(history, model, functions)
-    # For some functions, no meaning fits all the results, so the results will be ignored. But a call that returned
-    # false or "busy" was clearly refused. Mark each such call as failed, so that it does not count as a success.
+    # If the checker cannot work out what the results of some kind of update mean, it ignores them. But a call that
+    # returned false or "busy" was clearly refused. Mark those calls as failed, so that they do not count as successes.
     unfitting = (samples[f] for f, options in fitting.items() if options == [_IGNORED] and f not in model.meanings)
     refusals = {op.invoked: FAIL for sample in unfitting for op in _find_evident_refusals(sample)}
     if refusals:
@@ -337,9 +338,10 @@ def _is_refusal(op: Op) -> bool:
 
 
 def _is_fallback_meaning(meaning: Meaning, options: Sequence[Meaning]) -> bool:
-    """Returns whether `meaning`, an assumption about what an update returns, should be tried only as a last resort.
+    """Returns whether an assumption about an update's result (`meaning`) should be tried only as a last resort.
 
-    That is the case if it is marked as lenient (it checks less), and `options` offers a stricter assumption.
+    This is true if the assumption is lenient, such as "a cas may fail for any reason", and `options` has a stricter
+    one.
     """
     return meaning.is_fallback and not all(option.is_fallback for option in options)
 
@@ -405,11 +407,11 @@ def _build_interpretation(
     """
     choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
-    # A call may be recorded as `ok` although its result, such as false, shows that it failed or may have failed. The
-    # two dicts below map such a call (by its invocation position) to its real type, `fail` or `info`.
+    # These two dicts correct the outcomes of calls that were recorded as `ok`, but whose result (such as false) shows
+    # that they failed or may have failed. Both map `Op.invoked` to `fail` or `info`.
     #
-    # `outcomes` holds all of these calls. `excused` holds only those that need no further check. For example, a cas
-    # that returned false is not in `excused` if the model must confirm that the comparison really failed.
+    # `outcomes` holds all such calls. `excused` leaves out those whose result the model must still check. For example,
+    # the model may have to confirm that a cas that returned false really found another value.
     excused: dict[int, str] = {}
     outcomes: dict[int, str] = {}
     checked_meanings: dict[str, Meaning] = {}
@@ -426,9 +428,9 @@ def _build_interpretation(
                 excused[op.invoked] = INFO
         if any(meaning.needs_check(op) and op.invoked not in excused for op in calls):
             checked_meanings[f] = meaning
-    # Build a simpler history for the fast algorithms. In it, a result such as false marks its update as failed, but no
-    # result is compared with the model's state. Different choices of meanings often give the same simpler history, so
-    # it is cached in `relaxations`.
+    # Build a simplified history for the fast algorithms. An update that returned a result such as false is just marked
+    # as failed, and the results of updates are not checked against the model's state. Different interpretations of the
+    # results often give the same simplified history, so it is cached in `relaxations`.
     signature = frozenset(outcomes.items())
     if signature not in relaxations:
         relaxations[signature] = Interpretation(_replace_operation_outcomes(history, outcomes), model)

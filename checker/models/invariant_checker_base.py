@@ -49,7 +49,10 @@ def list_successful_reads(operations: Sequence[Op]) -> list[Op]:
 
 
 def make_invalid_read_anomaly(kind: str, error: str, *operations: Op) -> KeyAnalysis:
-    """Reports the last of `operations` as an invalid read. `error` completes the sentence "The read by ... "."""
+    """Returns a `KeyAnalysis` that reports one invalid read, which must be the last of `operations`.
+
+    `error` is the end of the message. It follows a phrase such as "The read by process 1 at event 7".
+    """
     read = operations[-1]
     message = f"The read by process {read.process} {text_formatting.format_completion_time(read)} {error}"
     return KeyAnalysis([KeyAnomaly(kind, message, operations)])
@@ -68,9 +71,10 @@ class InvariantModel(BuiltInModel):
     def __init__(self, init: Any = None, name: str = "", *, linearizable: bool = False) -> None:
         super().__init__(init, name)
         self.linearizable = linearizable
-        # Two flags apply only to the check of invariants, so turn them off when checking linearizability:
-        # - `waits`: a history that is invalid so far may become valid when more events arrive.
-        # - `any_start`: any initial value is accepted.
+        # Turn off two flags if the model checks linearizability, because they apply only when it checks invariants:
+        #
+        # - `waits` means that a history that is invalid so far may become valid when more events arrive.
+        # - `any_start` means that any initial value is accepted.
         self.waits &= not linearizable
         self.any_start &= not linearizable
 

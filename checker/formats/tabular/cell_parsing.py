@@ -79,7 +79,10 @@ def parse_cell_value(cell: Any) -> Any:
 
 
 def parse_extra_column_cell(cell: Any) -> Any:
-    """Parses a cell of an extra column. An ambiguous cell stays text, because most models never look at it."""
+    """Parses a cell from a non-standard column of a table.
+
+    An ambiguous cell is kept as text instead of causing an error, because most models never look at these columns.
+    """
     try:
         value = parse_cell_value(cell)
     except CellError:
@@ -90,7 +93,10 @@ def parse_extra_column_cell(cell: Any) -> Any:
 
 
 def parse_scientific_notation(text: str) -> Decimal | None:
-    """Parses a number such as 1.5E+03, or returns None for other text. Raises `CellError` if digits were lost."""
+    """Parses a number such as 1.5E+03, or returns None for other text.
+
+    Raises `CellError` if it seems to be a large number that a spreadsheet has rounded.
+    """
     match = _SCIENTIFIC.fullmatch(text)
     if match is None:
         return None

@@ -29,7 +29,10 @@ _NO_HEADER_MESSAGE = (
 
 
 def detect_separator(text: str) -> str | None:
-    """Returns the separator that gives the header with the most columns, or None if none gives a header."""
+    """Guesses the CSV separator by trying each one and picking the one that yields the most header columns.
+
+    Returns None if no separator yields a recognizable header row.
+    """
     column_counts = {}
     for separator in _SEPARATORS:
         rows = _parse_rows(text[:HEAD_BYTES], separator, MAX_HEADER_SEARCH_ROWS)
@@ -40,7 +43,10 @@ def detect_separator(text: str) -> str | None:
 
 
 def _parse_rows(text: str, separator: str, max_rows: int | None = None) -> list[TableRow]:
-    """Splits CSV or a Markdown table into rows. With `max_rows`, the text is only a sample, so errors are ignored."""
+    """Splits CSV or a Markdown table into rows.
+
+    If `max_rows` is given, syntax errors are ignored, because the text may then be only the start of the file.
+    """
     is_strict = max_rows is None
     reader = csv.reader(io.StringIO(text, newline=""), delimiter=separator, skipinitialspace=True, strict=is_strict)
     rows = []

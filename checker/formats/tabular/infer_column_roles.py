@@ -1,6 +1,6 @@
-"""Works out from its name what a table column or an event field holds, such as the process, key or start time.
+"""Infers from the name of a table column or event field whether it holds the process, the key, a time, and so on.
 
-This is called the column's role. For example, a column named "client" has the role "process".
+What a column holds is called its role. For example, a column named "client" has the role "process".
 """
 
 from __future__ import annotations
@@ -69,10 +69,10 @@ class Column(NamedTuple):
 
 @lru_cache(1 << 10)
 def parse_column_name(name: Any) -> tuple[str | None, int | None]:
-    """Returns what a column holds, judging by its name, and the column's time unit in nanoseconds.
+    """Parses a column name into (what the column holds, its time unit in nanoseconds).
 
-    For example, "Start time (ms)" gives ("start", 1_000_000). An unknown name or a missing unit gives None in that
-    place.
+    For example, "Start time (ms)" gives ("start", 1_000_000). The first item is None if the name is not recognized, and
+    the second is None if the name has no unit.
     """
     text = unicodedata.normalize("NFKC", normalize_cell(name))
     unit_ns = None

@@ -87,10 +87,10 @@ _T = TypeVar("_T")
 
 
 def should_read_as_table_row(event: Mapping[str, Any]) -> bool:
-    """Returns whether a JSON or EDN object needs the table reader, because the event reader cannot handle it.
+    """Returns whether a JSON or EDN object must be parsed like a table row, because it is not an ordinary event.
 
-    There are two cases. The object describes a whole operation, including its start time. Or it has no field named
-    `type`, so the table reader must work out which field holds the event type.
+    This is true if the object has a start time, and so describes a whole operation. It is also true if the object has
+    no `type` field, because only the table parser can work out which field holds the event type.
     """
     if "type" not in event and is_header_row(list(event)):
         return True
@@ -98,7 +98,7 @@ def should_read_as_table_row(event: Mapping[str, Any]) -> bool:
 
 
 def rename_aliased_fields(event: dict[str, Any]) -> bool:
-    """Replaces aliases with standard field names in place, such as `register` with `key`. Returns whether it did."""
+    """Gives an event's fields their standard names, such as `key` for `register`. Returns True if any were renamed."""
     was_renamed = False
     present_names = tuple(name for name, value in event.items() if value is not None)
     for alias, standard_name in _find_aliases(present_names).items():
@@ -116,9 +116,9 @@ def rename_aliased_fields(event: dict[str, Any]) -> bool:
 
 @lru_cache(1 << 10)
 def _find_aliases(names: tuple[str, ...]) -> dict[str, str]:
-    """Returns a dict from an event's non-standard field names to the standard names that they stand for.
+    """Maps an event's non-standard field names to standard ones, such as `register` to `key`.
 
-    A name is left out if another field of the event could stand for the same standard name.
+    If two fields of the event could have the same standard name, neither is mapped.
     """
     names_by_role: dict[str | None, list[str]] = {}
     for name in names:
@@ -178,8 +178,8 @@ def reject_unrecognized_value_field(events: Sequence[Mapping[str, Any]]) -> None
         candidates = [event for event in events if event.get("f") == f and event.get("type") in {None, event_type}]
         if any("value" in event for event in candidates):
             continue
-        # These events have no `value` field, so look for an unknown field that may hold the value. Skip any field that
-        # also occurs in operations that do use `value`, because such a field must hold something else.
+        # These events have no `value` field, so the value may be in a field with an unrecognized name. Rule out the
+        # fields that also occur in operations that do have a `value`, because those must hold something else.
         other_functions = functions_with_values - {f}
         unrelated_names = set(chain.from_iterable(event for event in events if event.get("f") in other_functions))
         for name in chain.from_iterable(candidates):
@@ -329,8 +329,8 @@ class _TableReader:
             or not self._has_http_statuses(result)
         ):
             return False
-        # A table must record somewhere what its reads returned. Without a `value` column, the result column is the only
-        # place for that, unless the table has another column whose name is not recognized.
+        # If there is no `value` column, the result column normally holds the values that were read. It can hold HTTP
+        # statuses only if those values could be somewhere else, in a column with an unrecognized name.
         if value is None:
             codes = {parse_http_status_code(row.cells[result.position]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)
@@ -441,9 +441,10 @@ class _TableReader:
         return History.from_intervals(operations)
 
     def _determine_outcome(self, row: TableRow, status: str | None, end: int | None, result: Any, error: Any) -> str:
-        """Returns the row's outcome: ok, fail or info.
+        """Returns the outcome of the operation in this row: ok, fail or info.
 
-        Raises `HistoryError` if the table has no status column and the row looks like a failure.
+        Raises `HistoryError` if the row reports an error, but the table has no status column to say whether that means
+        "fail" or "info".
         """
         if status == OK and is_never_returned_sentinel(row.cells[self._columns["end"].position]):
             return INFO
@@ -468,16 +469,16 @@ class _TableReader:
         )
 
     def _is_result_in_value_column(self, f: str) -> bool:
-        """Returns whether the value column holds the results of function `f`, instead of its arguments.
+        """Returns whether the table's `value` column holds results rather than arguments for the operations named `f`.
 
-        The caller has checked that no row of `f` has anything in the result column.
+        Call this only if none of those operations has anything in the `result` column.
         """
         if self._has_result_column:
             return f in _QUERY_FUNCTIONS
         return f not in _UPDATE_FUNCTIONS
 
     def _extra_fields(self, row: TableRow) -> dict[str, Any] | None:
-        """Returns the row's non-empty cells in the extra columns, or None if there are none."""
+        """Returns the row's non-empty cells in the non-standard columns, or None if there are none."""
         extra = {}
         for column in self._extra_columns:
             cell = row.cells[column.position]
@@ -488,7 +489,7 @@ class _TableReader:
         return extra or None
 
     def _determine_process(self, process: Any, row_index: int) -> int | str:
-        """Validates a process cell. Without a process column, each operation gets a separate process."""
+        """Returns the validated process ID of a row. If the table has no process column, each row gets its own ID."""
         if "process" not in self._columns:
             return row_index
         if isinstance(process, int | str) and not isinstance(process, bool):

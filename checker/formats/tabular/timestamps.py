@@ -69,9 +69,9 @@ _MAX_COUNTER_STEP = 4
 
 
 class TimestampKind(StrEnum):
-    """The ways in which a time can be written. Two times can be compared only if they are written in the same way.
+    """The notation of a time, such as a number or a date. Only times in the same notation can be compared.
 
-    Error messages use the strings below to name each way.
+    The strings below appear in error messages.
     """
 
     NUMBER = "numbers"
@@ -97,7 +97,10 @@ class TimeUnit(NamedTuple):
     guessed_name: str | None = None
 
     def convert(self, number: Decimal) -> int:
-        """Converts a time to nanoseconds. Raises `CellError` if the other times are Unix timestamps and this is not."""
+        """Converts a time to nanoseconds.
+
+        Raises `CellError` if the history uses Unix timestamps, but this number is not a plausible one.
+        """
         unit_ns = self.nanoseconds or int(_EPOCH_UNITS_NS[bisect_right(_EPOCH_RANGE_BOUNDS, number)])
         if not unit_ns:
             raise CellError(f"the time {number} can't be compared with the others, which count from 1970")
@@ -130,9 +133,9 @@ def infer_time_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = Fals
     mean_interval = (numbers.max() - numbers.min()) / len(numbers)
     could_be_seconds = mean_interval < _MAX_PLAUSIBLE_INTERVAL_SECONDS
     too_fast_for_nanoseconds = mean_interval < _MIN_PLAUSIBLE_INTERVAL_NS
-    # Decide whether the times have fractions, which suggests that they are in seconds. A time such as 1.25 clearly has
-    # one. Times such as 1.0 and 2.0 may just be integers printed as floats. They count as fractional only if the gaps
-    # between events are plausible when read as seconds.
+    # Decide whether the times are fractional, which suggests that the unit is seconds. A time such as 1.25 clearly is.
+    # But 1.0 and 2.0 may just be integers printed as floats, so they count as fractional only if the gaps between
+    # events would be plausible in seconds.
     is_fractional = has_decimal_point and bool(could_be_seconds or np.any(numbers % 1))
 
     epoch_units = set(np.unique(_epoch_units_ns(numbers)).tolist())
@@ -227,7 +230,7 @@ def find_time_with_possible_thousands_separator(cells: Iterable[Any]) -> str | N
 
 
 def is_never_returned_sentinel(end_time: Any) -> bool:
-    """Recognizes the end times that recorders give an operation that never returned, such as Go's `math.MaxInt64`."""
+    """Returns whether an end time is a placeholder for "never returned", such as Go's `math.MaxInt64`."""
     if isinstance(end_time, str):
         if not _MAY_MEAN_NEVER.match(end_time):
             return False
@@ -237,8 +240,9 @@ def is_never_returned_sentinel(end_time: Any) -> bool:
             return False
     if not isinstance(end_time, int | float):
         return False
-    # Test clients write "never" as infinity or as their largest integer: 2**53 - 1 in JavaScript, and about 2**63 or
-    # 2**64 elsewhere. Accept numbers close to the last two, because floats and spreadsheets round them.
+    # If an operation never returned, test clients record its end time as infinity or as their largest integer. That is
+    # 2**53 - 1 in JavaScript, and about 2**63 or 2**64 elsewhere. Also accept numbers close to 2**63 and 2**64, because
+    # floats and spreadsheets round them.
     return end_time in {math.inf, 2**53 - 1} or any(
         0.999999 * limit < end_time < 1.000001 * limit for limit in (2**63, 2**64)
     )
@@ -317,7 +321,10 @@ class EventTimes:
     """
 
     def __init__(self, events: NumberedEvents, lookahead: int | None = LOOKAHEAD_EVENTS) -> None:
-        """Infers the time unit from the first `lookahead` events (None means all). Consumes the iterator `events`."""
+        """Infers the time unit from the first `lookahead` events, or from all events if `lookahead` is None.
+
+        This consumes the iterator `events`.
+        """
         raw_times = []
         timestamps = []
         # Errors are ignored here, because they are raised again with a line number when the history itself is read.
