@@ -1,4 +1,4 @@
-"""Loads a user-defined model from the file and class that `--model FILE.py:Name` names."""
+"""Loads the user-defined model class that is given with `--model FILE.py:Name`."""
 
 from __future__ import annotations
 

@@ -45,13 +45,14 @@ class Shape(enum.Enum):
 
 _SCALAR_TYPES = frozenset({int, str, float, bool, type(None), Truth})
 _CONTAINER_TYPES = (list, tuple, Mapping, set, frozenset)
-# msgpack decodes values of these types, and lists of them, exactly as they were encoded.
+# The types whose values survive a round trip through msgpack unchanged, also inside lists.
 _PLAIN_TYPES = frozenset({int, str, bool, type(None)})
 _PLAIN_OR_LIST_TYPES = _PLAIN_TYPES | {list}
 
 # These constants name the ways in which a `ValueTable` can store a value.
 _STORED_AS_OBJECT, _STORED_AS_PAIR, _STORED_AS_BYTES = range(3)
-# A two-element list is packed into one integer, with the first element's code in the high bits.
+# The number of bits per element when a two-element list is packed into one integer. Each element is represented by its
+# integer ID, with the first element in the high bits.
 _CODE_BITS = 32
 _CODE_MASK = (1 << _CODE_BITS) - 1
 
@@ -108,7 +109,10 @@ def _thaw_map_key(key: Hashable) -> Any:
 
 
 def stringify_value_ignoring_type(frozen_value: Hashable) -> str:
-    """Returns the text of a frozen value regardless of its type: 1, 1.0 and "1" all give "1", and :x gives "x"."""
+    """Converts a value from `freeze` to text that ignores its type. For example, 1, 1.0 and "1" all give "1".
+
+    The EDN keyword :x gives "x".
+    """
     if isinstance(frozen_value, Truth):
         return frozen_value.value
     if isinstance(frozen_value, float) and frozen_value.is_integer():
@@ -148,10 +152,11 @@ def restore_key_types_of_json_object(mapping: Mapping[Any, Any], keys: Collectio
 
 
 class ValueTable:
-    """Interns values: `intern` returns a value's code, and `table[code]` returns the value as it was first interned.
+    """Interns values: gives each distinct value a small integer ID, called its code.
 
-    Two values have the same code if and only if `freeze` makes them equal. For example, [1, 2] and (1, 2) share a code,
-    but true and 1 do not.
+    `intern(value)` returns the code, and `table[code]` returns the value as it was first interned. Two values have the
+    same code if and only if `freeze` makes them equal. For example, [1, 2] and (1, 2) share a code, but true and 1 do
+    not.
 
     Code 0 is None. Codes are assigned in order of first appearance, so the same history always gets the same codes.
     """
@@ -187,7 +192,7 @@ class ValueTable:
         return stored
 
     def intern(self, value: Any) -> int:
-        """Returns the code of a value, and assigns one if the value is new. Raises `TypeError` if it is unhashable."""
+        """Returns the value's integer ID, assigning a new ID if needed. Raises `TypeError` for an unhashable value."""
         kind = type(value)
         codes, key = self._codes, value
         if kind is not int and kind is not str:
@@ -211,12 +216,15 @@ class ValueTable:
         return code
 
     def find_code(self, value: Any) -> int | None:
-        """Returns the code of a value, or None if the value was never interned."""
+        """Returns the integer ID that `intern` assigned to the value, or None if the value was never interned."""
         codes, key = self._locate_code_entry(value, self.find_code)
         return codes.get(key)
 
     def _locate_code_entry(self, value: Any, element_code: Callable[[Any], int | None]) -> tuple[dict[Any, int], Any]:
-        """Returns the dictionary in which the code of a value belongs, and the value's key in that dictionary."""
+        """Returns where to look up or store a value's integer ID, as (dictionary, key).
+
+        Pairs, other lists and all remaining values each have a separate dictionary.
+        """
         kind = type(value)
         if kind is list or kind is tuple:
             if len(value) == 2 and _is_scalar(value[0]) and _is_scalar(value[1]):
@@ -239,10 +247,10 @@ class ValueTable:
         return freeze(self[code])
 
     def element_codes(self) -> tuple[Integers, Integers]:
-        """Returns two arrays that unpack the two-element lists in this table, such as the [expected, new] of a cas.
+        """Unpacks the two-element lists in this table, such as the [expected, new] of a cas, into two arrays.
 
-        If the value with code i is such a list, entry i of the arrays holds the codes of its first and its second
-        element. Otherwise both entries are -1.
+        Both arrays are indexed by a value's integer ID. One holds the ID of the list's first element, and the other
+        holds the ID of its second element. Both hold -1 for a value that is not a two-element list.
         """
         if self._cached_element_codes is not None and len(self._cached_element_codes[0]) == len(self):
             return self._cached_element_codes
@@ -296,7 +304,7 @@ def _is_msgpack_safe(value: list[Any], depth: int = 1) -> bool:
 
 
 def _pack_list(value: Sequence[Any]) -> bytes | None:
-    """Encodes a list as msgpack bytes, so that two lists get the same bytes exactly if they are the same value.
+    """Encodes a list as msgpack bytes. Two lists get the same bytes if and only if they count as equal.
 
     For example, [1] and [1.0] get the same bytes, but [true] does not. Returns None if the list contains a map, a set,
     an integer beyond 64 bits or a lone surrogate.

@@ -36,7 +36,10 @@ class Invalid(msgspec.Struct, frozen=True):
 
 
 class GaveUp(msgspec.Struct, frozen=True):
-    """Reports that an algorithm does not apply or hit a limit before deciding. `reason` describes how far it got."""
+    """Reports that an algorithm reached no verdict, because it cannot handle this history or it hit a limit.
+
+    `reason` describes how far the algorithm got.
+    """
 
     reason: str
 
@@ -120,7 +123,7 @@ class Verdict(msgspec.Struct, kw_only=True):
         return text
 
     def ignored_lines(self) -> list[str]:
-        """Describes the ignored parts of the input for a terminal."""
+        """Returns lines for the terminal that list the parts of the input which the check ignored."""
         return describe_ignored_input(self.ignored)
 
     def graph(self) -> Any:

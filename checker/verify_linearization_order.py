@@ -17,7 +17,7 @@ def find_linearization_error(model: Model, operations: Sequence[Op], order: Sequ
 
     A linearization contains every successful operation exactly once, is legal for the model, and respects real time.
     """
-    # No two operations are invoked at the same position, so `op.invoked` serves as an operation's ID.
+    # `op.invoked` is the index of the invocation in the history. It is unique, so it serves as the operation's ID.
     included = {op.invoked for op in order}
     if len(included) < len(order):
         return "an operation appears twice"

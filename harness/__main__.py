@@ -126,7 +126,7 @@ def run_command_line(arguments: list[str]) -> int:
     except TyperException as error:
         # Every exception that typer raises has the method `show`, although their base class does not declare it.
         error.show()  # type: ignore[attr-defined]
-        # Typer would exit with 1 for some of these errors, but 1 must mean a violation.
+        # Typer would exit with status 1 for some usage errors, but Splitbrain reserves 1 for "a violation was found".
         return EXIT_USAGE
     except (UsageError, HistoryError) as error:
         _print_error(str(error))
@@ -230,8 +230,8 @@ def _placeholder_for_unloaded_command() -> None:
 def _reflow_help_text(text: str) -> str:
     """Prepares a help text for display.
 
-    The lines of each paragraph are joined, so that the terminal can wrap them. In example commands, `splitbrain` is
-    replaced by the command that starts this copy from the current directory, such as `./splitbrain`.
+    Joins the lines of each paragraph, so that the terminal can wrap them. In example commands, replaces `splitbrain`
+    with what the user must type in the current directory, such as `./splitbrain`.
     """
     text = re.sub(r"(?<=\S)\n(?=\S)", " ", text)
     return re.sub(r"\n+  splitbrain ", lambda _: f"\n  {escape(PROGRAM)} ", text)

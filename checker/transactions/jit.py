@@ -41,10 +41,10 @@ def compile_kernels_if_total_input_is_large(total_element_count: int) -> context
 
 
 def run_interpreted_or_compiled(kernel: Callable[..., int], *arguments: Any) -> int:
-    """Calls a function from `numba_kernels.py`: as plain Python for a small input, and compiled for a large one.
+    """Calls a function from `numba_kernels.py` and returns its result.
 
-    Each argument is a number, an array, or a named tuple of those. The function may modify the arrays in place. Its
-    result is returned.
+    The function runs as plain Python on a small input, and is compiled on a large one. Each argument is a number, an
+    array, or a named tuple of numbers and arrays. The function may modify the arrays in place.
     """
     if sum(map(len, _find_arrays_in_arguments(arguments))) >= _THRESHOLD_STACK[-1]:
         # Import numba only for a large input: checking a typical short history takes less time than this import.

@@ -58,13 +58,14 @@ class ListVersions:
         run_interpreted_or_compiled(numba_kernels.build_write_hash_table, *columns, self._slots, self.duplicate_appends)
         # For each element in `value`, the index of the append that wrote it, or -1 if there is none.
         self.writer = self.look_up_appends(self.key, self.value)
-        # `self.value` holds the longest read of every key, back to back. This array maps each append to the index of
-        # its element in `self.value`. The entry is -1 if the element is absent, or if the operation is a read.
+        # `self.position` maps each append to the index of its element in `self.value`, the array that holds the longest
+        # read of every key. The entry is -1 for an element that is not in that array, and for a read.
         self.position = np.full(len(table.kind), -1, np.int32)
         has_writer = self.writer >= 0
         self.position[self.writer[has_writer]] = np.flatnonzero(has_writer)
 
-        # For each read, the first offset at which it differs from the longest read of its key, or -1.
+        # For each read, the first list index at which its result differs from the longest read of the same key. The
+        # entry is -1 if the result is a prefix of the longest read.
         self.mismatch = np.full(len(table.kind), -1, np.int32)
         # For each key, whether its reads show one valid order. All reads must be prefixes of the longest read. Every
         # element of the longest read must occur only once, and must really have been appended.
@@ -78,9 +79,8 @@ class ListVersions:
             numba_kernels.compare_reads_with_longest_read, *columns, self.longest_read, self.mismatch
         )
         self.is_consistent[table.key[self.mismatch >= 0]] = False
-        # Mark the keys whose longest read contains an element twice. To find those, look up the append of each element,
-        # and then the index that `self.position` stores for that append. An element that occurs twice has two indices,
-        # and only one of them can match.
+        # Mark the keys whose longest read contains an element twice. Such an element has two indices, but
+        # `self.position` can store only one. So an element is a duplicate if its index differs from the stored one.
         positions = np.flatnonzero(self.writer >= 0)
         duplicates = positions[self.position[self.writer[positions]] != positions]
         self.is_consistent[self.key[duplicates]] = False
@@ -97,20 +97,24 @@ class ListVersions:
         return appends
 
     def consistent_reads(self) -> Ints:
-        """Returns the indices of all reads, except for reads of keys that have no valid order of elements."""
+        """Returns the indices of the reads, but only for keys whose reads all show the same valid order of appends."""
         return np.flatnonzero((self.table.kind == READ) & self.is_consistent[self.table.key])
 
     def end_positions(self, reads: Ints) -> Ints:
-        """Returns, for each read, the index in `self.value` just after the read's last element.
+        """Returns the index in `self.value` at which each read's result ends (exclusive).
 
-        `self.value` holds only the longest read of each key. The result is the start of that longest read, plus the
-        length of the given read. So each of `reads` must be a prefix of the longest read of its key.
+        `self.value` holds the longest read of each key, and each of `reads` must be a prefix of that longest read. For
+        example, if the key's elements start at index 10 and the read returned three of them, the result is 13.
         """
         return self.first[self.table.key[reads]] + self.table.length[reads]
 
 
 def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_keys: bool = False) -> None:
-    """Adds the edges and the non-cycle anomalies of a list-append history. May raise `OutOfBudgetError`."""
+    """Infers the dependencies between list-append transactions, and adds them to `findings`.
+
+    Also adds the anomalies that need no cycle search, such as aborted reads. Raises `OutOfBudgetError` if the budget
+    runs out.
+    """
     table = findings.table
     versions = ListVersions(table)
     findings.append_position = versions.position
@@ -127,7 +131,7 @@ def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_k
     _report_program_order_violations(findings, checks.is_premature)
     _report_lost_updates(findings, versions, checks.prior_read)
     is_final = checks.is_final
-    del checks  # Deleting the tuple frees its other three arrays before the edges are built.
+    del checks  # Free the arrays that are no longer needed, to make room for the dependency graph.
     _mark_observed_as_committed(findings, versions, suspect_reads)
     _check_reads_of_inconsistent_keys(findings, versions, suspect_reads, is_final, meter)
     _report_aborted_appends(findings, versions)
@@ -205,9 +209,9 @@ def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read:
     table = findings.table
     is_update = (prior_read >= 0) & (table.status[table.txn] == COMMITTED) & versions.is_consistent[table.key]
     updates = np.flatnonzero(is_update)
-    # Give every version of every list its own number, so that reads of the same version are easy to match. The number
-    # is the list's offset in the array of all elements, plus the length that was read, plus the key's index. Without
-    # the key's index, one key's full list would get the same number as the next key's empty list.
+    # To find reads that saw the same list, give each (key, list length) pair a unique number. A key with n elements
+    # needs n + 1 numbers, because a read may also be empty. The offsets in `versions.first` leave room for only n, so
+    # adding the key's index provides one more per key.
     version_read = versions.first[table.key] + table.key + table.length[prior_read]
     updates = updates[np.argsort(version_read[updates], kind="stable")]
     sorted_versions = version_read[updates]
@@ -221,8 +225,8 @@ def _lost_update_examples(
 ) -> Iterator[AnomalyExample]:
     """Yields an example of each lost update: two transactions read the same list, and both appended to it.
 
-    `updates` holds the appends, sorted so that transactions which read the same list are neighbors. `conflicts` holds
-    each index i for which `updates[i]` and `updates[i + 1]` are such a pair.
+    `updates` holds the appends, sorted by the list that their transaction had read. For each index i in `conflicts`,
+    the transactions of `updates[i]` and `updates[i + 1]` read the same list.
     """
     previous = -2
     for index in conflicts:
@@ -364,13 +368,12 @@ def _intermediate_read_example(table: TransactionTable, read: int, append: int) 
 
 
 def _next_committed_positions(findings: Findings, versions: ListVersions) -> Ints:
-    """Maps each index in `versions.value` to the index of the next committed element, or to `NEVER` if there is none.
+    """For each element in `versions.value`, returns the index of the first committed element at or after it.
 
-    A committed element maps to itself. For example, if only the middle one of three elements was committed, the result
-    is [1, 1, NEVER].
+    The index is `NEVER` if there is none. For example, the elements [aborted, committed, aborted] give [1, 1, NEVER].
 
-    `versions.value` holds the lists of all keys back to back. So the element found may belong to another key, and
-    callers must check for that.
+    `versions.value` holds the lists of all keys back to back, so callers must check that the element found belongs to
+    the same key.
     """
     is_committed = (versions.writer >= 0) & findings.committed[findings.table.txn[versions.writer]]
     positions = np.where(is_committed, np.arange(len(is_committed)), NEVER)
@@ -385,7 +388,10 @@ def _is_unread_append(findings: Findings, versions: ListVersions) -> npt.NDArray
 
 
 def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
-    """Adds the ww, wr and rw edges that follow from the order of the elements, for the keys whose reads agree on it."""
+    """Adds the ww, wr and rw edges that follow from the order of each list's elements.
+
+    Skips the keys whose reads do not agree on one valid order.
+    """
     table = findings.table
     edges = findings.edges
     next_committed = np.append(_next_committed_positions(findings, versions), NEVER)
@@ -470,7 +476,7 @@ def _add_unread_append_edges(findings: Findings, versions: ListVersions) -> None
 
 
 def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[int, int]]]:
-    """Maps each key to the given micro-operations on it, as (transaction index, micro-operation index) pairs."""
+    """Groups micro-operations by key. Each is listed as (transaction index, micro-operation index)."""
     groups: dict[int, list[tuple[int, int]]] = {}
     for key, txn, mop in zip(table.key[mops].tolist(), table.txn[mops].tolist(), mops.tolist(), strict=True):
         groups.setdefault(key, []).append((txn, mop))
@@ -478,13 +484,13 @@ def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[i
 
 
 def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order: VersionOrder) -> list[WriteOrder]:
-    """Orders the appends that no read returned, using assumptions about the store, and adds write-write edges for them.
+    """Adds write-write edges between appends that were never read, in the order given by `assumed_order`.
 
-    For example, if each key is assumed to be linearizable, appends take effect in real-time order. The caller passes
-    the resulting order of each key's elements as `assumed_order`. Returns the pairs of writes that got an edge.
+    `assumed_order` follows from an assumption about the store. For example, if each key is linearizable, its appends
+    take effect in real-time order. If the reads of a key contradict that order, the key gets no edges and is reported
+    as the anomaly "cyclic-versions".
 
-    `assumed_order` also covers elements that were read, so the reads may contradict it. Such a key gets no edges, and
-    is reported as the anomaly "cyclic-versions".
+    Returns the pairs of writes that got an edge.
     """
     table = findings.table
     unread_appends: dict[tuple[int, int], int] = {}
@@ -511,10 +517,9 @@ def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order
 def _merge_with_observed_order(
     versions: ListVersions, assumed_order: VersionOrder, unread_appends: dict[tuple[int, int], int]
 ) -> VersionOrder:
-    """Combines the assumed order of each list's elements with the order that the reads show, and returns the result.
+    """Returns a copy of `assumed_order` that also includes the order of elements that the reads show.
 
-    `assumed_order` comes from revision numbers or real time, and is not modified. The result covers only the keys that
-    `assumed_order` has.
+    `assumed_order` orders each list's elements by revision number or real time. No new keys are added to the copy.
     """
     merged: VersionOrder = {}
     for key, successors in assumed_order.items():

@@ -73,21 +73,21 @@ def _find_missing_write(operations: list[Op], read: Op, *, of_lists: bool) -> Op
 
 
 def _find_external_reads_and_writes(table: TransactionTable, *, of_lists: bool) -> tuple[Ints, Ints]:
-    """Returns the indices of the reads and of the writes through which transactions interact with each other.
+    """Returns the indices of the external reads and of the external writes.
 
-    The writes are those that other transactions can see: every append to a list, but only a transaction's last write of
-    a register.
+    A write is external if other transactions can see it. That applies to every append to a list, but only to a
+    transaction's last write of a register.
 
-    The reads are those of committed transactions. A read is left out if it follows one of these writes in the same
-    transaction and on the same key. It would only show the transaction's own write.
+    A read is external if its transaction committed, and had made no external write to the key before the read. After
+    such a write, the read would only show what the transaction itself wrote.
     """
     txn_key_pairs = table.txn.astype(np.int64) << 32 | table.key
     writes = np.flatnonzero(table.kind == WRITE)
     if not of_lists:
         writes = _last_per_group(txn_key_pairs, writes)
     reads = np.flatnonzero((table.kind != WRITE) & (table.status[table.txn] == COMMITTED))
-    # For each read, find its transaction's first entry in `writes` for the same key. Keep the read only if it comes
-    # before that write. If there is no such write, the index -1 selects the appended NEVER, which is after every read.
+    # Keep a read only if its own transaction has no earlier write of the same key in `writes`. If the transaction never
+    # writes the key, the lookup returns -1. That index selects the sentinel NEVER, so the read is kept.
     first_write_in_txn = np.append(writes, NEVER)[_find_first_occurrences(txn_key_pairs[writes], txn_key_pairs[reads])]
     return reads[first_write_in_txn > reads], writes
 
@@ -100,7 +100,7 @@ def _find_first_occurrences(values: Ints, queries: Ints) -> Ints:
 
 
 def _last_per_group(group: Ints, mops: Ints) -> Ints:
-    """Returns the last micro-operation of each group, such as the last one per key. `group[mop]` names the group."""
+    """Groups the micro-operations by `group[mop]`, for example by key, and returns the last one of each group."""
     reversed_mops = mops[::-1]
     _, first_indices = np.unique(group[reversed_mops], return_index=True)
     last_mops: Ints = reversed_mops[first_indices]

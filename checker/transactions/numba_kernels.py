@@ -23,9 +23,10 @@ WW = 1
 WR = 2
 RW = 4
 PROCESS = 8
-# Connecting many transactions to many others would take too many edges. So such dependencies pass through helper nodes
-# that are not transactions. Only the first edge of such a path is labeled with the real dependency, such as WW. The
-# edges that leave a helper node are labeled AUXILIARY.
+# AUXILIARY marks an edge that leaves an auxiliary node, which is a graph node that is not a transaction.
+#
+# Auxiliary nodes keep the graph small. Connecting m transactions to n others takes m * n direct edges, but only m + n
+# edges through a node in the middle. Only the first edge of such a path has the real dependency type, such as WW.
 AUXILIARY = 16
 REALTIME = 32
 
@@ -39,19 +40,19 @@ SINGLE_RW = 1
 # A path may not contain two anti-dependency (rw) edges in a row. The search sets `state` to 1 after an rw edge, and
 # back to 0 after any other dependency.
 NONADJACENT_RW = 2
-# In the mode LEADING_RW, a path must start with an anti-dependency (rw) edge, and may contain more of them. The flag
-# `state` changes from 0 to 1 once the path has taken that first edge.
+# In the mode LEADING_RW, a path must start with an anti-dependency (rw) edge, and may contain more of them. The search
+# sets `state` to 1 after that first edge.
 #
-# This finds G2-item cycles, which have two rw edges in a row. The caller picks an rw edge from A to B, and searches for
-# a path from B back to A. The path's first edge is then the second rw edge in a row.
+# This mode finds G2-item cycles, which have two rw edges in a row. The caller picks one rw edge, A -> B. The search
+# then looks for a path from B back to A that starts with another rw edge.
 LEADING_RW = 3
 
 # These constants are indices into `SearchBuffers.counters`.
 EDGES_LEFT = 0  # This entry says how many more edges the search may examine.
-# This entry holds the number with which the current search marks nodes in `visited`. Each search uses a new number, so
-# `visited` never needs clearing.
+# The index of the counter that holds the current search's ID. A search marks a node by storing its ID in `visited`.
+# Each search gets a new ID, so `visited` never needs clearing.
 VISIT_STAMP = 1
-BEST_START = 2  # Output: the index of the start node from which the shortest path was found.
+BEST_START = 2  # The search stores here which of its start nodes gave the shortest path, as an index into `starts`.
 BEST_LENGTH = 3  # Output: the number of dependencies on the shortest path that the search found.
 
 _VALUE_MULTIPLIER = 0x1E3779B97F4A7C15
@@ -81,8 +82,8 @@ class InternalCheckColumns(NamedTuple):
     is_premature: Column
     # For an append, this is 1 if it is its transaction's last append to that key, and 0 otherwise.
     is_final: Column
-    # For a transaction's first append to a key, this is the index of the transaction's previous read of that key. It is
-    # -1 if there is no such read, and for all other operations.
+    # If a transaction reads a key and then appends to it for the first time, the append's entry is the index of the
+    # latest such read. All other entries are -1.
     prior_read: Column
 
 
@@ -92,8 +93,8 @@ class GraphColumns(NamedTuple):
     `component` holds each node's strongly connected component. `returned` holds the event index at which each
     transaction completed.
 
-    `find_shortest_path` takes the first `len(returned)` nodes to be the transactions. Any further nodes only connect
-    many transactions to many others with fewer edges.
+    `find_shortest_path` treats the first `len(returned)` nodes as transactions. The remaining nodes are junctions that
+    save edges: m transactions can reach n others through a junction with m + n edges instead of m * n.
     """
 
     first_edge: Column
@@ -110,10 +111,10 @@ class PathRule(NamedTuple):
     mode: int
     # A bit mask of the edge types, such as ww and wr, that a path may use any number of times.
     base_edges: int
-    # 1 if the path continues from an anti-dependency (rw) edge that must count toward the limit on such edges, else 0.
+    # 1 if the search should start as if the path had just taken an anti-dependency (rw) edge, and 0 otherwise.
     initial_state: int
-    # The search keeps a flag for each path, such as "has used an rw edge". `accepting_states` lists the flag values
-    # with which a path may end: 0b01 for clear, 0b10 for set, and 0b11 for both.
+    # Says which paths count as a result. The search keeps a flag for each path, such as "has used an rw edge". At the
+    # end of the path, 0b01 requires the flag to be clear, 0b10 requires it to be set, and 0b11 accepts either.
     accepting_states: int
 
 
@@ -134,7 +135,10 @@ class SearchBuffers(NamedTuple):
 
 
 def find_longest_list_read_per_key(kind: Column, key: Column, length: Column, longest: Column) -> int:
-    """Stores the index of each key's longest read in `longest`, which must start as all -1. The first wins ties."""
+    """Stores the index of each key's longest read in `longest`, which the caller must fill with -1.
+
+    If several reads are equally long, the first one is chosen.
+    """
     for mop in range(len(kind)):
         if kind[mop] == READ:
             best = longest[key[mop]]
@@ -146,7 +150,10 @@ def find_longest_list_read_per_key(kind: Column, key: Column, length: Column, lo
 def compare_reads_with_longest_read(
     kind: Column, key: Column, start: Column, length: Column, elements: Column, longest: Column, mismatch: Column
 ) -> int:
-    """Fills `mismatch` with the first offset at which each read differs from the longest read of its key, or -1."""
+    """Checks that each read of a list is a prefix of the longest read of the same key.
+
+    Sets `mismatch[read]` to the first list index at which the two differ, or to -1 if the read is a prefix.
+    """
     for mop in range(len(kind)):
         mismatch[mop] = -1
         if kind[mop] != READ:
@@ -310,16 +317,16 @@ def find_strongly_connected_components(
 def find_earliest_reachable_completions(
     graph: GraphColumns, order: Column, base_edges: int, earliest: Column, earliest_via_rw: Column
 ) -> int:
-    """For each transaction T, finds the earliest event index at which a transaction reachable from T returned.
+    """For each transaction, finds the earliest completion among the transactions that it can reach in the graph.
 
-    The results go into two arrays:
+    The results are event indices, and go into two arrays:
     - `earliest` covers the paths that use only the edge types in the bit mask `base_edges`.
     - `earliest_via_rw` covers the paths that also use exactly one anti-dependency (rw) edge.
 
-    `earliest_via_rw` is computed from the final values of `earliest`. So it is correct only after a second call with
-    the same arrays.
+    To get `earliest_via_rw`, call this function twice with the same arrays. It depends on `earliest`, which is complete
+    only after the first call.
 
-    The base edges must form no cycle, and `order` must list the transactions in reverse topological order.
+    The edges in `base_edges` must form no cycle, and `order` must list the transactions in reverse topological order.
     """
     for node in order:
         best = NEVER
@@ -406,12 +413,14 @@ def find_shortest_path(
                     parent[successor] = entry
                     parent_edge[successor] = edge
                     is_end = target < txn_count and (target == goals[start] or graph.returned[target] < limits[start])
-                    # Accept the path only if its rw edges satisfy `rule`, which may demand exactly one, for example.
+                    # Accept the path only if it satisfies `rule`. For example, a rule may require exactly one
+                    # anti-dependency (rw) edge.
                     if is_end and rule.accepting_states >> state & 1:
                         end = successor
                         break
-                    # A path's length counts only the edges that leave a transaction. Other nodes merely pass a
-                    # dependency on, so their successors stay in the current level of the breadth-first search.
+                    # Some graph nodes are not transactions, but only junctions between them. An edge that leaves a
+                    # junction adds nothing to the path's length, so its target joins the current level of the
+                    # breadth-first search.
                     if node >= txn_count:
                         queue[queue_size] = successor
                         queue_size += 1

@@ -64,7 +64,11 @@ class _RegisterMops:
 
 
 def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_keys: bool = False) -> None:
-    """Adds the edges and the non-cycle anomalies of an rw-register history. May raise `OutOfBudgetError`."""
+    """Infers the dependencies between rw-register transactions, and adds them to `findings`.
+
+    Also adds the anomalies that need no cycle search, such as aborted reads. Raises `OutOfBudgetError` if the budget
+    runs out.
+    """
     table = findings.table
     mops = _RegisterMops(table)
     if mops.duplicate_writes:

@@ -158,8 +158,8 @@ class _IntegerEncoder:
             codes = np.array(values, np.int64)
         except OverflowError:
             raise _NotAnIntegerError from None
-        # The integer NIL stands for nil. If the history contains that same integer as a real value, this encoding would
-        # confuse the two, so refuse to use it.
+        # This encoder reserves the integer NIL to represent None. So it cannot encode a history that contains that
+        # integer as a real value.
         if np.count_nonzero(codes == NIL) != nil_count:
             raise _NotAnIntegerError
         return codes
@@ -299,8 +299,9 @@ def _fill_transaction_columns(table: TransactionTable) -> None:
         table.returned = np.array([NEVER if op.returned is None else op.returned for op in operations], np.int64)
         table.process = np.array([numbers.setdefault(op.process, len(numbers)) for op in operations], np.int64)
     table.process = _split_into_sessions(table.process, table.status)
-    # Treat only committed transactions as having returned, because only they are sure to precede the transactions that
-    # begin later. An indeterminate transaction may take effect after its info event, and a failed one never does.
+    # Only committed transactions keep their return time, which orders them before transactions that begin later. That
+    # order does not hold for the others: an indeterminate transaction may take effect after its info event, and a
+    # failed one never takes effect.
     table.returned = np.where(table.status == COMMITTED, table.returned, NEVER)
 
 
@@ -389,8 +390,8 @@ def _store_revisions(
         if len(table.length) and isinstance(value, list | tuple):
             value = value[-1] if value else None
         key_code = key_codes.get(freeze(key))
-        # The table leaves out the reads of uncommitted transactions. A key that appears only in such reads therefore
-        # has no ID. Nothing wrote that key, so there is nothing to put in order.
+        # Skip a key that is missing from the table. Only uncommitted transactions read such a key, and nothing wrote
+        # it, so it has no writes to put in order.
         if key_code is None:
             continue
         value_code = int(encoder.encode([value])[0])

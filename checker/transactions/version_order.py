@@ -78,8 +78,8 @@ def _order_by_real_time(findings: Findings) -> Iterator[tuple[int, int, int]]:
         returned = int(table.returned[txn])
         if returned < NEVER:
             events.append((returned, True, key, txn))
-    # For each key, this holds the latest completed transactions that used the key. An older transaction is dropped once
-    # another one has both begun and completed after it. The remaining ones all overlap in time, so there are few.
+    # Maps each key to the most recently completed transactions that used it. When a transaction completes, it replaces
+    # those that completed before it began. So the transactions in a set all overlap in time, which keeps the set small.
     frontiers: dict[int, set[int]] = {}
     frontier_at_invocation: dict[tuple[int, int], set[int]] = {}
     for _, is_completion, key, txn in sorted(events):

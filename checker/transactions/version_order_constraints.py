@@ -21,8 +21,9 @@ from .transaction_table import NEVER, TransactionTable
 INITIAL = -1
 """The fictitious transaction that wrote the initial version of every key."""
 
-# Whether these kinds of dependency cycles exist depends on the order of the writes to each key. They are listed from
-# most to least severe. A consistency model that forbids one kind also forbids the more severe kinds.
+# The kinds of dependency cycles that the search for an order of the writes can be asked to avoid, from most to least
+# severe. Whether such a cycle exists depends on that order. A consistency model that forbids one kind also forbids the
+# more severe kinds.
 G_SINGLE = "G-single"
 G_NONADJACENT = "G-nonadjacent"
 G2_ITEM = "G2-item"
@@ -92,7 +93,8 @@ class OrderConstraints:
     """Holds the constraints that a serial order of the transactions must satisfy, as a graph.
 
     Most nodes stand for a transaction. For snapshot isolation, each transaction has two nodes: its begin and its
-    commit. One extra node writes the initial values, and further helper nodes encode real-time order.
+    commit. One extra node writes the initial values. The remaining nodes only serve to express real-time order with
+    fewer edges.
 
     - `edges` has a pair (a, b) for each node a that must precede node b.
     - `writers[key]` lists the nodes that write the key.
@@ -104,13 +106,14 @@ class OrderConstraints:
     def __init__(self, facts: OrderFacts, cycle_kind: str, suffix: str) -> None:
         table = facts.table
         txns = facts.transactions()
-        # For snapshot isolation, split each transaction into two nodes: a begin that does the reads, and a commit that
-        # does the writes. Snapshot isolation holds exactly if these nodes have a serial order in which no two writers
-        # of a key overlap. `_add_write_locks` adds that last rule.
+        # To check snapshot isolation, split each transaction into two graph nodes: a begin that does the reads, and a
+        # commit that does the writes. Snapshot isolation holds if and only if these nodes have a serial order in which
+        # no two writers of a key overlap. `_add_write_locks` rules out the overlaps.
         #
-        # The split removes exactly the cycles that snapshot isolation allows: those with two anti-dependency (rw) edges
-        # in a row. An rw edge leads from the reader's begin to the writer's commit. The writer's own rw edges start at
-        # its begin, so the path cannot continue with one. All other dependencies lead from a commit to a begin.
+        # This works because the split breaks just those cycles that snapshot isolation allows: the ones with two
+        # anti-dependency (rw) edges in a row. An rw edge leads from a begin to a commit, and all other dependencies
+        # lead from a commit to a begin. So in T1 -rw-> T2 -rw-> T3, the first edge ends at T2's commit, but the second
+        # starts at T2's begin. The two edges no longer form a path.
         is_split = cycle_kind == G_NONADJACENT
         # Some models, such as parallel snapshot isolation, forbid G-single but allow cycles with several
         # anti-dependency edges. Under such a model, two readers may see writes in different orders, so no serial order
@@ -148,7 +151,10 @@ class OrderConstraints:
             self._add_write_locks()
 
     def transactions_of(self, nodes: Iterable[int]) -> list[int]:
-        """Converts graph nodes to their transactions, keeping the order. Duplicates and helper nodes are dropped."""
+        """Returns the transactions that these graph nodes belong to, in the same order and without duplicates.
+
+        Nodes that belong to no transaction are skipped.
+        """
         indices = dict.fromkeys(node // self._nodes_per_txn for node in nodes)
         return [self._txns[index] for index in indices if index < len(self._txns)]
 
@@ -189,9 +195,9 @@ class OrderConstraints:
     def _add_realtime_edges(self, table: TransactionTable) -> None:
         """Orders each transaction after all transactions that returned before it began.
 
-        One edge per pair would make the graph too large. So each completion gets a helper node, and these nodes are
-        chained in time order. A transaction then needs only one edge, from the last completion before its start. The
-        chain connects it to all earlier completions.
+        One edge per pair would make the graph too large. Instead, the graph gets a timeline: a chain with one extra
+        node for each moment at which a transaction returned. A transaction then needs only one incoming edge, from the
+        last such moment before it began.
         """
         completions = sorted((int(table.returned[txn]), txn) for txn in self._txns if table.returned[txn] < NEVER)
         chain_end = len(self.time_hints) - 1
@@ -217,20 +223,20 @@ class OrderConstraints:
             versions = sorted(
                 (first_return, writer) for writer, (first_return, _) in spans.items() if writer != INITIAL
             )
-            # One edge per pair of writers would make the graph too large. So the loop adds helper nodes, where node
-            # `chain_base + i` comes after the first i writers in `versions`. A single edge from that node then puts a
-            # transaction after all i writers.
+            # A writer may have to follow many earlier writers, and one edge per pair would make the graph too large. So
+            # the loop builds a chain of extra graph nodes, in which node `chain_base + i` follows the first i writers
+            # in `versions`. One edge from that node then replaces i edges.
             chain_base = len(self.time_hints) - 1
             for index, (first_return, writer) in enumerate(versions):
                 last_invocation = spans[writer][1]
                 earlier_count = bisect_left(versions, (last_invocation, INITIAL))
                 if index and earlier_count:
                     self.edges.append((chain_base + min(earlier_count, index), self._begin_node[writer]))
-                # Real time can also put `writer` after a writer that is sorted later in `versions`. For example,
-                # `writer` wrote 1, the other wrote 2 and returned, and then a new transaction read 1. So 2 came before
-                # 1.
+                # `writer` may also have to follow a writer that comes later in `versions`. For example, two
+                # transactions concurrently write 1 and 2, and the write of 1 returns first. If a read that begins after
+                # both returns 1, then 2 was written first after all.
                 #
-                # This loop is short. Either there are few such writers, or the loop finds a contradiction and stops.
+                # This loop is short: either there are few such writers, or it finds a contradiction and stops.
                 for _, other_writer in versions[index + 1 : earlier_count]:
                     self.edges.append((self._commit_node[other_writer], self._begin_node[writer]))
                     if spans[other_writer][1] > first_return:
@@ -244,11 +250,12 @@ class OrderConstraints:
 
 
 def _compute_access_spans(facts: OrderFacts) -> dict[int, dict[int, tuple[int, int]]]:
-    """Returns two event indices for each value of each key, which let real time put the values in order.
+    """Computes when each value was in use, so that a key's values can be ordered by real time.
 
-    `result[key][writer]` covers all transactions that read or wrote the value of `writer`. It is the pair of:
-    - their earliest return, by which the value had certainly been written, and
-    - their latest invocation, at which the value cannot have been overwritten yet.
+    Consider all transactions that read or wrote the value that `writer` stored in `key`. `result[key][writer]` holds
+    two event indices:
+    - The earliest return of these transactions. The value had been written by then.
+    - The latest invocation of these transactions. The value had not been overwritten by then.
     """
     table = facts.table
     accesses = [(key, txn, txn) for key, txn in facts.writes]

@@ -32,11 +32,12 @@ class UndecidedError(Exception):
 def find_transactions_without_valid_order(
     facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter
 ) -> OrderFacts | None:
-    """Searches for an order of the writes that creates no forbidden dependency cycle. Returns None if there is one.
+    """Finds transactions that form a forbidden dependency cycle no matter how their writes are ordered.
 
-    Otherwise it returns the part of `facts` that was shown to have no such order.
+    Returns the part of `facts` that covers those transactions, or None if the history's writes have a valid order.
 
-    `cycle_kind` is the mildest forbidden kind of cycle. For example, G-nonadjacent also forbids G-single, G1c and G0.
+    `cycle_kind` is the least severe kind of cycle that is forbidden. For example, if it is G-nonadjacent, then
+    G-single, G1c and G0 are forbidden too.
 
     Raises `UndecidedError` if the history is too large to decide, and `OutOfBudgetError` if time or memory runs out.
     """
@@ -76,7 +77,7 @@ def _schedule_greedily(facts: OrderFacts, cycle_kind: str, suffix: str, meter: B
 
 
 def _with_read_dependency_neighbors(facts: OrderFacts, txns: set[int]) -> set[int]:
-    """Returns the transactions together with those that read from them and those that they read from."""
+    """Returns `txns`, plus every transaction that read a value from `txns` or wrote a value that `txns` read."""
     readers = {read.reader for read in facts.reads if read.writer in txns}
     writers = {read.writer for read in facts.reads if read.reader in txns and read.writer != INITIAL}
     return txns | readers | writers
@@ -85,9 +86,10 @@ def _with_read_dependency_neighbors(facts: OrderFacts, txns: set[int]) -> set[in
 def minimize_transactions_without_valid_order(
     facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter
 ) -> OrderFacts:
-    """Removes transactions, in shrinking chunks, for as long as the rest still has no valid version order.
+    """Shrinks a set of transactions whose writes have no valid order to a minimal counterexample.
 
-    If the budget runs out, returns the smallest subset found so far.
+    Tries to remove large chunks of transactions first, then smaller ones. If the budget runs out, returns the smallest
+    counterexample found so far.
     """
     chunk_size = max(1, len(facts.transactions()) // 2)
     while True:
@@ -107,7 +109,10 @@ def minimize_transactions_without_valid_order(
 
 
 def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -> bool:
-    """Decides exactly whether some version order satisfies the constraints. May raise `OutOfBudgetError`."""
+    """Checks by exhaustive search whether some order of the writes satisfies the constraints.
+
+    Raises `OutOfBudgetError` if the budget runs out.
+    """
     initial_order = _PartialOrder(constraints)
     if not initial_order.is_acyclic:
         return False
@@ -126,9 +131,8 @@ def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -
         if not undecided:
             return True
         if constraints.needs_serial_order:
-            # Below, the search guesses the order of one pair of writes, and then checks the pairs again. If the model
-            # needs a serial order, no later guess can make an already ordered pair invalid. So only the undecided pairs
-            # need to be checked from here on.
+            # From here on, check only the pairs of writes whose order is still open. When the search builds a serial
+            # order, its later guesses cannot invalidate a pair that is already ordered.
             pairs = undecided
         key, first, second = undecided[0]
         # Try both orders of the two writes. The stack is last in, first out, so (first, second) is explored first.
@@ -198,9 +202,12 @@ class _PartialOrder:
             meter.spend(1 + len(pairs) // 8, 16 * node_count * (node_count // 8 + 32))
             if not has_changed:
                 return undecided
-            # Decide which pairs of writes to check again. Suppose that write A was put before write B. That order
-            # becomes invalid if B later turns out to precede a reader of A. In a serial order this cannot happen,
-            # because `order_writes` puts A's readers before B. Weaker models lack that rule, so they recheck all pairs.
+            # When the search builds a serial order, a pair of writes stays valid once it is ordered. So only the
+            # undecided pairs need another pass.
+            #
+            # "A before B" would become invalid only if B turned out to precede a reader of A. For a serial order,
+            # `order_writes` prevents that by putting A's readers before B. For weaker consistency models it does not,
+            # so all pairs must be checked again.
             if self._needs_serial_order:
                 pairs = undecided
 
@@ -214,7 +221,7 @@ class _PartialOrder:
         return not self._descendants[later] & (1 << earlier | self._reader_bits[key].get(earlier, 0))
 
     def order_writes(self, key: int, earlier: int, later: int) -> bool:
-        """Records that one version of a key precedes another. Returns True if that changed the order."""
+        """Records that `earlier` writes `key` before `later` does. Returns True if this adds a new constraint."""
         has_changed = self._add_edge(earlier, later)
         if self._needs_serial_order:
             for reader in self._readers[key].get(earlier, ()):

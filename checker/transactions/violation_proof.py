@@ -25,9 +25,9 @@ _MAX_TRANSACTIONS = 24
 
 
 class ProofStep(NamedTuple):
-    """One step of a proof by contradiction. If two writes have the order `assumption`, the forbidden `cycle` results.
+    """One step of a proof by contradiction: ordering two writes as in `assumption` creates the forbidden `cycle`.
 
-    If `assumption` is None, the cycle exists in any case.
+    If `assumption` is None, the cycle exists without any assumption.
     """
 
     assumption: WriteOrder | None
@@ -101,8 +101,8 @@ def _build_proof(findings: Findings, facts: OrderFacts, consistency_model: str) 
     cycle = _find_forbidden_cycle(findings, facts, consistency_model)
     if cycle:
         return [ProofStep(None, cycle)]
-    # The facts of the form "write A precedes write B" that are proved so far. Each maps to its proof, which is the
-    # dependency cycle that "B precedes A" would create.
+    # Maps each write order proved so far ("A precedes B") to its proof. The proof is the dependency cycle that the
+    # opposite order would create.
     lemmas: dict[WriteOrder, ProofStep] = {}
     pairs = _find_unordered_pairs(facts)
     while pairs:
@@ -165,9 +165,9 @@ def _drop_unused_lemmas(
 
 
 def _orders_used_by(facts: OrderFacts, cycle: Cycle) -> set[WriteOrder]:
-    """Returns the orderings "write A precedes write B" that the edges of this dependency cycle may rely on.
+    """Returns the write orders ("A precedes B") from which the edges of a dependency cycle may have been derived.
 
-    The proof uses them to find out which of its earlier steps are needed.
+    A proof that shows this cycle must keep the earlier steps that established those orders.
     """
     orders = set()
     for step in cycle.steps:

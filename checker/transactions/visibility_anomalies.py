@@ -65,7 +65,10 @@ class _ObservedRead(NamedTuple):
 def find_visibility_anomaly(
     findings: Findings, cycles: CycleReport, consistency_model: str, meter: BudgetMeter
 ) -> Anomaly | None:
-    """Returns one anomaly that the consistency model forbids, if it finds any. May raise `OutOfBudgetError`."""
+    """Returns one anomaly that the consistency model forbids, or None if none is found.
+
+    Raises `OutOfBudgetError` if the budget runs out.
+    """
     if consistency_models.model_forbids_anomaly(consistency_model, consistency_models.G_UPDATE):
         example = _find_update_cycle(findings.table, cycles)
         if example:
@@ -149,9 +152,9 @@ class _ReadsFromGraph:
         for read, writer in self._iter_required_writes(rule):
             if read.source is None or self._is_list_append:
                 return self._missed_write_example(read, writer, rule)
-            # `rule` requires this read to see the write of the transaction `writer`, or a newer one. The read returned
-            # the value of another transaction, `read.source`, so that value must be newer. Record that `writer`
-            # precedes `read.source`. If these requirements form a cycle, `rule` is violated.
+            # The read must return the value of the transaction `writer`, or a newer value. It returned the value of
+            # `read.source`, so `writer` must precede `read.source`. Record that order. If the recorded orders form a
+            # cycle, the history violates `rule`.
             predecessors.setdefault(read.source, set()).add(writer)
             reasons.setdefault((writer, read.source), read)
         for writer, source in pairwise(_find_cycle(predecessors)):
@@ -160,13 +163,11 @@ class _ReadsFromGraph:
         return None
 
     def _iter_required_writes(self, rule: _VisibilityRule) -> Iterator[tuple[_ObservedRead, int]]:
-        """Yields (read, writer) for each read that must see a write of `writer` or a newer one, but got another value.
+        """Finds the reads that may have missed a write, and yields each as (read, writing transaction).
 
-        For example, one transaction writes x = 1 and y = 1, and another reads y = 1 and x = 5. Having seen y = 1, the
-        reader must see x = 1 or a newer value. So the read of x is yielded, and the caller checks whether 5 can be
-        newer than 1.
-
-        `rule` says exactly which writes a read must see.
+        `rule` says which writes a read must see. For example, T1 writes x = 1 and y = 1, and T2 reads y = 1 and x = 5.
+        Having seen y = 1, T2 must also see x = 1 or a newer value. So this yields (T2's read of x, T1), and the caller
+        checks whether 5 can be newer than 1.
         """
         ancestors = self._compute_ancestors() if rule.is_transitive else {}
         for txn, reads in self._meter.iter_with_budget(self._reads_by_txn.items()):

@@ -28,9 +28,9 @@ WRONG_PREVIOUS_VALUE = "watch-wrong-previous-value"
 INVENTED = rules.INVENTED
 REFUSED = rules.REFUSED
 # The next two anomalies are only warnings:
-# - A watch stops delivering anything. That does not prove a bug, because its connection may have died unnoticed.
-# - The store reports that a watch is up to date as of some revision, but the watch started after that revision. That is
-#   not wrong. But a client that resumes from that revision gets events that it did not ask for.
+# - A watch stops delivering events. That does not prove a bug, because its connection may have died unnoticed.
+# - A progress notification names a revision from before the watch's start. The store is allowed to do that, but a
+#   client that resumes from that revision gets events that it did not ask for.
 SILENT_STREAM = "watch-silent-stream"
 PROGRESS_BEFORE_START = "watch-progress-before-start"
 ALLOWED = frozenset({SILENT_STREAM, PROGRESS_BEFORE_START})

@@ -21,7 +21,10 @@ from .watch_event_types import Delivery, KeyChange, KeyUpdate, Stream
 
 
 class ChangeLog:
-    """The changes that certainly happened. `anomalies` lists the events that no update explains."""
+    """Holds the changes to keys that certainly happened in the store.
+
+    `anomalies` lists the watch events that match no update by a client.
+    """
 
     def __init__(self, updates: Sequence[KeyUpdate], streams: Sequence[Stream], meter: BudgetMeter) -> None:
         self.anomalies: list[WatchAnomaly] = []
@@ -63,10 +66,10 @@ class ChangeLog:
         self._latest_by_content[change.key, change.value] = change
 
     def _match_with_indeterminate_update(self, change: KeyChange, stream: Stream, receiver: Op) -> None:
-        """Finds the indeterminate update that caused a watch event, or records an anomaly if there is none.
+        """Matches a watch event to the indeterminate update that caused it, or records an anomaly if there is none.
 
-        This picks the earliest update with the same key and value. Each update can explain only one change. Call this
-        for the events in the order of their arrival.
+        The match is the earliest unmatched update with the same key and value. Callers must pass the events in the
+        order of their arrival.
         """
         content = change.key, change.value
         candidates = self._indeterminate[content]
@@ -102,9 +105,8 @@ class ChangeLog:
     def may_be_discarded(self, change: KeyChange, stream: Stream, receiver: Op) -> bool:
         """Returns whether the store may have discarded a change before the watch could deliver it.
 
-        Some stores keep only the latest few changes of each key. `receiver` is the operation with which the client
-        received events from the watch. The change may be gone if enough newer updates began before `receiver`
-        completed.
+        Some stores keep only the last `stream.kept_versions` changes of each key. So the change may be gone if that
+        many newer updates began before the client received its events. `receiver` is the operation that received them.
         """
         if stream.kept_versions is None:
             return False

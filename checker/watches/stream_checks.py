@@ -92,7 +92,7 @@ def _check_order(stream: Stream, delivery: Delivery, highest: Delivery | None) -
 
 
 def _find_gaps(stream: Stream, log: ChangeLog, meter: BudgetMeter) -> Iterator[WatchAnomaly]:
-    """Finds the changes that the stream skipped and never delivered. Each gap counts once."""
+    """Finds the changes that a watch skipped and never delivered. Reports one anomaly per gap, not per change."""
     if not stream.deliveries:
         return
     delivered = {delivery.change for delivery in stream.deliveries if delivery.change is not None}

@@ -28,7 +28,7 @@ class KeyUpdate(NamedTuple):
 class Delivery(NamedTuple):
     """One event that a watch delivered. `change` is None if the event is a progress notification.
 
-    `op` is the operation in the history with which the client received the event.
+    `op` is the client operation that received the event.
     """
 
     revision: int

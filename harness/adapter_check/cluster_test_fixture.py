@@ -25,11 +25,11 @@ OPERATION_TIMEOUT_SECONDS = 5.0
 PROBE_TIMEOUT_SECONDS = 1.0
 REPLICATION_TIMEOUT_SECONDS = 5.0  # A healthy store replicates an update to all nodes well within this time.
 POLL_INTERVAL_SECONDS = 0.05
-# The checks count packets with the network rule "drop everything after N packets", because that rule has a counter.
-# This value of N is so large that no packet is dropped.
+# A packet limit so high that it is never reached. To count packets without dropping any, the checks install the network
+# rule "drop everything after N packets" with this limit, and read the rule's counter.
 ALLOW_ALL_PACKETS = 10_000
-# Generated test values start here. The checks also write fixed values such as 1 and 2, and must be able to tell the two
-# kinds apart.
+# The first of the unique values that the checks generate. It is large enough that a generated value cannot be confused
+# with the fixed values that they also write, such as 1 and 2.
 FIRST_UNIQUE_VALUE = 100
 
 KeyedOperation = tuple[str, str, Any]
@@ -132,7 +132,10 @@ class CheckFixture:
 
     @property
     def read_update_pairs(self) -> list[tuple[str, str]]:
-        """The method pairs that the adapter implements, out of ("read", "write") and ("elements", "append")."""
+        """The (read method, update method) pairs that the adapter implements.
+
+        The candidates are ("read", "write") for registers and ("elements", "append") for lists.
+        """
         return [pair for pair in (("read", "write"), ("elements", "append")) if self.has_methods(*pair)]
 
     @cached_property

@@ -1,7 +1,7 @@
-"""Repeats steps of the adapter check until each problem that they found is confirmed or dismissed.
+"""Repeats the failed steps of the adapter check, to tell real problems from one-off failures.
 
-A step that finds a problem is repeated on a new cluster. The problem is reported only if it occurs again. If it does
-not, the later steps are repeated too, because they skipped the method that had the problem.
+A step that finds a problem in an adapter method is repeated on a new cluster. The problem is reported only if it occurs
+again. Otherwise the later steps are repeated too, because they skipped that method while it seemed broken.
 """
 
 from __future__ import annotations
@@ -16,13 +16,14 @@ from splitbrain.harness.adapter_check.findings import AdapterFinding
 from splitbrain.harness.adapter_check.run_steps_on_cluster import ClusterCheckResult
 from splitbrain.harness.adapter_check.step_catalog import CheckStep
 
-# A problem is reported only if it occurs in two rounds, because a correct adapter may fail once on a busy machine.
-# Six rounds suffice to dismiss two such failures, and then to find and confirm a problem that they had hidden.
+# The maximum number of rounds of the adapter check. A problem must occur in two rounds to be reported, because even a
+# correct adapter may fail once on a busy machine. Confirming or dismissing a problem thus takes two rounds. Six rounds
+# allow for two false alarms, followed by a real problem that they had hidden.
 MAX_ROUNDS = 6
 
 
 class StepGroupResult(msgspec.Struct):
-    """The result of running a group of steps in rounds, each round on a new cluster."""
+    """The combined result of running some steps of the adapter check and repeating them on new clusters as needed."""
 
     rounds: list[ClusterCheckResult] = []
     confirmed: dict[str, AdapterFinding] = {}
@@ -44,10 +45,13 @@ def run_checks_and_confirm_findings(
     folder: Path,
     cancelled: Event,
 ) -> StepGroupResult:
-    """Runs the steps, and repeats some of them until each finding is either confirmed or dismissed.
+    """Runs steps of the adapter check, and repeats them in rounds until each problem is confirmed or dismissed.
 
-    A finding is suspected until it occurs again, or until a round has no new finding. It need not occur in consecutive
-    rounds, because some mistakes, such as a shared socket, show up in a different method each time.
+    A problem is confirmed when it occurs a second time. Once a round finds nothing new, all unconfirmed problems are
+    dismissed.
+
+    The two occurrences need not be in consecutive rounds, because some mistakes, such as a shared socket, show up in a
+    different method each time.
     """
     group = StepGroupResult()
     pending_steps = steps
@@ -64,7 +68,8 @@ def run_checks_and_confirm_findings(
         for finding in result.collector.findings:
             if finding.method in group.confirmed:
                 continue
-            # A warning and a definite mistake in the same method do not confirm each other.
+            # A problem counts as repeated only if it is in the same method and has the same severity (warning or
+            # error).
             key = (finding.method, finding.is_warning)
             if suspected.pop(key, None):
                 group.confirmed[finding.method] = finding
@@ -72,12 +77,14 @@ def run_checks_and_confirm_findings(
                 suspected[key] = finding
                 has_new_finding = True
         if has_new_finding:
-            # Leave `findings_to_skip` unchanged: the step that had the new finding may need a method that is wrong too.
+            # Repeat the failed steps without skipping any more methods. To reproduce its problem, a step may need to
+            # call another method that has just been confirmed as broken.
             pending_steps = result.steps_to_repeat
         else:
             group.is_complete &= result.is_complete
             group.dismissed |= {finding.method: finding for finding in suspected.values()}
-            # The steps after a dismissed finding skipped its method for no reason, so they have to run again.
+            # A problem that did not recur was a false alarm. Repeat the steps that skipped an adapter method because of
+            # it.
             pending_steps = [step for step in steps if step in partly_run_steps] if suspected else []
             findings_to_skip = list(group.confirmed.values())
             suspected, partly_run_steps = {}, []

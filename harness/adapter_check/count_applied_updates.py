@@ -17,8 +17,8 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import CheckFixture, 
 from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS, OPENING_BALANCE
 
-# The check reads a queue by dequeuing until it is empty. A broken queue may never become empty, so the check stops
-# after this many elements.
+# The maximum number of elements to dequeue when the check reads a whole queue. A limit is needed because a broken queue
+# may never become empty.
 MAX_QUEUE_LENGTH = 10
 MAX_WARM_UP_ROUNDS = 5
 MAX_SETUP_STEPS = 2
@@ -49,7 +49,7 @@ class UpdateProbe(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """The operation's name, such as "write". For a transaction, its first step is added: "transact append"."""
+        """The operation's name, such as "write". A transaction is named after its first step: "transact append"."""
         return f"{self.f} {self.value[0][0]}" if self.f == "transact" else self.f
 
     @property
@@ -74,10 +74,10 @@ class PreparedUpdate(msgspec.Struct, frozen=True):
 
 
 def list_sample_write_operations(marker: int) -> Iterator[UpdateProbe]:
-    """Yields one test update for each kind of update: write, compare-and-set, append, and so on.
+    """Yields one test update of each kind: write, compare-and-set, append, and so on.
 
-    The updates write the number `marker`, so a reader that finds this number knows that the update took effect. Callers
-    that never read the result can pass 0, which leaves counters unchanged.
+    The updates write the number `marker`, so a reader that finds this number knows that the update took effect. A
+    caller that never reads the result can pass 0, so that the counter update adds nothing.
     """
 
     def count_markers(result: Any) -> int:
@@ -125,7 +125,7 @@ def list_sample_write_operations(marker: int) -> Iterator[UpdateProbe]:
 
 
 def find_write_that_works_on_empty_key(fixture: CheckFixture) -> UpdateProbe | None:
-    """Returns an update that the adapter supports and that needs no existing value, such as a write, or else None."""
+    """Returns a supported update that works on an empty key, such as a write, or None if the adapter has none."""
     return next(
         (probe for probe in list_sample_write_operations(0) if not probe.setup and _is_supported(fixture, probe)), None
     )
@@ -214,7 +214,7 @@ def _drain_and_refill_queue(fixture: CheckFixture, take: str, key: str) -> list[
 
 
 def _is_lock_held(fixture: CheckFixture, acquire: str, key: str, rival: Any) -> bool:
-    """Tests a lock by trying to acquire it as another holder, and releases it again if that works."""
+    """Tests whether a lock is held, by trying to acquire it under another holder's ID. Releases it again on success."""
     result = fixture.run_operation(acquire, key, rival, home=fixture.witness, seconds=EXPECTED_REFUSAL_TIMEOUT_SECONDS)
     if result.is_unknown:
         raise NoResponseError(acquire, result.error, rival)

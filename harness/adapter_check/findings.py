@@ -15,7 +15,10 @@ from splitbrain.harness.adapters.loader import AdapterCapabilities
 
 
 class AdapterFinding(msgspec.Struct, frozen=True):
-    """One problem with an adapter. `try --json` prints these fields, so absent texts are "" and not None."""
+    """One problem with an adapter.
+
+    `splitbrain try --json` prints these fields as they are, so a field without a value is "" rather than None.
+    """
 
     method: str
     location: str = msgspec.field(name="place")
@@ -70,7 +73,7 @@ class FindingCollector:
             self.findings.append(AdapterFinding(method, location, problem, advice, store_explanation or ""))
 
     def has_finding_for(self, *methods: str) -> bool:
-        """Returns whether any of these methods has a finding."""
+        """Returns whether a problem has been recorded for any of these adapter methods."""
         names = {method.replace("-", "_") for method in methods}
         return any(finding.method in names for finding in self.findings)
 

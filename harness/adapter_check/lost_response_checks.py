@@ -30,19 +30,21 @@ from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.register_and_list_checks import NO_CACHING_ADVICE
 from splitbrain.harness.adapters.validate_operation_results import format_value
 
-# The client timeouts to try, in order. To catch a hidden retry, the test lets a client write a value and drops the
-# response. A second client then restores the old value, so a retry would show up as the new value coming back. The
-# second client must finish before the first one times out. If it does not, the test is repeated with the next timeout.
+# The client timeouts for the test that detects hidden retries, in the order in which they are tried.
+#
+# In that test, a client writes a value and its response is dropped. A second client restores the old value, so that a
+# retry would show up as the new value coming back. If the first client times out before the old value is restored, the
+# test is repeated with the next timeout.
 LOST_RESPONSE_TIMEOUTS_SECONDS = (1.0, 2.0, 4.0)
 # The check waits this long to see whether the adapter or its client library silently retries an update.
 HIDDEN_RETRY_WAIT_SECONDS = 1.0
-# One test cuts a client off from the store, so that no retry can get through. The test then waits this long for the
-# client library to give up retrying.
+# How long to wait for the client library to give up retrying, after the check has cut the client off from the store.
 RETRY_EXHAUSTION_SECONDS = 3.0
 RETRANSMISSION_SECONDS = 2.0  # TCP delivers a blocked request within this time after the partition has healed.
 ISOLATED_TIMEOUT_SECONDS = 0.7
-# How long to wait for updates to take effect in a cluster of one node. All clients of that node lose their responses,
-# so none can poll for the effects. In larger clusters, another node's clients poll instead.
+# How long to wait for updates to take effect in a single-node cluster. Normally the check drops the responses to one
+# node's clients, and polls for the effects through another node's clients. With a single node, no client is left to
+# poll, so the check just waits.
 UNWITNESSED_WAIT_SECONDS = 0.5
 CLIENT_RECOVERY_SECONDS = 10.0
 LATE_ARRIVAL_POLL_SECONDS = 0.2
@@ -79,9 +81,9 @@ class LostResponseRun(NamedTuple):
     """Whether the witness undid those updates while their clients were still waiting."""
 
     def effect_count_without_retry(self, update: PreparedUpdate) -> int:
-        """Returns how many times the update should be visible at the end, if it was not retried.
+        """Returns how many times a final read should show the update, assuming that the adapter did not retry it.
 
-        The result is 1, or 0 if the test has undone the update, for example by writing the old value back.
+        That is normally 1. It is 0 if the check has undone the update, for example by writing the old value back.
         """
         return 0 if update in self.witnessed and update.probe.undo else 1
 
@@ -148,11 +150,10 @@ def _evaluate_run(
     *,
     reset_connections: bool,
 ) -> bool:
-    """Compares what the adapter reported for each update with what happened in the store, and records mismatches.
+    """Compares the outcome that the adapter reported for each update with its real effect, and records mismatches.
 
-    Returns False if the test must be repeated, because it could have missed a retry. Writing the same value twice looks
-    like writing it once. So the test has a second client restore the old value before the adapter can retry. False
-    means that the second client was too slow.
+    Returns False if the test could have missed a retry, and must be repeated. A retried write is visible only if a
+    second client restores the old value between the two attempts. So the result is False if that client was too slow.
     """
     was_witness_in_time = run.was_undone_in_time
     repeated_names = []
@@ -161,9 +162,9 @@ def _evaluate_run(
     ):
         was_witnessed = update in run.witnessed
         can_be_undone = update.probe.undo is not None
-        # An update took effect if it is visible now, or if this test saw it and then undid it. Having seen it is not
-        # enough, because the store itself may rightly revert an update. For example, a queue may put an element back if
-        # the client never acknowledges the dequeue.
+        # Count an update as applied if it is visible now, or if this test saw it and then undid it. An update that
+        # disappeared by itself does not count, because the store may legitimately have reverted it. For example, a
+        # queue may put an element back if the client never acknowledges the dequeue.
         took_effect = count > 0 or (was_witnessed and can_be_undone)
         # Normally the adapter must not report a success, because the response was dropped. There are three exceptions:
         # 1. The test reset the connection before the update took effect. The client library may then safely retry, and

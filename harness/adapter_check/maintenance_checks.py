@@ -1,4 +1,7 @@
-"""Checks an adapter's maintenance actions and its `local_state`, each on a cluster that holds some data."""
+"""Checks an adapter's maintenance actions, such as compaction, and its `local_state` method.
+
+Each check first writes some data to the cluster.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +17,13 @@ from splitbrain.harness.adapters.cluster_admin_actions import MAINTENANCE_TIMEOU
 from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError
 from splitbrain.harness.adapters.validate_operation_results import format_value
 
-RECOVERY_TIMEOUT_SECONDS = 10.0  # A maintenance action may force an election, so reads can fail for this long.
+# How long reads may keep failing after a maintenance action such as a compaction, which may trigger an election.
+RECOVERY_TIMEOUT_SECONDS = 10.0
 FIX_ACTION_ADVICE = "Fix the method, or remove it from `maintenance`"
 
 
 def check_maintenance_actions(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Checks that each maintenance action works on some node, and leaves the data unchanged."""
+    """Checks that each maintenance action, such as compaction, works on some node and leaves the data unchanged."""
     for action in fixture.capabilities.maintenance:
         samples = _write_sample_data(fixture)
         _check_action_completes(fixture, collector, action)
@@ -67,7 +71,10 @@ def _check_action_completes(fixture: CheckFixture, collector: FindingCollector, 
 
 
 def _read_after_recovery(fixture: CheckFixture, read: str, key: str, expected: object) -> object:
-    """Reads until the value is `expected` or time runs out. Raises `NoResponseError` if the store stays silent."""
+    """Reads a key until it has the value `expected` or time runs out, and returns the last value.
+
+    Failed reads are retried while the store recovers. Raises `NoResponseError` if they still fail at the deadline.
+    """
     deadline = fixture.now_seconds() + fixture.scale_timeout(RECOVERY_TIMEOUT_SECONDS)
     while True:
         try:
@@ -79,10 +86,10 @@ def _read_after_recovery(fixture: CheckFixture, read: str, key: str, expected: o
 
 
 def check_local_state_has_written_keys(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Checks that the adapter's `local_state`, which returns one node's copy of the data, shows the written keys.
+    """Checks that the written keys appear in each node's copy of the data, as the adapter's `local_state` returns it.
 
-    Each node gets some time to catch up. A problem only adds a note to the report, and the adapter still passes. That
-    is because an older adapter may have an unrelated method called `local_state`.
+    Each node gets some time to catch up. A problem only adds a note to the report and does not fail the adapter,
+    because an older adapter may have an unrelated method called `local_state`.
     """
     keys = {key for _, key, _ in _write_sample_data(fixture)}
     operator = fixture.cluster.context.admin

@@ -1,4 +1,8 @@
-"""Checks an adapter while nodes are killed or partitioned: its `is_leader`, its `NotDone` errors, and durability."""
+"""Checks an adapter while nodes are killed or partitioned.
+
+The adapter must identify the leader, and must not report an update as failed if it takes effect. If the adapter
+declares the store durable, data must survive a restart.
+"""
 
 from __future__ import annotations
 
@@ -24,13 +28,13 @@ from splitbrain.harness.topology import RoleLayout
 
 # The cluster must elect a leader within this time. An ordinary run uses the same limit.
 ELECTION_TIMEOUT_SECONDS = 10.0
-RECOVERY_TIMEOUT_SECONDS = 15.0  # The cluster must serve reads this soon after a restart or a partition.
+RECOVERY_TIMEOUT_SECONDS = 15.0  # How long the cluster may take to serve reads again after a restart or a partition.
 # During a partition, clients wait this long for a response. The check needs to see the store's own error responses, and
 # a store may send one only after its internal timeout, which is seven seconds in etcd.
 STORE_TIMEOUT_SECONDS = 8.0
 REQUEST_ARRIVAL_SECONDS = 0.3
-# An update that the adapter reported as failed during a partition must never take effect. Once the store has recovered,
-# the check keeps reading for this long to see whether such an update appears after all.
+# How long to keep reading after the store has recovered from a partition. The reads look for updates that the adapter
+# reported as failed, but that take effect late.
 LATE_EFFECT_SECONDS = 2.0
 OUTAGE_POLL_SECONDS = 0.2
 # After a response with one of these HTTP statuses, the operation may still take effect.
@@ -47,15 +51,15 @@ DEFINITE_ERRORS_ADVICE = (
 
 
 def check_single_leader(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Checks `is_leader` in each role that has a leader."""
+    """Checks the adapter's `is_leader` method on each group of nodes (role) that elects a leader."""
     for role in _list_roles_with_leader(fixture):
         _check_single_leader_of_role(fixture, collector, role)
 
 
 def _list_roles_with_leader(fixture: CheckFixture) -> tuple[RoleLayout, ...]:
-    # `roles_with_leader` is empty if the adapter does not divide its nodes into groups (roles). The reason is that
-    # adapter checks turn off `has_leader`, to keep the harness from polling `is_leader` in the background. In that
-    # case, use `roles`, which holds a single group with all the nodes.
+    # If the adapter declares no groups of nodes (roles), fall back to `roles`, which then holds one group with all
+    # nodes. `roles_with_leader` is empty in that case, because the adapter check turns off `has_leader` to stop the
+    # harness from polling `is_leader` in the background.
     return fixture.topology.roles_with_leader or fixture.topology.roles
 
 
@@ -102,7 +106,7 @@ def _measure_failover(fixture: CheckFixture, collector: FindingCollector, leader
 
 
 def _await_restart(fixture: CheckFixture, collector: FindingCollector) -> bool:
-    """Waits until the killed nodes listen again. Returns False, with a warning, if one does not."""
+    """Waits until the restarted nodes are serving again. If one is not, records a warning and returns False."""
     try:
         fixture.cluster.await_all_serving()
     except NodeNotServingError as error:

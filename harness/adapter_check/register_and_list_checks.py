@@ -35,9 +35,10 @@ NO_SHARED_STATE_ADVICE = (
 NO_CACHING_ADVICE = "Send each read to the node, and do not cache responses"
 STORE_IS_STALE = "the store has lost the write or returns a stale state"
 STORE_HAS_CONCURRENCY_BUG = "the store mishandles concurrent clients"
-# This pattern matches the errors for a refused or closed connection. The concurrency check holds back the store's
-# responses, so it normally blames the adapter for any error during that time. Connection errors are the exception,
-# because an overloaded store can refuse or close a connection without sending a response.
+# Matches the error messages for a refused or closed connection, which are not blamed on the adapter.
+#
+# While the concurrency check blocks the store's responses, any other error must come from the adapter. But an
+# overloaded store can refuse or close a connection without sending a response.
 CONNECTION_ERROR = re.compile(r"connect-failed|broken: (Connection|BrokenPipe|RemoteDisconnected)|\w*ConnectionError")
 
 
@@ -167,7 +168,7 @@ def check_reads_are_fresh(fixture: CheckFixture, collector: FindingCollector) ->
 
 
 def check_clients_use_all_nodes(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Adds a note if all clients contact the same node, because a run then never tests the other nodes' responses."""
+    """Adds a note to the report if all clients contact the same node, which would leave the other nodes untested."""
     probe = find_write_that_works_on_empty_key(fixture)
     assert probe is not None
     responding_nodes: set[str] = set()

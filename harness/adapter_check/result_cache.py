@@ -46,7 +46,7 @@ class CacheScope(Enum):
 
 
 class CacheEntry(msgspec.Struct, frozen=True):
-    """A cached result of the adapter check. A result with a definite mistake is never cached."""
+    """A cached result of the adapter check. A result that proves a bug in the adapter is never cached."""
 
     result: AdapterCheckResult = msgspec.field(name="trial")
     program_digests: dict[str, str] = msgspec.field(name="programs")
@@ -56,9 +56,10 @@ class CacheEntry(msgspec.Struct, frozen=True):
 def check_adapter_unless_cached(
     adapter: PreparedAdapter, open_cluster: ClusterOpener, print_message: Callable[[str], None], node_count: int
 ) -> AdapterCheckResult | None:
-    """Returns the cached result, or else checks the adapter. Returns None for shipped adapters, which need no check.
+    """Returns the result of the adapter check, and runs the check only if no result is cached.
 
-    Raises `ClusterError` if the nodes do not start.
+    Returns None for the adapters that come with Splitbrain, which need no check. Raises `ClusterError` if the nodes do
+    not start.
     """
     if adapter.name.partition(":")[0] in SHIPPED_ADAPTERS:
         return None
@@ -108,9 +109,9 @@ def _covers_all_revisions(adapter: PreparedAdapter, scope: CacheScope) -> bool:
 
 
 def _add_settings_to_warnings(result: AdapterCheckResult, settings: tuple[str, ...]) -> AdapterCheckResult:
-    """Appends "(seen with --set ...)" to each cached warning, if this run uses different settings.
+    """Appends "(seen with --set ...)" to each cached warning that came from a run with different settings.
 
-    The user then knows that the warning may not apply to this run.
+    This tells the user that the warning may not apply to the current run.
     """
     if set(result.settings) == set(settings):
         return result
@@ -154,7 +155,7 @@ def _read_cache_entry(path: Path) -> AdapterCheckResult | None:
 
 
 def _find_programs_in_command(command: Iterable[str]) -> list[Path]:
-    """Returns the existing files whose names appear in a command line, also inside a quoted shell command."""
+    """Returns the existing files that a command line names, including those inside a quoted shell command."""
     tokens = {token.strip("'\"") for word in command for token in word.split()}
     paths = {Path(shutil.which(token) or token) for token in tokens}
     return sorted(path for path in paths if path.is_file())

@@ -41,8 +41,8 @@ from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
 
-# `splitbrain try`, which only checks an adapter, starts this many nodes. When the same check runs automatically before
-# a test run, it starts as many nodes as that run will.
+# The default number of nodes for `splitbrain try`, the command that checks an adapter. The automatic check before a
+# test run uses that run's number of nodes instead.
 DEFAULT_NODE_COUNT = 3
 MAX_SAVED_FILE_BYTES = 1 << 20
 INCOMPLETE_CHECK_WARNING = "the adapter check could not finish, so it may have missed a mistake"
@@ -92,7 +92,7 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
 
     @property
     def warning_messages(self) -> list[str]:
-        """The reasons to doubt an adapter that the check has not refused."""
+        """The warnings to show to the user: possible bugs in the adapter, or a notice that the check did not finish."""
         if not self.is_complete and not self.findings and not self.warnings:
             return [INCOMPLETE_CHECK_WARNING]
         return [warning.message for warning in self.warnings]
@@ -159,10 +159,10 @@ def run_adapter_check(
 
 
 def _merge_confirmed_findings(groups: Sequence[StepGroupResult]) -> dict[str, AdapterFinding]:
-    """Returns one finding for each method that has a confirmed finding in any group.
+    """Merges the confirmed problems from all groups of check steps, and keeps one problem per adapter method.
 
-    A definite mistake is preferred to a warning, because only a mistake keeps a wrong adapter from accusing the store.
-    Otherwise the first group is preferred, whose nodes suffered no faults.
+    An error takes precedence over a warning. Only an error stops the run, and so keeps a buggy adapter from making the
+    store look broken. In a tie, the first group wins, because it ran without faults.
     """
     merged: dict[str, AdapterFinding] = {}
     for group in groups:
@@ -180,7 +180,7 @@ def _run_step_groups(
     folder: Path,
     cancelled: Event,
 ) -> list[StepGroupResult]:
-    """Runs two groups of steps in parallel: the steps that leave the nodes alone, and those that disrupt them."""
+    """Runs two groups of check steps in parallel: those that disrupt nodes (by killing them, say) and the rest."""
     gentle_steps = [step for step in steps if not step.is_disruptive]
     disruptive_steps = [step for step in steps if step.is_disruptive]
     groups = [group for group in (gentle_steps, disruptive_steps) if group]

@@ -26,7 +26,7 @@ from splitbrain.workloads.catalog import WORKLOADS
 MIN_STEP_ATTEMPTS = 3
 FIRST_ELECTION_SECONDS = 10.0
 STEP_RETRY_INTERVAL_SECONDS = 0.3
-# No response of a store can cause these errors, so they are always bugs in the adapter.
+# Matches the errors that always indicate a bug in the adapter, no matter how the store responded.
 ADAPTER_BUG_ERRORS = re.compile(
     f"(Attribute|Import|ModuleNotFound|Name|NotImplemented|UnboundLocal)Error|{IGNORED_HTTP_ERROR}"
 )
@@ -51,9 +51,10 @@ def run_adapter_check_steps(
     steps: Sequence[CheckStep],
     confirmed_findings: Collection[AdapterFinding],
 ) -> ClusterCheckResult:
-    """Runs the steps in order. Stops early if an operation never gets a response, or if a node crashes.
+    """Runs the check steps in order. Stops early if an operation never gets a response, or if a node crashes.
 
-    The steps skip the methods in `confirmed_findings`, because using such a method would make other methods look wrong.
+    `confirmed_findings` names the adapter methods that are known to be broken. The steps skip those methods, because
+    calling them would make correct methods look broken too.
     """
     collector = FindingCollector(fixture.capabilities)
     collector.findings += confirmed_findings
@@ -89,7 +90,7 @@ def run_adapter_check_steps(
 
 
 def _find_misspelled_methods(methods: Sequence[str]) -> list[str]:
-    """Returns a note for each method whose name resembles an operation that the adapter lacks."""
+    """Returns a note for each adapter method whose name looks like a misspelling of an unimplemented operation."""
     operations = {workload.asked(kind).replace("-", "_") for workload in WORKLOADS.values() for kind in workload.kinds}
     notes = []
     for method in sorted(set(methods) - operations):
@@ -109,9 +110,10 @@ def _is_step_applicable(fixture: CheckFixture, step: CheckStep, election_seconds
 def _record_aborted_step(
     fixture: CheckFixture, collector: FindingCollector, error: NoResponseError | ClusterError
 ) -> None:
-    """Records the error that aborted a check step as a problem of the adapter.
+    """Records the error that aborted a check step as a problem with the adapter.
 
-    The problem is only a warning if the store may have caused the error. An exit that the adapter allows is only noted.
+    The problem is only a warning if the store may have caused the error. If a node exited, and the adapter declares
+    that its nodes exit by design (`fails_fast`), only a note is added.
     """
     if isinstance(error, NoResponseError):
         is_adapter_bug = ADAPTER_BUG_ERRORS.match(str(error)) or fixture.sends_no_request(error.method, error.value)

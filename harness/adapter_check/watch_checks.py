@@ -1,4 +1,7 @@
-"""Checks an adapter's `watch_changes`, and the revisions that its `write` and `delete` return, without faults."""
+"""Checks an adapter's support for watches on a healthy cluster.
+
+This covers the method `watch_changes`, and the revision numbers that `write` and `delete` return.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs the harness's calls of adapter methods in threads of a client process, and notices calls that hang."""
+"""A thread pool that runs adapter methods when the harness requests them, and detects calls that hang."""
 
 from __future__ import annotations
 
@@ -7,9 +7,8 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 
-# A thread exits after it has been idle this long, which also discards its keep-alive HTTP connections. The time is
-# short on purpose: a connection that is kept longer may be broken by a restart of the node, and the next call on it
-# would fail.
+# How long a thread may be idle before it exits and drops its keep-alive HTTP connections. This is short on purpose: if
+# the node restarted while a connection sat idle, the next call on that connection would fail.
 IDLE_SECONDS = 0.1
 
 
@@ -44,7 +43,7 @@ class CallThreads:
         threading.Thread(target=self._serve_calls_until_idle, args=(call,), daemon=True).start()
 
     def report_overdue(self, now: float) -> list[float]:
-        """Reports each overdue call once. Returns the times at which the other calls become overdue."""
+        """Reports each call that has missed its deadline as hung, once. Returns the deadlines of the other calls."""
         with self._lock:
             overdue = {thread: call for thread, call in self._calls_by_thread_id.items() if call.overdue_at <= now}
             for thread in overdue:

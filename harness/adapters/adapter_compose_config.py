@@ -1,4 +1,4 @@
-"""Defines `Compose`, with which an adapter names its Compose file, and reads that declaration from an adapter.
+"""Defines the class `Compose`, which an adapter uses to declare its Docker Compose files, and reads such declarations.
 
 docs/compose.md is the reference. This module runs in the adapter's environment, so it uses only the standard library
 and msgspec.
@@ -52,7 +52,7 @@ class Compose:
 
 
 class ComposeDeclaration(msgspec.Struct, frozen=True):
-    """The Docker Compose settings and the roles that an adapter declares, as plain data.
+    """An adapter's Docker Compose settings and its kinds of nodes (roles), as plain data.
 
     The harness later fills in further details of each role, such as its number of nodes, from the Compose file.
     """

@@ -1,4 +1,4 @@
-"""Calls the adapter's methods on behalf of `ClusterOperator`, and remembers the errors of those calls."""
+"""Calls an adapter's administrative methods, such as `change_members`, and remembers their errors."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PERSISTENT_ERROR_SECONDS = 2.0
 class OperatorCalls:
     """Calls an adapter's administrative methods, such as `change_members`. May be used from any thread.
 
-    Failed calls are tolerated, because other faults may be affecting the nodes.
+    Failed calls are tolerated, because the node may be down or partitioned at the time.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class OperatorCalls:
         )
 
     def call(self, node: str, method: str, arguments: Sequence[Any], seconds: float) -> Any:
-        """Returns the method's result for a node, or None if the call fails."""
+        """Calls an adapter method for a node. Returns the result, or None if the call fails."""
         try:
             result = self._call_adapter(node, method, *arguments, seconds=seconds)
         except AdapterError as error:
@@ -71,8 +71,8 @@ class OperatorCalls:
             self._latest_errors.pop((method, node), None)
             self._error_detector.record_success((method, node))
         if result is None and method in self._maintenance_actions:
-            # A maintenance action may return None on success. Return True instead, because callers treat None as a
-            # failure.
+            # The action, such as a compaction, succeeded without returning a value. Return True, because callers treat
+            # None as a failure.
             return True
         return result
 

@@ -50,9 +50,9 @@ class NotDone(Exception):
 class OutcomeUnknown(Exception):
     """The operation may or may not have taken effect, and the client must not retry it.
 
-    Usually an adapter need not raise this, because any unexpected exception is also recorded as "outcome unknown". But
-    if the store deduplicates retries (`System.deduplicates_retries`), the client retries an update after an unexpected
-    exception. Raise this to prevent a retry that could not tell whether the first attempt took effect.
+    Most adapters never need this exception, because any unexpected exception is recorded as "outcome unknown" too. It
+    matters if the adapter sets `System.deduplicates_retries`, which makes the client retry an update after an
+    unexpected exception. Raise this if a retry could not tell whether the first attempt took effect.
     """
 
 
@@ -81,7 +81,7 @@ class CasMismatch(NotDone):
 
 @dataclass(frozen=True)
 class Node:
-    """The argument that adapter methods get for a node: its name, address, data folder, and the call's timeout."""
+    """Describes a node to the adapter's methods: its name, address and data folder, and the current call's timeout."""
 
     name: str
     """The node's name: n1, n2, ..., or a name after its role, such as db or app2."""
@@ -113,7 +113,7 @@ class Node:
 
 
 class Nodes(tuple[Node, ...]):
-    """All nodes of a cluster with roles. `nodes["db"]` is the list of the nodes that have the role `db`."""
+    """All nodes of a cluster that has several kinds of nodes (roles). `nodes["db"]` lists those with the role `db`."""
 
     __slots__ = ()
 
@@ -487,7 +487,7 @@ def http_request(
     return trace.last_response
 
 
-# The following aliases keep adapters working that were written for earlier releases.
+# These aliases exist so that adapters written for earlier releases keep working.
 Answer = HttpResponse
 Differs = CasMismatch
 Doubt = OutcomeUnknown

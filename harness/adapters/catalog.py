@@ -1,4 +1,7 @@
-"""Finds the adapter that `--system` names, either a shipped one or a user's file, and prepares it for a run."""
+"""Finds the adapter that the user chose with `--system`, and prepares it for a run.
+
+The adapter either comes with Splitbrain or is in a user's file.
+"""
 
 from __future__ import annotations
 
@@ -212,7 +215,7 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
 
 
 def get_store_specific_checks(adapter_name: str) -> StoreSpecificChecks:
-    """Returns the extra checks that the harness applies to this adapter's store, or the defaults for other stores."""
+    """Returns the extra checks for this adapter's store, or the defaults if the store has no special checks."""
     return STORE_HOOKS.get(adapter_name, StoreSpecificChecks())
 
 
@@ -269,7 +272,7 @@ def _split_command(command: str) -> list[str]:
 def hash_store_code(
     adapter_name: str, build: str, cluster: str, print_message: LogMessage, options: tuple[str, ...] = ()
 ) -> str:
-    """Returns a hash of the code that a campaign tests. Raises the same errors as `prepare_adapter`.
+    """Returns a hash of the code under test. Raises the same errors as `prepare_adapter`.
 
     For the built-in store, the hash covers the node's modules. For other stores, it covers the adapter, the modules
     that the adapter imports, and the store's programs or image.
@@ -367,9 +370,8 @@ def _load_and_build(
     The returned `AdapterChoice` also names the folders of the libraries and of the built sources.
     """
     if adapter_name == BUILTIN:
-        return choice, load_adapter_and_call_prepare(
-            choice
-        )  # The built-in adapter is trusted, so it may run in this process.
+        # Other adapters are loaded in a subprocess. The built-in adapter is trusted, so it may run in this process.
+        return choice, load_adapter_and_call_prepare(choice)
     if explanation := explain_why_real_clusters_cannot_run():
         raise ClusterError(explanation)
     add_sbin_to_path()

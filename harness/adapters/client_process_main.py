@@ -87,7 +87,7 @@ def parse_node_address_into_location(topology: Topology, name: str, address: str
 
 
 class WorkerPipe(msgspec.Struct, tag="pipe"):
-    """The message that hands a client process the pipe on which one client (`worker`) will receive its operations."""
+    """A message that passes a pipe to a client process. The client `worker` will read its operations from that pipe."""
 
     worker: int
 
@@ -154,7 +154,7 @@ class NodeState(msgspec.Struct, tag="state"):
 
 
 class ContractViolation(msgspec.Struct, tag="violation"):
-    """A report that the adapter broke the rules of the adapter API, so its results say nothing about the store."""
+    """A report that the adapter broke the rules of the adapter API, so the run's results cannot be trusted."""
 
     message: str
 
@@ -328,12 +328,13 @@ def _receive_control_messages(control: socket.socket, fds: list[int]) -> Iterato
 
 
 def main() -> int:
-    """Serves until the harness closes the socket."""
+    """Handles the harness's requests until the harness closes the control socket."""
     sys.addaudithook(record_socket_connect_address)
-    faulthandler.enable()  # If a native library crashes, adapter.log then has the stacks of all threads.
+    faulthandler.enable()  # If a native library crashes, write the stacks of all threads to adapter.log.
     control = socket.socket(fileno=os.dup(0))
     output = FileIO(os.dup(1), "w")
-    # The standard streams are redirected, so that neither the adapter nor its subprocesses can disturb the protocol.
+    # Redirect the standard streams, so that the adapter and its subprocesses cannot interfere with the messages to and
+    # from the harness.
     os.dup2(2, 1)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     fds: list[int] = []

@@ -37,12 +37,13 @@ from splitbrain.harness.cluster import ClusterError, Completion, OperationReques
 
 START_TIMEOUT_SECONDS = 20.0
 EXIT_TIMEOUT_SECONDS = 1.0
-REPLY_MARGIN_SECONDS = 1.0  # The harness waits this much longer than a call's timeout, so that the reply can arrive.
+# Extra time that the harness waits after an adapter call's timeout, so that the reply can still arrive.
+REPLY_MARGIN_SECONDS = 1.0
 DAEMON_MODULE = "splitbrain.harness.adapters.client_process_main"
 
 
 class SpawnedProcess(Protocol):
-    """The interface of a started client process, through which the harness waits for the process to exit."""
+    """The interface that the harness uses to wait for a client process to exit."""
 
     def wait(self, seconds: float, /) -> int | None: ...
 
@@ -94,7 +95,10 @@ class ClientProcess:
         threading.Thread(target=self._read_control_socket, name=f"clients-{start.home}", daemon=True).start()
 
     def send_control_message(self, message: ControlMessage, fds: Sequence[int] = ()) -> None:
-        """Sends a message. Errors are ignored, because the reading thread reports the death of the process."""
+        """Sends a message to the client process.
+
+        Send errors are ignored. If the process has died, the thread that reads from it reports that.
+        """
         data = encode_frame(message)
         with self._send_lock, suppress(ConnectionError):
             if self._control.fileno() < 0:

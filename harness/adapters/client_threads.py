@@ -79,17 +79,20 @@ from splitbrain.harness.util.units import SECOND
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
 
-# A client backs off exponentially after each round in which every node has refused its operation.
+# The initial and the maximum delay of a client's exponential backoff. A client backs off each time that all nodes have
+# refused its operation.
 FIRST_BACKOFF_SECONDS = 0.04
 MAX_BACKOFF_SECONDS = 0.2
-# If a client cannot connect to a node, all clients in this process skip that node in their retries for this long.
-# Otherwise, they would retry it hundreds of times a second during an outage. First attempts never skip a node.
+# How long retries skip a node after a client in this process has failed to connect to it. Without this pause, clients
+# would retry the node hundreds of times a second during an outage. An operation's first attempt never skips a node.
 UNREACHABLE_SECONDS = 0.1
-# Retries skip a node for this long after it has refused a request. (An operation's first round through the nodes
-# ignores this rule.) Keep the time short: the node may become the leader at any moment, and clients must then reach it
-# quickly. Some bugs show only in a new leader's first milliseconds.
+# How long retries skip a node after it has refused a request. This applies only after the operation's first round
+# through the nodes.
+#
+# Keep the time short. The node may become the leader at any moment, and some bugs show only if clients reach a new
+# leader in its first milliseconds.
 REFUSAL_SECONDS = 0.03
-GRACE_SECONDS = 0.25  # An adapter method counts as hung if it has not returned this long after its deadline.
+GRACE_SECONDS = 0.25  # How far an adapter method may overrun its deadline before it counts as hung.
 MIN_ATTEMPT_TIMEOUT_SECONDS = 0.05
 DISCONNECT_TIMEOUT_SECONDS = 10.0
 STACK_DUMP_INTERVAL_SECONDS = 1.0  # Stack dumps are rate-limited, because each one stops all threads for a moment.
@@ -109,7 +112,7 @@ UNNAMED_REDIRECT = "*"
 
 
 class ClientGroup:
-    """The state that one node's clients share: the adapter, the last known leader, and which nodes just failed."""
+    """The state shared by one node's clients: the adapter, the last known leader, and which nodes recently failed."""
 
     def __init__(
         self,
@@ -157,7 +160,7 @@ class ClientGroup:
         return client_class(self, requests)
 
     def await_result(self, result: Any, timeout_seconds: float) -> Any:
-        """Returns the result of an adapter method. The coroutine of an `async` method runs on a shared event loop."""
+        """Returns an adapter method's result. If the result is awaitable, first awaits it on a shared event loop."""
         if type(result) in NON_AWAITABLE_TYPES or not inspect.isawaitable(result):
             return result
         import asyncio  # Few adapters need asyncio, and it is slow to import.
@@ -181,8 +184,8 @@ class ClientGroup:
         positions = []
         entry = error.__traceback__
         while entry is not None:
-            # Build the cache key without reading `tb_frame`. Python reports each read of that attribute to the audit
-            # hooks, and this process has installed one, which makes the read slow.
+            # Avoid `tb_frame` when building the cache key. Reading that attribute is slow, because each read calls this
+            # process's audit hook.
             positions.append((entry.tb_lineno, entry.tb_lasti))
             entry = entry.tb_next
         key = tuple(positions)
@@ -273,7 +276,8 @@ class AdapterClient:
         # For each node, this dict holds the address that the client is really connected to. That may be another node's
         # address, because some client libraries look up the leader and connect to it instead.
         self._connection_addresses: dict[str, str] = {}
-        self._contacted_addresses: dict[str, set[str]] = {}  # These are all addresses that each connection has used.
+        # For each node, all addresses that the client library has contacted through its connection to that node.
+        self._contacted_addresses: dict[str, set[str]] = {}
         self._program: ProgramSession | None = None
         if program := find_client_program(group.system):
             home = group.nodes_by_name[group.home]
@@ -490,9 +494,9 @@ class AdapterClient:
         return self._record_serving_node(self._attempt_from_result(request, node_name, result, timeout_seconds)), None
 
     def _make_watch_attempt(self, request: OperationRequest, node: Node) -> OperationAttempt:
-        """Tries a `watch` operation once: fetches the events that the watch has received since the last call.
+        """Makes one attempt at a `watch` operation, which fetches the events received since the previous one.
 
-        If the watch's stream has broken, this try fails. A retry then resumes the watch at another node.
+        The attempt fails if the watch's stream has broken. A retry then resumes the watch at another node.
         """
         group = self._group
         watch_request = msgspec.convert(request.value, WatchRequest)
@@ -650,15 +654,14 @@ class AdapterClient:
             self._connections[node.name] = connection
             self._connection_addresses[node.name] = last_contacted_address()
             self._contacted_addresses[node.name] = set(contacted_addresses())
-        # By default, an adapter's `connect` just returns the `Node` that it was given. A `Node` holds more than an
-        # address: it also carries the timeout and id of one operation. In a cached `Node`, those two values are out of
-        # date, so replace them.
+        # The adapter's default `connect` returns a `Node` object as the connection. That object still carries the
+        # timeout and id of an earlier operation, so update both for the current one.
         if isinstance(connection, Node):
             return copy_node(connection, seconds=node.seconds, operation=node.operation)
         return connection
 
     def _discard_connection(self, node_name: str) -> None:
-        """Closes a connection in the background, because some libraries take seconds for that."""
+        """Closes a connection in the background, because closing takes seconds in some client libraries."""
         connection = self._connections.pop(node_name, None)
         self._connection_addresses.pop(node_name, None)
         if connection is not None and not isinstance(connection, Node):
@@ -683,15 +686,14 @@ def copy_node(node: Node, **changes: Any) -> Node:
 
 
 def _was_refused(attempt: OperationAttempt) -> bool:
-    """Returns whether an attempt certainly had no effect, while another node might still accept the operation."""
+    """Returns whether an attempt certainly had no effect and is worth retrying at another node."""
     return not attempt.status and not attempt.sent
 
 
 def _refused_attempt(node_name: str, error: Exception, redirect: str | None, body: dict[str, Any]) -> OperationAttempt:
-    """Returns the record of a request that had no effect, so that the client may retry the operation.
+    """Builds the record of an attempt that had no effect and may be retried.
 
-    The record's field `definite` means "the node itself has refused the request". It is false if the node could not be
-    reached.
+    The record's field `definite` is true if the node refused the request, and false if the node could not be reached.
     """
     return OperationAttempt(
         node_name, error=describe_error(error), sent=False, definite=redirect is not None, body=body
@@ -775,7 +777,7 @@ def _find_ignored_http_error(request: OperationRequest, result: Any) -> str | No
 
 
 def _simulate_lost_client() -> None:
-    """Fails instead of acknowledging a queue message, to simulate a client that dies at that moment."""
+    """Raises an error instead of acknowledging a queue message, to simulate a client that dies at that moment."""
     raise ConnectionError
 
 
@@ -824,9 +826,8 @@ def enforce_deadlines(clients: dict[int, AdapterClient], group: ClientGroup, cal
         first_overdue_at = min(map(attrgetter("overdue_at"), clients.values()), default=math.inf)
         if first_overdue_at <= now:
             replace_timed_out_clients(clients, group, now)
-        # Sleep until the next running operation becomes overdue, but for at most GRACE_SECONDS. The limit is for
-        # operations that start during the sleep. Each gets at least GRACE_SECONDS to run, so the loop wakes up before
-        # any of them is overdue.
+        # Sleep until the next operation becomes overdue, but for at most GRACE_SECONDS. An operation that starts during
+        # the sleep cannot become overdue sooner than that, so no deadline is missed.
         deadlines = [now + GRACE_SECONDS, first_overdue_at]
         if calls is not None:
             deadlines += calls.report_overdue(now)

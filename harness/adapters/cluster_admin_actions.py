@@ -34,7 +34,8 @@ CHANGE_TIMEOUT_SECONDS = 1.0
 # A membership change or a leadership transfer must succeed within this time, including all retries. The limit is
 # generous because a series of other faults may delay the change, and a restart takes seconds on a busy machine.
 OPERATOR_TIMEOUT_SECONDS = 18.0
-# A maintenance action may start a separate program, which takes long on a busy machine.
+# The timeout for a maintenance action, such as a compaction. It is generous because the action may start a separate
+# program, which is slow on a busy machine.
 MAINTENANCE_TIMEOUT_SECONDS = 20.0
 LOCAL_STATE_TIMEOUT_SECONDS = 5.0
 
@@ -43,7 +44,7 @@ CallAdapter = Callable[[str, str, Sequence[Any], float], Any]
 
 
 class Membership(msgspec.Struct, frozen=True):
-    """The configuration that the leader currently uses."""
+    """The cluster's voters and learners, according to the current leader."""
 
     leader: str
     index: int
@@ -93,12 +94,12 @@ class ClusterOperator:
             return {node: result for node, result in zip(self.nodes, results, strict=True) if result is not None}
 
     def find_leader(self) -> tuple[str, int] | None:
-        """Returns the leader with the highest term and that term, or None if no node claims to be the leader."""
+        """Returns (leader, term), or None if no node claims to be the leader. If several do, the highest term wins."""
         terms = {node: int(term) for node, term in self.call_on_all_nodes("is_leader").items() if term}
         return max(terms.items(), key=itemgetter(1), default=None)
 
     def fetch_leader_term(self, node: str) -> int:
-        """Returns the term in which a node claims to be the leader, or 0 if it does not claim that or is silent."""
+        """Returns the node's term if it claims to be the leader. Returns 0 otherwise, or if it does not respond."""
         return int(self._call_adapter(node, "is_leader", (), STATUS_TIMEOUT_SECONDS) or 0)
 
     def fetch_membership(self) -> Membership | None:
@@ -144,7 +145,7 @@ class ClusterOperator:
         return {"configured": current.index, "voters": sorted(voters)}
 
     def transfer_leadership(self, leader: str, transferee: str) -> str:
-        """Asks `leader` to hand over to `transferee`. Returns the new leader that the response names, or else ""."""
+        """Asks `leader` to hand over to `transferee`. Returns the new leader, or "" if the response names none."""
         return str(self._call_adapter(leader, "transfer_leadership", (transferee,), CHANGE_TIMEOUT_SECONDS) or "")
 
     def take_snapshot(self, node: str) -> bool:
@@ -152,10 +153,10 @@ class ClusterOperator:
         return bool(self._call_adapter(node, "take_snapshot", (), STATUS_TIMEOUT_SECONDS))
 
     def run_maintenance_action(self, node: str, action: str, seconds: float = MAINTENANCE_TIMEOUT_SECONDS) -> bool:
-        """Runs one of `maintenance_actions` on a node, and returns whether the action completed.
+        """Runs a maintenance action, such as a compaction, on a node. Returns whether the action completed.
 
-        The result is False if the action raised an exception, took too long, or returned False because it does not
-        apply to this node.
+        The result is False if the action raised an exception or timed out. An action may also return False itself, if
+        it does not apply to this node.
         """
         result = self._call_adapter(node, action, (), seconds)
         return result is not None and result is not False
@@ -163,7 +164,7 @@ class ClusterOperator:
     def call_custom_fault(self, node: str, fault: Fault, step: CustomFaultStep, seconds: float) -> str | None:
         """Calls a method of a user-defined fault on a node. Raises `AdapterError` if the method fails.
 
-        `CustomFaultRunner.call` describes the result.
+        See `CustomFaultRunner.call` for the return value.
         """
         method = format_custom_fault_method_name(fault.family, step)
         arguments = (fault.id, fault.parameters.get("seed", 0))
@@ -183,7 +184,10 @@ class ClusterOperator:
         return {str(stringify_bytes_and_big_ints(key)): normalize_value(value) for key, value in state.items()}
 
     def arm_failpoint(self, node: str, point: str, act: str, nth: int) -> bool:
-        """Makes a node crash, stall or fail the `nth` time it reaches a failpoint. Returns whether the node agreed."""
+        """Asks a node to crash, stall or fail the `nth` time it reaches a failpoint.
+
+        Returns whether the node accepted the request.
+        """
         return bool(self._call_adapter(node, "arm_failpoint", (point, act, nth), STATUS_TIMEOUT_SECONDS))
 
     def fetch_fired_failpoints(self, node: str) -> Sequence[str] | None:

@@ -57,14 +57,14 @@ def parse_consistency_model(text: str) -> str:
 
 
 def choose_consistency_model_to_check(store_consistency: str, workload: Workload) -> str:
-    """Returns the consistency model against which a workload's history is checked, given the store's guarantee."""
+    """Chooses the consistency model to check for a workload, based on the guarantee that the store declares."""
     if store_consistency in CONSISTENCY_MODELS or workload.model in TRANSACTION_MODELS:
         return store_consistency
     return SINGLE_OBJECT_GUARANTEES.get(store_consistency, STALE_READS)
 
 
 def explain_why_workload_is_unsupported(workload: Workload, consistency: str) -> str | None:
-    """Returns None if `workload` can check the consistency model `consistency`, or else the reason why not."""
+    """Returns the reason why `workload` cannot test the given consistency model, or None if it can."""
     if consistency in CONSISTENCY_MODELS:
         return None
     allows_torn_reads = workload.name in MULTI_KEY_WORKLOADS and not consistency.endswith(SNAPSHOT_LEVEL_SUFFIXES)

@@ -32,9 +32,9 @@ def bind_arguments_to_adapter_method(
     call. Returns None if the method expects its arguments as strings instead.
     """
     value = request.value
-    # An older adapter's method expects the whole list or dict as one string. So if the method can be called with a
-    # single value, return None instead of unpacking. The exception is a workload with user-defined invariants
-    # (`passes_values`), whose values are always unpacked.
+    # For backward compatibility, do not unpack the list or dict if the method accepts a single value. Older adapters
+    # expect the whole value as one string. Workloads with user-defined invariants set `passes_values`, and their values
+    # are always unpacked.
     if not request.passes_values:
         if request.f in BUILTIN_OPERATIONS_WITH_SEVERAL_ARGUMENTS or not isinstance(value, list | dict):
             return None
@@ -79,7 +79,7 @@ def convert_result_to_json(result: Any) -> Any:
     if result is None or type(result) in {bool, int, str, bytes}:
         return stringify_bytes_and_big_ints(result)
     try:
-        # This covers dataclasses, enums, dates and UUIDs.
+        # msgspec converts dataclasses, enums, dates and UUIDs to plain values.
         converted = msgspec.to_builtins(result, builtin_types=(bytes, Decimal))
     except TypeError:
         raise TypeError(
@@ -89,7 +89,7 @@ def convert_result_to_json(result: Any) -> Any:
 
 
 def _convert_fraction(number: float | Decimal) -> Any:
-    """Converts a float or a `Decimal` (as returned by SQL's SUM) to a plain number for user-defined invariants."""
+    """Converts a float or a `Decimal`, such as the result of SQL's SUM, to a value that JSON can represent."""
     if not math.isfinite(number):
         return str(number)  # JSON would turn NaN and infinity into null.
     if isinstance(number, Decimal) and number == int(number):

@@ -32,14 +32,14 @@ class CustomFault:
     """The adapter, with its `settings`. It is set before `do` is called."""
 
     def do(self, node: Node, nodes: Sequence[Node], rng: Random) -> Any:
-        """Performs the action. Random choices must come from `rng`, so that a replay repeats them.
+        """Injects the fault. Random choices must come from `rng`, so that a replay repeats them.
 
-        Raise `NotDone` if the action has changed nothing and should be tried on another node, or later.
+        Raise `NotDone` if nothing was changed, and the harness should try again on another node or later.
         """
         raise NotImplementedError
 
     def evidence(self, node: Node, nodes: Sequence[Node]) -> Any:
-        """Queries the store, and returns a short text that shows that the action has worked, or None if it has not."""
+        """Queries the store for evidence that the fault took effect. Returns it as a short text, or else None."""
         raise NotImplementedError
 
     def undo(self, node: Node, nodes: Sequence[Node]) -> Any:
@@ -108,9 +108,8 @@ class CustomFaultRunner:
         classes: Mapping[str, type[CustomFault]] = self._system.custom_faults
         instance = self._instances_by_fault_id[fault_id] = classes[name]()
         instance.system = self._system
-        # Track the fault's HTTP requests, so that `http_request` knows whether it has already sent one. If the very
-        # first request cannot connect, the fault has changed nothing. `http_request` reports this by raising
-        # `Unreachable`.
+        # Start tracking HTTP requests, so that `http_request` can raise `Unreachable` if the fault's first request
+        # cannot connect. That exception tells the harness that the fault changed nothing.
         reset_request_tracking()
         try:
             self._await_result(instance.do(node, nodes, Random(seed)), node.seconds)  # noqa: S311 - not for security

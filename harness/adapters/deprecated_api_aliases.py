@@ -85,7 +85,7 @@ def alias_renamed_members(adapter_class: type) -> None:
 
 
 def copy_attribute_to_alias(adapter: object, name: str, value: object) -> None:
-    """Copies an assignment to the attribute's other name, if the attribute was renamed in some release.
+    """Keeps the old and the new name of a renamed attribute in sync when one of them is assigned.
 
     For example, `tempo` is the old name of `time_scale`. After `self.tempo = 2`, this sets `self.time_scale = 2`.
     """
@@ -100,12 +100,12 @@ def copy_attribute_to_alias(adapter: object, name: str, value: object) -> None:
 
 
 def get_member_by_any_alias(adapter: object, name: str) -> Any:
-    """Returns a method or attribute of an adapter or its class, whichever name the adapter uses for it."""
+    """Looks up a method or attribute of an adapter or its class, whether it is defined under its old or new name."""
     return getattr(adapter, EARLIER_NAMES.get(name, name))
 
 
 def member_name_used_by_adapter(adapter_class: type, name: str) -> str:
-    """Returns the name under which the adapter's author has defined a member, for use in error messages."""
+    """Returns a renamed member's old or new name, whichever the adapter's code uses, for error messages."""
     definitions = _find_definitions(adapter_class, name) if name in EARLIER_NAMES else []
     return definitions[0][1] if definitions else name
 
@@ -127,8 +127,8 @@ def _has_name_conflict(adapter_class: type, current: str) -> bool:
     """Returns whether an adapter uses an old and a new name, such as `leads` and `is_leader`, for different things."""
     definitions = _find_definitions(adapter_class, current)
     if len({owner for owner, _ in definitions}) < len(definitions):
-        # One class defines both names, such as `leads` and `is_leader`. Treat this as a conflict, because an author
-        # would hardly define the same method twice.
+        # One class defines both the old and the new name, such as `leads` and `is_leader`. They probably mean different
+        # things, because there is no reason to define the same method twice.
         return True
     defined_names = {name for _, name in definitions}
     for owner, name in definitions:
@@ -138,9 +138,8 @@ def _has_name_conflict(adapter_class: type, current: str) -> bool:
         other_name = EARLIER_NAMES[current] if name == current else current
         inherits_other_name = other_name in defined_names or (owner, name) != definitions[-1]
         if inherits_other_name and _calls_own_method(value, other_name):
-            # One name's method calls the other name, for example `leads` calls `self.is_leader(node)`. Report a
-            # conflict, so that `is_leader` does not become an alias for `leads`. With that alias, `leads` would call
-            # itself forever.
+            # The two names are separate methods, because one calls the other. For example, `leads` calls
+            # `self.is_leader(node)`. If `is_leader` became an alias for `leads`, that call would recurse forever.
             return True
     return False
 

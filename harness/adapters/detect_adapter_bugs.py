@@ -37,7 +37,7 @@ PROGRAMMING_ERROR_ADVICE = (
 
 
 def is_programming_error(error: BaseException) -> bool:
-    """Returns whether an exception is of a kind that bugs cause, as opposed to timeouts and error responses."""
+    """Returns whether an exception suggests a bug in the adapter, rather than a timeout or an error response."""
     if isinstance(error, OSError):
         return False
     if isinstance(error, ValueError):

@@ -1,4 +1,4 @@
-"""Finds the files that a node's command line names, so that a campaign notices when the store's programs change."""
+"""Finds the files in a node's start command, so that the harness can tell when the store's programs change."""
 
 from __future__ import annotations
 

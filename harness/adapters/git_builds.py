@@ -73,7 +73,10 @@ class Repository(msgspec.Struct, frozen=True):
         return None
 
     def resolve_commit(self, name: str) -> str:
-        """Returns the full hash of a commit, branch or tag. Raises `UsageError`, or `ClusterError` without git."""
+        """Returns the full hash of a commit, branch or tag.
+
+        Raises `UsageError` if the revision cannot be found, and `ClusterError` if git is not installed.
+        """
         if shutil.which("git") is None:
             raise ClusterError(f"the build git:{name} needs git, and there is none on PATH: install it")
         if reason := self.explain_missing_clone():
@@ -108,9 +111,11 @@ class Repository(msgspec.Struct, frozen=True):
         return [(line[:40], line[41:]) for line in lines]
 
     def describe_working_tree(self, paths: Sequence[str] = WHOLE_FOLDER) -> dict[str, Any]:
-        """Returns the checked-out git `revision`, whether files were changed (`dirty`), and the `changes`.
+        """Returns a dict that describes the state of the git working tree.
 
-        `revision` and `dirty` are None if git is missing or the folder is not a clone.
+        `revision` is the checked-out commit, and `dirty` says whether there are uncommitted changes. If there are,
+        `changes` holds the first lines of `git status`. `revision` and `dirty` are None if git is missing or the folder
+        is not a clone.
         """
         if shutil.which("git") is None or (head := self.run_git("rev-parse", "HEAD", check=False)).returncode:
             return {"revision": None, "dirty": None}
@@ -151,7 +156,8 @@ def build_store_from_source(
         return BuiltSources(repository.folder, metadata)
     commit = repository.resolve_commit(revision)
     clone = cache / commit[:20]
-    built_marker = clone.with_suffix(BUILT_MARKER_SUFFIX)  # The marker's mtime is the time of the revision's last use.
+    # This file marks the revision as built. Its mtime records when the build was last used.
+    built_marker = clone.with_suffix(BUILT_MARKER_SUFFIX)
     folder = clone / repository.run_git("rev-parse", "--show-prefix").stdout.strip()
     # If the user has deleted the cached clone, the file that marks the clone as built is out of date.
     if not clone.is_dir():
@@ -192,7 +198,7 @@ def _list_markers_oldest_first(cache: Path) -> list[Path]:
 
 
 def _check_out_commit(repository: Repository, commit: str, clone: Path, print_message: Callable[[str], None]) -> None:
-    """Creates a clone that shares the objects of the user's clone, and checks a commit out in it."""
+    """Checks out a commit in a new clone, which shares its git objects with the user's clone."""
     shutil.rmtree(clone, ignore_errors=True)
     markers = _list_markers_oldest_first(clone.parent)
     if markers and (latest_clone := markers[-1].with_suffix("")).is_dir():
@@ -239,7 +245,7 @@ def _run_build_command(folder: Path, make: Sequence[str], target: str, print_mes
 def _evict_old_revisions(cache: Path) -> None:
     """Removes the least recently used builds from the cache.
 
-    Builds that were used within the last day stay, because a running campaign may still need them.
+    Builds that were used within the last day are kept, because running tests may still need them.
     """
     markers = _list_markers_oldest_first(cache)
     cutoff = markers[-1].stat().st_mtime - MIN_CACHE_AGE_SECONDS

@@ -69,7 +69,7 @@ class HttpConnection:
     ) -> RawResponse:
         """Sends a request and reads the whole response. The timeout applies to each wait for the server.
 
-        Raises `OSError` or `HTTPException`; the connection must be closed then.
+        Raises `OSError` or `HTTPException` on failure. The caller must then close the connection.
         """
         head = _render_head(self._host, self._port, method, path, tuple(headers.items()), has_body=body is not None)
         body = body or b""
@@ -175,9 +175,9 @@ class _RequestRecorder(HTTPConnection):
 def _render_head(
     host: str, port: int, method: str, path: str, headers: tuple[tuple[str, str], ...], *, has_body: bool
 ) -> tuple[bytes, ...]:
-    """Returns a request's start line and headers as bytes, split where the Content-Length value belongs.
+    """Returns a request's start line and headers as two byte strings, with a gap for the Content-Length value.
 
-    The result has only one part if no length has to be filled in.
+    Returns a single byte string if the caller does not need to insert a length.
     """
     recorder = _RequestRecorder(host, port)
     recorder.request(method, path, b"" if has_body else None, dict(headers))

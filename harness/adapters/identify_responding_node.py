@@ -25,8 +25,8 @@ from splitbrain.harness.cluster import OperationAttempt
 RESPONDERS_FILE = "responders.jsonl"
 # This placeholder is recorded if an external client program does not say which node responded to its request.
 UNKNOWN_NODE = "?"
-# The node that really served a request is stored under this key in `OperationAttempt.body`. It has no field of its own,
-# because adding a field would change the hash that identifies each simulated run.
+# The key in `OperationAttempt.body` that names the node which really served a request. A new field in
+# `OperationAttempt` is not an option, because it would change the hash that identifies each simulated run.
 RESPONDER_KEY = "responder"
 
 
@@ -45,9 +45,10 @@ def get_node_recorded_in_history(attempt: OperationAttempt) -> str:
 
 
 def record_responding_node(attempt: OperationAttempt, responder: str | None) -> OperationAttempt:
-    """Returns `attempt` with a note that the node `responder` served it, unless the history already names that node.
+    """Returns a copy of `attempt` that records which node really served the request.
 
-    `responder` is None if it is unknown which node served the request.
+    `responder` is that node, or None if it is unknown. If the attempt already names the right node, it is returned
+    unchanged.
     """
     if responder == get_node_recorded_in_history(attempt):
         return attempt
@@ -55,10 +56,10 @@ def record_responding_node(attempt: OperationAttempt, responder: str | None) -> 
 
 
 def get_actual_responding_node(attempts: Sequence[OperationAttempt]) -> str | None:
-    """Returns the node that really responded to an operation, or None if the history needs no correction.
+    """Returns the node that really responded to an operation, in case the history names a different one.
 
-    The history can name the wrong node when a client library picks a node by itself. If it is unknown which node the
-    library picked, the result is "".
+    That can happen when a client library picks a node by itself. Returns None if the history needs no correction, and
+    "" if it is unknown which node the library picked.
     """
     if attempts and attempts[-1].has_response and isinstance(attempts[-1].body, dict):
         return attempts[-1].body.get(RESPONDER_KEY)
@@ -89,7 +90,7 @@ def read_peer_address(connection: Any) -> str:
     # to non-blocking mode, which the client library does not expect.
     if not hasattr(type(connection), "fileno") or socket.getdefaulttimeout() is not None:
         return ""
-    with suppress(Exception):  # A library may raise anything for a connection that it has closed.
+    with suppress(Exception):  # A client library may raise any exception if the connection is closed.
         fd = os.dup(connection.fileno())
         try:
             duplicate = socket.socket(fileno=fd)

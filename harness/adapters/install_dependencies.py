@@ -30,7 +30,7 @@ LogMessage = Callable[[str], None]
 
 
 def parse_dependencies(source: str, file_name: str) -> list[str]:
-    """Returns the dependencies in a file's script block. Raises `UsageError` if the block is malformed."""
+    """Returns the dependencies in a file's `# /// script` block (PEP 723). Raises `UsageError` if it is malformed."""
     block = SCRIPT_BLOCK.search(source)
     if block is None:
         return []

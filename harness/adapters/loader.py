@@ -48,7 +48,8 @@ from splitbrain.harness.util.errors import UsageError
 SHIPPED_FOLDERS = frozenset(Path(__file__).resolve().with_name(name) for name in ("builtin", "maelstrom", "stores"))
 ADAPTER_MODULE_NAME = "splitbrain_adapter"
 LOAD_TIMEOUT_SECONDS = 20.0
-PREPARE_TIMEOUT_SECONDS = 600.0  # An adapter's `prepare` may compile the store.
+# The timeout for an adapter's `prepare` method. It is long because that method may compile the store.
+PREPARE_TIMEOUT_SECONDS = 600.0
 EXIT_USAGE_ERROR = 2
 # If an adapter lacks the set operations `add` and `members`, its list operations are used in their place.
 FALLBACK_METHODS = {"add": "append", "members": "elements"}
@@ -156,7 +157,10 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     compose: ComposeDeclaration | None = None
 
     def describe_topology(self, node_ids: Sequence[str]) -> Topology:
-        """Returns the cluster's nodes, grouped by role. Without declared roles, `node_ids` form one group."""
+        """Returns the cluster's nodes, grouped by kind (role).
+
+        If the adapter declares no roles, all of `node_ids` form one group.
+        """
         if self.roles:
             return Topology(self.roles)
         role = RoleLayout(
@@ -228,7 +232,7 @@ def _import_adapter_file(path: Path, libraries: str) -> ModuleType:
 
 
 def _find_adapter_class(module: ModuleType, path: Path, class_name: str) -> type[System]:
-    """Returns the adapter class with this name, or the file's last one if the name is "".
+    """Returns the adapter class with this name. If the name is "", returns the last adapter class in the file.
 
     Raises `AdapterError` if there is no such class.
     """
@@ -334,9 +338,9 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
     methods = {
         CURRENT_NAMES.get(name, name)
         for name, _ in inspect.getmembers(adapter_class, callable)
-        # Skip the new names of renamed methods. For example, `leads` was renamed to `is_leader`, but an old adapter's
-        # `is_leader` may be an unrelated helper. A real `is_leader` is not missed, because it also appears under its
-        # alias `leads`.
+        # Detect renamed methods only by their old names. For example, `leads` is now called `is_leader`, but in an old
+        # adapter, `is_leader` may be an unrelated helper. A real `is_leader` is still found, because it automatically
+        # gets the alias `leads`.
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
     if _has_outdated_delete(adapter_class):
@@ -443,7 +447,10 @@ def _mentions_roles(system: System) -> bool:
 
 
 def load_adapter_and_call_prepare(choice: AdapterChoice) -> LoadResult:
-    """Loads an adapter in this process and calls its `prepare`. Raises `AdapterError`, or any error of `prepare`."""
+    """Loads an adapter in this process and calls its `prepare` method.
+
+    Raises `AdapterError` if the adapter is invalid or cannot be loaded. Exceptions from `prepare` propagate.
+    """
     return _apply_options_and_prepare(load_adapter(choice), choice)
 
 

@@ -61,7 +61,11 @@ def find_adapter_line_of_thread(thread_id: int, adapter_file: Path) -> str:
 
 @lru_cache  # Cache the result, because the same stack trace recurs on every poll of a node that is down.
 def _format_adapter_frame(frames: StackFrames, adapter_file: Path) -> str:
-    """Formats the innermost frame in the adapter's file, or else in the adapter's folder, or else in any file."""
+    """Formats the stack frame that is most useful to the adapter's author.
+
+    That is the innermost frame in the adapter's file. The fallbacks are the innermost frame in the adapter's folder,
+    and then the innermost frame of all.
+    """
     in_file = [frame for frame in frames if Path(frame[0]) == adapter_file]
     in_folder = [frame for frame in frames if Path(frame[0]).parent == adapter_file.parent]
     candidates = in_file or in_folder or frames

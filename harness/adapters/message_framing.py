@@ -37,7 +37,7 @@ def read_frames(pipe: FileIO, message_type: Any) -> Iterator[Any]:
 
 
 class FrameDecoder:
-    """Turns the bytes of one stream back into messages, however they were split up."""
+    """Reassembles messages from a byte stream that arrives in chunks of any size."""
 
     def __init__(self, message_type: Any) -> None:
         self._decoder = msgspec.msgpack.Decoder(message_type)

@@ -1,4 +1,4 @@
-"""Reads the settings that an adapter declares, and parses `--set NAME=VALUE` against them.
+"""Reads the settings that an adapter declares, and parses and validates the user's `--set NAME=VALUE` options.
 
 This module runs in the adapter's environment, so it uses only the standard library and msgspec.
 """
@@ -13,8 +13,8 @@ import msgspec
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.util.errors import UsageError
 
-# These texts tell the user which type a `--set` value must have. A setting has the type of its default value, and any
-# type that is not listed here is treated as a string.
+# Describes each type of setting, for the error message about an invalid `--set` value. A setting has the type of its
+# default value. Types that are not listed here are treated as strings.
 TYPE_DESCRIPTIONS = {bool: "true or false", int: "a whole number", float: "a number"}
 
 

@@ -1,4 +1,4 @@
-"""Prepares an adapter that names a Compose file: turns the services into roles and nodes, and builds their images."""
+"""Prepares an adapter that uses Docker Compose: turns its services into groups of nodes, and builds their images."""
 
 from __future__ import annotations
 
@@ -150,9 +150,9 @@ def _validate_services_of_roles(project: Project, roles: Mapping[str, Role], one
 
 
 def _complete_role(project: Project, name: str, role: Role) -> Role:
-    """Completes the description of one kind of node (`role`) from the Compose file, and returns the new copy.
+    """Returns a copy of `role` (one kind of node), with missing details filled in from the Compose file.
 
-    The Compose file supplies the number or the names of the nodes, and whether a node may exit and expect a restart.
+    The details are the number or the names of the nodes, and whether a node is allowed to exit and be restarted.
     """
     services = [project.services[service] for service in role.services]
     fails_fast = role.fails_fast

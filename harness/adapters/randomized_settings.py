@@ -1,4 +1,4 @@
-"""Chooses one run's values for the store settings that an adapter wants randomized (its attribute `varied`).
+"""Picks random values for the store settings that an adapter lists in its attribute `varied`, once per run.
 
 This module runs in the adapter's environment, so it uses only the standard library.
 """

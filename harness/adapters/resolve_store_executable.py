@@ -1,4 +1,4 @@
-"""Finds the store's executable for a shipped adapter, either from the option `--set program=...` or on the PATH."""
+"""Finds the executable of a store such as etcd, either from the option `--set program=...` or on the PATH."""
 
 from __future__ import annotations
 

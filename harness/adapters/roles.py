@@ -1,4 +1,4 @@
-"""Defines `Role`, with which an adapter declares different kinds of nodes, and turns the declarations into a topology.
+"""Defines `Role`, which lets an adapter declare different kinds of nodes, and derives the cluster's nodes from them.
 
 docs/roles.md is the reference. This module runs in the adapter's environment, so it uses only the standard library and
 msgspec.
@@ -80,9 +80,10 @@ def declares_roles(value: object) -> bool:
 def assign_node_names_to_roles(
     roles: Mapping[str, Role], counts: Mapping[str, int], defaults: RoleDefaults
 ) -> tuple[RoleLayout, ...]:
-    """Validates the declared roles, and names their nodes. `counts` holds the user's `--nodes ROLE=COUNT`.
+    """Validates an adapter's roles (kinds of nodes), and gives each node a name.
 
-    Raises `RoleError` for a mistake in the adapter, and `UsageError` for a mistake in `counts`.
+    `counts` holds the user's `--nodes ROLE=COUNT` options. Raises `RoleError` for a mistake in the adapter, and
+    `UsageError` for a mistake in `counts`.
     """
     for name, role in roles.items():
         validate_role(name, role, list(roles))

@@ -12,7 +12,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-ASSERTION_MARKER = "assertion failed"  # Rust's `assert!` prints this, as do many other programs.
+# The text that identifies a failed assertion in a node's output. Rust's `assert!` and many other programs print it.
+ASSERTION_MARKER = "assertion failed"
 
 
 @dataclass(frozen=True)
@@ -26,7 +27,7 @@ class FailedAssertion:
 
 
 class ExtraCheck(StrEnum):
-    """An optional check in `harness/analysis/raft/`. It suits only some stores, so a store must enable it."""
+    """Names an optional check in `harness/analysis/raft/`, which runs only for the stores that enable it."""
 
     # RAFT_DISKS compares the Raft logs on the nodes' disks. It needs the built-in store's file format.
     RAFT_DISKS = "raft-disks"
@@ -51,7 +52,7 @@ def find_assertion_in_output(_exit_code: int | None, last_lines: Sequence[str]) 
 
 @dataclass(frozen=True)
 class StoreSpecificChecks:
-    """How the harness treats one store specially: which extra checks it runs, and how it recognizes failed assertions.
+    """Says which extra checks the harness runs for a store, and how it recognizes the store's failed assertions.
 
     Most stores use the defaults.
     """

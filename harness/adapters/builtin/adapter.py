@@ -10,9 +10,9 @@ from splitbrain.harness.adapters.builtin.client import StoreClient
 from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
 
 PEER_PORT = 7002
-# A node that claims leadership may already have been replaced. So it counts as the leader only if a majority has
-# responded to it within this many milliseconds. No other leader can have been elected in that time, because followers
-# that have just heard from a leader refuse to vote (Raft thesis, section 4.2.3).
+# A node counts as the leader only if it has heard from a majority within this many milliseconds. Without this limit, a
+# deposed leader would count too. No new leader can be elected in so short a time, because followers that have just
+# heard from a leader refuse to vote (Raft thesis, section 4.2.3).
 MIN_LEADERSHIP_MS = 300
 
 
@@ -32,7 +32,8 @@ class Splitbrain(System):
 
     @property
     def workloads(self) -> Sequence[str]:  # type: ignore[override]
-        # Recorded seeds depend on this default. A subclass gets the workloads that fit its methods, like any adapter.
+        # Do not change these default workloads, or saved seeds would produce different runs. A subclass declares no
+        # defaults, so the harness picks the workloads that its methods support, as for any other adapter.
         return ("register", "append") if type(self) is Splitbrain else ()
 
     @property
@@ -73,7 +74,7 @@ class Splitbrain(System):
 
     def cluster_members(self, node: Node) -> Members:
         configuration = _send_admin_request(node, "GET", "/members")
-        # During joint consensus, a node that votes only in the old configuration is leaving, and is not listed.
+        # Skip the nodes that are leaving the cluster. During joint consensus, they vote only in the old configuration.
         members = [member for member in configuration["members"] if member["vote"] or not member["old_vote"]]
         return Members(
             index=configuration["index"],

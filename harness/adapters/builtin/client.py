@@ -29,9 +29,8 @@ class StoreClient(AdapterClient):
         node = replace(self._group.nodes_by_name[attempt.node], seconds=attempt.time / SECOND)
         request = attempt.request
         headers = {"Idempotency-Key": request.key} if request.key else {}
-        # This client must know for each request whether it was sent at all. `http_request` reports an unsent request by
-        # raising `Unreachable`, but only for the first request after `reset_request_tracking`. So call that before
-        # every request.
+        # Reset the tracking before every request, because this client must know which requests were never sent.
+        # `http_request` signals that by raising `Unreachable`, but only for the first request after a reset.
         reset_request_tracking()
         try:
             response = http_request(node, request.method, request.path, request.content, headers)

@@ -29,9 +29,10 @@ HIGHEST_SEEN_INDEX = "{seen}"
 PAIR_KEY_SUFFIXES = (".a", ".b")
 OPEN_SESSION_REQUEST = HttpRequest("POST", "/sessions")
 OPEN_SESSION_ATTEMPT_TIMEOUT_NS = SECOND
-MAX_CAS_RETRIES = 8  # A read-modify-write operation gives up after losing the race against other clients this often.
-# A client takes a lock by writing a value to the lock's key, normally its own id. A lock with fencing tokens needs no
-# id, because the token already identifies the holder. So its clients all write this placeholder.
+# The maximum number of attempts for a read-modify-write operation that keeps conflicting with other clients.
+MAX_CAS_RETRIES = 8
+# The value that a client writes to acquire a lock with fencing tokens. For other locks, the client writes its own id.
+# Here the token already identifies the holder, so all clients write the same placeholder.
 ANONYMOUS_HOLDER = 1
 
 OperationScript = Generator[HttpRequest, Any, Any]
@@ -84,7 +85,7 @@ def _transaction_request(steps: list[dict[str, Any]], *conditions: dict[str, Any
 
 
 def _equals_condition(key: str, value: Any) -> dict[str, Any]:
-    """Returns a condition for a transaction. A key that does not exist equals None."""
+    """Builds the transaction condition "the key has this value". A missing key counts as having the value None."""
     return {"key": key, "op": "=", "value": value}
 
 
@@ -200,7 +201,7 @@ def _take_element_script(index: int) -> ScriptFactory:
 
 
 def _insert_into_set(key: str, element: Any) -> OperationScript:
-    """Returns whether the element is new. Each element of a set is stored under a key of its own."""
+    """Adds an element to a set, and returns whether it was new. Each element is stored under a separate key."""
     element_key = f"{key}/{element}"
     response = yield _transaction_request([_put_step(element_key, True)], {"key": element_key, "op": "absent"})
     return bool(response)
@@ -226,7 +227,7 @@ def _release_lock(key: str, holder: Any) -> OperationScript:
 
 
 def _acquire_fenced_lock(key: str, _value: Any) -> OperationScript:
-    """Returns the fencing token, which is the number of times that the lock has been acquired."""
+    """Acquires a lock and returns its fencing token, which counts how often the lock has been acquired."""
     steps = [_put_step(key, ANONYMOUS_HOLDER), TRANSACTION_STEPS["append"](f"{key}/tokens", ANONYMOUS_HOLDER)]
     response = yield _transaction_request(steps, _equals_condition(key, None))
     if not response:
@@ -331,9 +332,9 @@ def parse_response(node: str, status: int, content: bytes) -> Got:
 
 
 def _mark_as_without_effect(attempts: Sequence[Got]) -> list[Got]:
-    """Marks HTTP requests as unable to have changed the data, such as the requests that open a session.
+    """Marks HTTP requests that cannot change any data, such as those that open a session.
 
-    A timeout of such a request then does not make the outcome of the whole operation unknown.
+    If a marked request times out, that does not make the outcome of the whole operation unknown.
     """
     return [msgspec.structs.replace(attempt, sent=False, definite=attempt.status > 0) for attempt in attempts]
 
@@ -346,10 +347,10 @@ def _to_operation_attempts(attempts: Sequence[Got]) -> tuple[OperationAttempt, .
 
 
 def _has_regular_result(attempts: Sequence[Got], *, is_get: bool) -> bool:
-    """Returns whether the attempts of one HTTP request ended with a result that the operation can rely on.
+    """Returns whether the final response to an HTTP request, after any retries, can be trusted.
 
-    A success is always reliable. A rejection such as "key not found" is reliable only if no earlier attempt may have
-    changed the store. An operation needs a reliable result before it can send its next request.
+    A success can always be trusted. A rejection such as "key not found" can be trusted only if no earlier attempt could
+    have changed the store. An operation sends its next request only after a trusted response.
     """
     if not attempts:
         return False
@@ -413,9 +414,8 @@ class StoreSession(Asker):
             if _has_regular_result(new_attempts, is_get=is_get):
                 response = attempts.pop()
             elif not is_resend:
-                # The request failed, so end the operation. Deliberate duplicates (`is_resend`) do not get here. The
-                # operation `append-twice` sends one after a successful append, and that append stays successful even if
-                # the duplicate fails.
+                # A failed request ends the operation, unless it is a deliberate duplicate (`is_resend`). The operation
+                # `append-twice` repeats a successful append, and stays successful even if the duplicate fails.
                 return _to_operation_attempts(attempts)
 
     def _send_request(

@@ -33,6 +33,7 @@ def classify_builtin_node_exit(exit_code: int | None, last_lines: Sequence[str])
 BUILTIN_HOOKS = StoreSpecificChecks(
     classify_exit=classify_builtin_node_exit,
     extra_checks=frozenset({ExtraCheck.RAFT_DISKS, ExtraCheck.MAJORITY_WRITES}),
-    # The default workloads, faults and timeouts were chosen for this store, so they need no adjustment.
+    # If no leader is elected, the error message normally advises the user to fix the adapter or raise its timeouts.
+    # Omit that advice, because the harness's defaults were chosen for this store.
     no_leader_advice=None,
 )

@@ -43,8 +43,8 @@ PROJECT_ROOT = Path(__file__).resolve().parents[3]
 BUILD_KINDS = (CURRENT.name, "git", "bug", "image")
 # For `--build git:REV`, these folders are extracted from the revision: the node's code and its pinned libraries.
 NODE_FOLDERS = ("raftnode", "requirements")
-# The harness supports these versions of a node's command line, HTTP API and event format, newest last. The node-to-node
-# protocol and the disk format are not listed, because all nodes of a run come from the same build.
+# The versions of a node's command line, HTTP API and event format that the harness supports, newest last. The
+# node-to-node protocol and the disk format are not listed, because all nodes of a run come from the same build.
 SUPPORTED_FORMAT_VERSIONS = {"cli": (1, 2), "http": (1,), "events": (1,)}
 # These options make a node print its Raft events. Old builds, which have version 1 of the node's command line, print
 # the events without being asked.
@@ -59,8 +59,8 @@ SIMULATOR_SOURCE_PATHS = (
     "harness/cluster.py",
     "workloads",
 )
-# This environment variable tells a simulator subprocess which git revision of the `raftnode` package it has imported,
-# as "git:REV". The harness uses such a subprocess to simulate an old revision of the node.
+# To simulate an old revision of the node, the harness starts a subprocess that imports that revision of `raftnode`.
+# This environment variable tells the subprocess which revision that is, as "git:REV".
 LOADED_REVISION_VARIABLE = "SPLITBRAIN_LOADED"
 FAILPOINT_ENVIRONMENT = {"RAFTNODE_POINTS": "1"}  # This variable enables the node's failpoints.
 NODE_QUERY_TIMEOUT_SECONDS = 30
@@ -68,15 +68,19 @@ DIGEST_LENGTH = 12
 
 
 class NodeBuild(msgspec.Struct, frozen=True):
-    """A build that is ready to start, as `[*argv, "--id", "n1", ...]` with `env` added to the environment."""
+    """A version of the built-in store's node, with everything that is needed to start it.
+
+    To start a node, run `[*argv, "--id", "n1", ...]` with `env` added to the environment.
+    """
 
     name: str  # `name` is the name that the user gave, such as "bug:vote-twice".
-    argv: tuple[str, ...]  # `argv` is the start of a node's command line on this machine. It is empty for an image.
+    # The command that starts a node on this machine, without per-node options such as `--id`. It is empty if the build
+    # is a container image.
+    argv: tuple[str, ...]
     env: dict[str, str]
     source: Path | None  # `source` is the folder that contains raftnode/, or None for an image.
-    # The command line options that select the node's behaviour. For example, `--build bug:vote-twice` turns on a
-    # deliberate bug. `argv` already includes these options, but it is only for nodes that run directly on this machine.
-    # Nodes in containers get the options from this field.
+    # The command line options that select the node's behaviour, such as `--build bug:vote-twice` for a deliberate bug.
+    # They are also part of `argv`. They are kept here separately for nodes in containers, which do not use `argv`.
     node_options: tuple[str, ...]
     image: str  # This is the id of the container image, or "" if no image has been built from `source` yet.
     # `facts` is saved with each run, to record which code was tested. It holds the build's `name`, a hash of the node's
@@ -115,9 +119,10 @@ def validate_build_for_simulator(build: str) -> None:
 
 
 def get_simulator_overrides_for_bug(build: str) -> dict[str, Any]:
-    """Returns the simulator parameters that need a specific value to test a deliberate bug (`--build bug:NAME`).
+    """Returns the simulator parameters that must be pinned to test a deliberate bug (`--build bug:NAME`).
 
-    A simulated chaos run normally picks parameters such as the clock drift at random. These values replace its picks.
+    A simulated chaos run normally picks parameters such as the clock drift at random. The returned values override
+    those choices.
     """
     bug = BUGS.get(build.removeprefix("bug:"))
     overrides: dict[str, Any] = {}
@@ -133,10 +138,10 @@ def get_simulator_overrides_for_bug(build: str) -> dict[str, Any]:
 
 
 def build_node_launch_settings(build_name: str, settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the command line, environment and image with which the built-in adapter starts a build's nodes.
+    """Returns the command line, environment and container image for starting the built-in store's nodes.
 
-    `settings` has the key `cluster`, and optionally `limits`. Raises the errors of `resolve_build` and
-    `add_raft_settings_to_command_line`.
+    `settings["cluster"]` names the kind of cluster. The optional `settings["limits"]` holds Raft settings such as
+    timeouts. Errors from `resolve_build` and `add_raft_settings_to_command_line` propagate.
     """
     build = resolve_build(build_name, settings["cluster"])
     if limits := settings.get("limits"):
@@ -196,10 +201,9 @@ def _resolve_working_tree_build(build_name: str, bug_name: str) -> NodeBuild:
 
 
 def _resolve_image_build(build_name: str, tag: str, cluster: str) -> NodeBuild:
-    parse_image_build_option(
-        build_name, cluster
-    )  # This call raises `UsageError` if the cluster does not use containers.
-    # The build refers to the image by its id, so that the inspected image is the one that runs even if the tag moves.
+    # This call raises `UsageError` if the cluster does not use containers.
+    parse_image_build_option(build_name, cluster)
+    # Use the image's id instead of its tag. The tag could move to another image before the nodes start.
     image_id = look_up_image_id(tag)
     formats_output = run_in_store_image(image_id, ("", "--formats"), NODE_QUERY_TIMEOUT_SECONDS)
     digest = image_id.removeprefix("sha256:")[:DIGEST_LENGTH]
@@ -310,7 +314,7 @@ def read_git_revision_and_dirty_flag() -> dict[str, Any]:
 
 
 def list_commits_changing_raftnode(good: str, bad: str) -> list[tuple[str, str]]:
-    """Lists the commits between two revisions that change the node. See `Repository.list_commits`."""
+    """Lists the commits between two revisions that change the Raft node's code. See `Repository.list_commits`."""
     return _project_repository().list_commits(good, bad, NODE_FOLDERS)
 
 

@@ -46,7 +46,8 @@ def build_client_program(program: ClientProgram) -> None:
 def _run_make(program: ClientProgram) -> None:
     folder_fd = os.open(program.folder, os.O_RDONLY)
     try:
-        fcntl.flock(folder_fd, fcntl.LOCK_EX)  # The runs of a campaign would otherwise build at the same time.
+        # The lock keeps parallel test runs from building the program at the same time.
+        fcntl.flock(folder_fd, fcntl.LOCK_EX)
         build = subprocess.run(
             program.make,
             cwd=program.folder,

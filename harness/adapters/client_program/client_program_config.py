@@ -1,4 +1,4 @@
-"""Defines `ClientProgram`, with which an adapter declares an external program that acts as the store's client.
+"""Defines `ClientProgram`, which lets an adapter use an external program as the store's client.
 
 This module runs in the adapter's environment, so it uses only the standard library.
 """
@@ -16,7 +16,7 @@ from splitbrain.harness.adapters.watch_api import WATCH_METHOD
 
 
 class ClientProgram:
-    """A program that sends the clients' operations to the store. An adapter assigns it to its attribute `client`."""
+    """An external program that acts as the store's client. Declare it with `client = ClientProgram(...)`."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class ClientProgram:
         self.folder = Path(inspect.getfile(adapter_class)).parent / self.folder
 
     def build_command_line(self, system: System, node: Node, nodes: Sequence[Node]) -> list[str]:
-        """Returns the command line for a client of `node`. Raises any error of the function `arguments`."""
+        """Returns the command line for a client of `node`. Exceptions from the `arguments` callback propagate."""
         arguments = self.arguments(system, node, nodes) if self.arguments else []
         if not _is_list(arguments):
             raise TypeError(f"`arguments` of ClientProgram returned {arguments!r}; it must return a list of words")
@@ -87,6 +87,9 @@ def _is_list(value: object) -> bool:
 
 
 def find_client_program(system: System) -> ClientProgram | None:
-    """Returns the adapter's client program, or None. An adapter may also use the name `client` for something else."""
+    """Returns the adapter's `client` attribute if it is a `ClientProgram`, and None otherwise.
+
+    An adapter may have an unrelated attribute of that name.
+    """
     program = getattr(type(system), "client", None)
     return program if isinstance(program, ClientProgram) else None

@@ -1,8 +1,7 @@
 """Runs an external client program, and exchanges lines of text with it without ever blocking past a deadline.
 
-Network partitions apply to the program automatically. The Python process that starts the program is kept on one node's
-side of each partition, by a network namespace or a seccomp filter. As a child process, the program inherits that
-restriction.
+Network partitions apply to the program automatically. It inherits the network namespace or seccomp filter of its parent
+process, which puts it on the same side of each partition as the parent's node.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ class ProgramExitedError(Exception):
 
 
 class ProgramProcess:
-    """A running external client program. If the thread that launched the program exits, the kernel kills it."""
+    """A running external client program. The kernel kills the program if the thread that launched it exits."""
 
     def __init__(self, command: Sequence[str], folder: Path, log_path: Path) -> None:
         """Starts the program, whose standard error is appended to `log_path`.
@@ -107,7 +106,7 @@ class ProgramProcess:
             raise ProgramExitedError from error
 
     def describe_exit(self) -> str:
-        """Returns how the program ended, with its last line on standard error: "exited with 1: no such table"."""
+        """Describes the exit status and the last line on standard error, as in "exited with 1: no such table"."""
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(EXIT_WAIT_SECONDS)
         status = self._process.returncode

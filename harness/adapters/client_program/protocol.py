@@ -32,7 +32,7 @@ class NodeDescription(msgspec.Struct):
 
 
 class Hello(msgspec.Struct):
-    """The first line that a program reads."""
+    """The first message that the harness sends to an external client program."""
 
     protocol: int
     client: str
@@ -44,13 +44,13 @@ class Hello(msgspec.Struct):
 
 @make_struct_decoding_thread_safe
 class Ready(msgspec.Struct):
-    """The first line that a program writes."""
+    """The first message that an external client program sends to the harness."""
 
     protocol: int
 
 
 class Request(msgspec.Struct, kw_only=True):
-    """One attempt of an operation. `id` and `timeout_ms` are set when the request is sent."""
+    """Asks the client program to try an operation once. `id` and `timeout_ms` are set when the request is sent."""
 
     id: int = 0
     f: str

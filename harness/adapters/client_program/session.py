@@ -1,8 +1,8 @@
-"""Keeps one client's program running, and turns its responses into the results and exceptions of an adapter's methods.
+"""Keeps an external client program running, and makes its responses look like those of a Python adapter.
 
-Each client has its own process, which starts at the client's first operation. The process survives the errors that it
-reports, so a client library keeps its sessions and routing tables as it would in production. It is replaced only if it
-exits, breaks the protocol, or hangs.
+Each client has its own process, which starts at the client's first operation. The process keeps running after a failed
+operation, so that a client library keeps its sessions and routing tables as it would in production. The process is
+restarted only if it exits, breaks the protocol, or hangs.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ HANG_SECONDS = 1.0
 
 
 class ProgramFailedError(OSError):
-    """The program has crashed, cannot start, or has broken the protocol. That says nothing about the store."""
+    """The client program crashed, could not start, or broke the protocol. This does not indicate a bug in the store."""
 
 
 class ProgramSession:
@@ -77,9 +77,9 @@ class ProgramSession:
         self._request_id = 0
 
     def find_operation(self, method: str) -> str | None:
-        """Returns the name of the operation that the external client program runs in place of an adapter method.
+        """Returns the name of the external client program's operation that implements the adapter method `method`.
 
-        Returns None if the program has no such operation, so that the adapter's Python method must be called.
+        Returns None if the program has no such operation. The caller must then use the adapter's Python method.
         """
         if method in self._program.operations:
             return method

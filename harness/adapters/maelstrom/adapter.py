@@ -69,7 +69,7 @@ def open_client_message_log(folder: Path) -> MessageLog:
 
 
 class Maelstrom(System):
-    """Each node is a program that reads messages from standard input and writes messages to standard output."""
+    """The adapter for Maelstrom programs, which read messages from standard input and write to standard output."""
 
     port = 7000
     durable = False
@@ -227,7 +227,8 @@ class Maelstrom(System):
     def _exchange_message(self, node: Node, body: Mapping[str, Any]) -> dict[str, Any]:
         """Sends a request and returns the body of its response.
 
-        Responses to earlier requests are skipped. A timeout closes the connection, which drops a late response.
+        Responses to earlier requests are skipped. After a timeout the connection is closed, so that a late response is
+        discarded.
         """
         try:
             connection = self.connections.pop(node.name, None)
@@ -283,11 +284,11 @@ class Maelstrom(System):
 
 
 def encode_json_as_int_or_string(value: Any) -> int | str:
-    """Converts any JSON value to an integer or a string, without mapping two different values to the same result.
+    """Converts any JSON value to an integer or a string. Different values always give different results.
 
-    Integers and most strings are unchanged. Other values become their JSON text, so the list [1] becomes "[1]". The
-    string "[1]" must then become something else, so it is wrapped in single quotes. So is any other string that is
-    valid JSON or already starts with a single quote.
+    Integers and most strings are unchanged. Other values become their JSON text, so the list [1] becomes "[1]". To
+    avoid collisions, a string is wrapped in single quotes if it is valid JSON or starts with a single quote. So the
+    string "[1]" becomes "'[1]'".
     """
     if isinstance(value, str):
         try:

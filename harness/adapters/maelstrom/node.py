@@ -19,8 +19,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any
 
-# A message between nodes is dropped if it is older than this. The time is shorter than a partition, so that a partition
-# loses messages instead of only delaying them. It is longer than the delays on a busy machine.
+# The maximum age of a message between nodes. Older messages are dropped. The limit is shorter than a partition lasts,
+# so that partitions lose messages instead of only delaying them. It is also long enough that a busy machine loses none.
 MESSAGE_TTL_SECONDS = 1.5
 RECONNECT_INTERVAL_SECONDS = 0.05
 SLOW_INIT_WARNING_SECONDS = 10.0
@@ -49,7 +49,10 @@ class MessageLog:
         self._remaining_bytes = MAX_MESSAGE_LOG_BYTES
 
     def record_sent(self, message: Mapping[str, Any], **extra_fields: str) -> int:
-        """Logs an outgoing message, and returns its timestamp in ns. Sender and timestamp identify a message."""
+        """Logs an outgoing message, and returns its timestamp in nanoseconds.
+
+        The sender's name and this timestamp together serve as the message's ID.
+        """
         now_ns = time.monotonic_ns()
         body = {name: _truncate_field(value) for name, value in message["body"].items()}
         # The report pairs requests with replies by using their message ids as dict keys. A program may use a list or an
@@ -71,16 +74,17 @@ class MessageLog:
         if self._remaining_bytes > 0:
             os.write(self._fd, line)
 
-    # The following aliases keep users' copies of the adapter from earlier releases working.
+    # These old method names are still used by copies of the adapter that users made from earlier releases.
     sent = record_sent
     arrived = record_arrival
 
 
 def _actual_sender(message: Mapping[str, Any]) -> str:
-    """Returns who really sent a message.
+    """Returns the name of the node or client that really sent a message.
 
-    That is usually `src`. But if a node forwards a client's request unchanged, `src` still names the client. So the
-    relay adds the field `by`, which names the node, to each message that a program sends.
+    The field `src` can be misleading: if a node forwards a client's request unchanged, `src` still names the client. So
+    this module adds the field `by`, with the node's name, to each message that a node sends. That field takes
+    precedence.
     """
     return str(message.get("by") or message["src"])
 
@@ -156,7 +160,7 @@ class MaelstromRelay:
         self._program_stdin = program_stdin
         self._name: str = settings["name"]
         self._message_log = MessageLog(sys.stdout.fileno())
-        # This dict maps each sender to the connection of its latest message. Replies to the sender use that connection.
+        # Maps each sender to the connection on which its latest message arrived. Replies go out on that connection.
         self._reply_connections: dict[str, asyncio.StreamWriter] = {}
         self._client_connections: dict[str, asyncio.StreamWriter] = {}
         self._links: dict[str, PeerLink] = {}
@@ -277,7 +281,7 @@ def parse_message(node_name: str, line: bytes) -> Message:
 
 
 def print_error(message: str) -> None:
-    """Prints to standard error, which the harness quotes if a node does not start."""
+    """Prints to standard error. If the node fails to start, the harness shows this output to the user."""
     print(message, file=sys.stderr, flush=True)
 
 

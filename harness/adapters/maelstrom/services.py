@@ -83,9 +83,9 @@ class SequentialKv:
         version = self._rng.randint(oldest_version, self._newest_version)
         old_state = self._states[version - self._newest_version - 1]
         new_state, response = apply_kv_request(old_state, request)
-        # To simulate stale reads, the request has just run on a randomly chosen version of the data, which may be old.
-        # If the request changed nothing there, its response is returned as it is. That goes for reads, and also for a
-        # write of the value that this version already holds.
+        # `old_state` is a random, possibly old version of the data, which makes reads stale. Keep the response if the
+        # request left that version unchanged. That is the case for a read, and for a write of the value that the key
+        # already had.
         if new_state != old_state:
             # The request is an update. Run it again on the newest data, because updates must not build on old data.
             new_state, response = apply_kv_request(self._states[-1], request)

@@ -21,13 +21,14 @@ from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, h
 PEER_PORT = 2380
 TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
 LEASE_SECONDS = 2
-# The timeout for operations that use etcd's lock. It is long, to show that the lock is unsafe without a fencing token.
-# While a client's node is paused, the client's lock expires. With this timeout, the client outlasts the pause, and then
-# finishes its update although it no longer holds the lock.
+# The timeout for operations that use etcd's lock. It is long enough for a client to wait out a pause of its node. The
+# lock expires during the pause, and the client then finishes its update without holding the lock. This shows that the
+# lock is unsafe without a fencing token.
 LOCK_SECONDS = 10.0
 DEFAULTS: Mapping[str, Any] = {
     "program": "etcd",
-    # The following settings are passed only if they are set, because etcd's own defaults differ between releases.
+    # The following settings are passed to etcd only if they are not 0 or "". Otherwise etcd uses its own defaults,
+    # which differ between releases.
     "snapshot_count": 0,  # etcd takes a snapshot after this many log entries.
     "catchup_entries": 0,  # This many entries stay in the log after a snapshot. etcd 3.4 always keeps 5000.
     "batch_limit": 0,  # etcd commits to its database file after at most this many updates.
@@ -35,7 +36,7 @@ DEFAULTS: Mapping[str, Any] = {
     "compaction_batch_limit": 0,  # A compaction removes at most this many revisions in one transaction.
     "pre_vote": ("", "true", "false"),
     "progress_interval": "",  # An idle watch gets a progress notification this often, for example "100ms".
-    "request_progress": ("true", "false"),  # Each new watch asks for a progress notification.
+    "request_progress": ("true", "false"),  # Whether each new watch requests a progress notification.
 }
 # Settings are passed as environment variables, because etcd ignores an unknown variable but rejects an unknown flag.
 VARIABLES = {
@@ -50,7 +51,7 @@ VARIABLES = {
 
 
 def to_base64(word: str) -> str:
-    """Encodes a key or a value as the gateway expects it."""
+    """Encodes a key or a value in base64, as etcd's JSON API requires."""
     return b64encode(word.encode()).decode()
 
 
@@ -104,11 +105,10 @@ class Etcd(System):
     maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot", "move_leader")
 
     def __init_subclass__(cls) -> None:
-        """Turns off the random choice of settings in a subclass that overrides `prepare` or `environment`.
+        """Disables randomized settings in a subclass that overrides `prepare` or `environment`.
 
         Those two members pass the settings on to etcd. If a subclass replaces one, a run might report a setting that
-        never reached etcd. To turn the random choice back on, the subclass can list the settings in its own `varied`
-        attribute.
+        never reached etcd. To randomize settings anyway, the subclass can list them in its own `varied` attribute.
         """
         super().__init_subclass__()
         if "varied" not in vars(cls) and ("prepare" in vars(cls) or callable(cls.environment)):
@@ -233,7 +233,7 @@ class Etcd(System):
         return bool(self.call(node, "kv/txn", {"compare": [compare], "success": [put]}).get("succeeded"))
 
     def call(self, node: Node, path: str, body: Any) -> Any:
-        """Returns the gateway's response. Any error status raises OSError, because the outcome is unknown."""
+        """Calls etcd's JSON API and returns the response. An error status raises OSError (outcome unknown)."""
         response = http_request(node, "POST", f"/v3/{path}", body)
         if response.status != 200:
             raise OSError(error_message(response))

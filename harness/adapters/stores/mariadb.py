@@ -73,7 +73,7 @@ class MariaDB(System):
 
     port = 3306
     packages = ("mariadb-server", "mariadb-backup", "galera-4", "socat")
-    time_scale = 5.0  # Galera considers a silent node dead after five seconds.
+    time_scale = 5.0  # Lengthen faults, because Galera takes five seconds to declare an unresponsive node dead.
     # Allow nodes to exit by themselves. Galera deliberately aborts a joining node if the node that it copies from
     # leaves, and MariaDB's systemd unit then restarts it.
     #
@@ -135,7 +135,8 @@ class MariaDB(System):
             "wsrep_sync_wait": self.settings["sync"],
         }
         if "basedir" in self.settings:
-            settings["basedir"] = self.settings["basedir"]  # The server finds its plugins and messages there.
+            # `basedir` is the folder in which MariaDB looks for its plugins and error message files.
+            settings["basedir"] = self.settings["basedir"]
         # Set innodb_snapshot_isolation only on request, because servers before 10.6.18, 10.11.8 and 11.4.2 reject it.
         # Its default depends on the version.
         if self.settings["snapshot"] != "default":
@@ -163,7 +164,8 @@ class MariaDB(System):
         """
         with self.connect(node, ()) as client:
             _, row = self.run(client, "show status where variable_name = 'wsrep_local_state'")
-        return row is None or row[1] == SYNCED  # A subclass may start a server without Galera, which has no such state.
+        # The row is missing if a subclass runs MariaDB without Galera. Such a server has nothing to catch up on.
+        return row is None or row[1] == SYNCED
 
     def begin(self, nodes: Sequence[Node]) -> None:
         """Waits until every node has joined, and creates the table."""
@@ -196,7 +198,7 @@ class MariaDB(System):
             connect_timeout=node.seconds,
             read_timeout=node.seconds,
             write_timeout=node.seconds,
-            client_flag=CLIENT.FOUND_ROWS,  # A row counts as updated even if it had the same value before.
+            client_flag=CLIENT.FOUND_ROWS,  # Count an update's matching rows, even if their values do not change.
             ssl_disabled=True,  # With SSL, each new connection would first load all certificates of this machine.
         )
 

@@ -49,7 +49,8 @@ DEFAULTS: Mapping[str, Any] = {
     "cipher": ("none", "chachapoly", "aes"),  # JetStream encrypts its files with this cipher.
     "compression": ("none", "s2"),  # JetStream compresses a stream's files. NATS 2.9 ignores this setting.
 }
-FILLER = bytes(1_000_000)  # A filler message is just below NATS's limit on the message size.
+# The body of the messages that are published only to fill JetStream's data files. Its size is just below NATS's limit.
+FILLER = bytes(1_000_000)
 # The `purge` action publishes this many filler messages of 1 MB. That is enough to fill one of JetStream's data files,
 # which hold at most 8 MB.
 FILLER_COUNT = 9
@@ -359,15 +360,15 @@ class NatsKv(Nats):
 
 
 class NatsStream(Nats):
-    """Stores each list as a subject, and each element as a message."""
+    """Stores each list under its own subject in a JetStream stream, with one message per element."""
 
     @cached_property
     def last_starts(self) -> dict[str, list[int]]:
-        """Caches, for each list, the sequence numbers that the previous read asked NATS for.
+        """Maps each list to the sequence numbers that its previous read requested. This cache speeds up reads.
 
-        Reading a list takes one request per element: "return the first message at or after sequence number N". Each N
-        comes from the previous response, so the requests would have to be sent one by one. But lists only grow at the
-        end, so a read needs the same numbers as the read before it. It can send the requests for those all at once.
+        Reading a list takes one request per element: "return the first message at or after sequence number N". Normally
+        each N comes from the previous response, so the requests go out one by one. But lists only grow at the end, so a
+        read can reuse the cached numbers and send those requests all at once.
         """
         return {}
 

@@ -54,13 +54,13 @@ class OvsdbConnection:
             self.text += chunk.decode()
 
     def change(self, *steps: object) -> None:
-        """Runs the steps atomically. Raises `NotDone` if the server rejects one of them."""
+        """Runs OVSDB operations as one transaction. Raises `NotDone` if the server rejects one of them."""
         for result in self.ask("Test", *steps):
             if result and "error" in result:
                 raise NotDone(result["error"], final=True)
 
     def says(self, what: str) -> bool:
-        """Returns whether the server says that it is the "leader", or that it is "connected" to a majority (`what`)."""
+        """Returns one of the server's status flags. `what` is "leader", or "connected" (to a majority)."""
         rows = self.select("_Server", table="Database", where=[["name", "==", "Test"]], columns=[what])
         return any(row[what] for row in rows)
 
@@ -92,7 +92,8 @@ class Ovsdb(System):
             tool_arguments = f"create-cluster new schema {own_address}"
         else:
             tool_arguments = f"join-cluster new Test {own_address} {first_address}"
-        # The database is created under another name and then renamed, so that a kill cannot leave half a database.
+        # Create the database under a temporary name and then rename it, so that killing the node cannot leave a
+        # half-written file.
         create_database = f"rm -f new && ovsdb-tool {tool_arguments} && mv new db"
         options = f'--remote=ptcp:{node.port}:{node.host} --unixctl="$PWD/ctl" -vsyslog:off'
         return ["sh", "-c", f"[ -e db ] || {{ {create_database}; }}; exec ovsdb-server {options} db"]
@@ -149,7 +150,7 @@ class Ovsdb(System):
         return True
 
     def append(self, client: OvsdbConnection, key: str, element: str) -> None:
-        """Appends by reading the list and compare-and-setting it. Retries if another client changed it in between."""
+        """Reads the list and writes it back with a compare-and-set. Retries if another client changed it meanwhile."""
         for _ in range(TRIES):
             old_list = self.read(client, key)
             if self.cas(client, key, old_list, f"{old_list} {element}" if old_list else element):

@@ -66,10 +66,11 @@ class Patroni(System):
     run_as = "nobody"  # PostgreSQL refuses to run as root, and every image has the user `nobody`.
     environment = Etcd.environment
     consistency_model = "strong snapshot isolation"
-    time_scale = 12.0  # Patroni replaces a silent primary only after `ttl` seconds.
+    time_scale = 12.0  # Lengthen faults, because Patroni takes `ttl` seconds to replace an unresponsive primary.
     settings: Mapping[str, Any] = {
-        "synchronous": ("on", "off", "strict"),  # Patroni's own default is asynchronous replication.
-        "ttl": 20,  # Patroni allows no leader lease shorter than 20 seconds.
+        # The default here is "on", although Patroni itself defaults to asynchronous replication.
+        "synchronous": ("on", "off", "strict"),
+        "ttl": 20,  # The duration of the leader's lease in seconds. 20 is the minimum that Patroni allows.
         "loop_wait": 2,
         "retry_timeout": 5,
     }
@@ -139,7 +140,7 @@ class Patroni(System):
                 time.sleep(0.2)
 
     def connect(self, node: Node, nodes: Sequence[Node]) -> Connection[Any]:
-        """Connects to the primary: the first node that accepts writes, starting with `node`."""
+        """Connects to the primary, by trying the nodes in turn until one accepts writes. `node` is tried first."""
         candidates = [node, *(other for other in nodes if other.address != node.address)]
         parameters = {
             "host": ",".join(candidate.host for candidate in candidates),

@@ -32,7 +32,7 @@ class PySyncObj(System):
     """
 
     port = CLIENT_PORT
-    time_scale = 2.0  # An election takes more than a second.
+    time_scale = 2.0  # Faults last twice as long as usual, because an election takes more than a second.
     survives_power_cuts = False  # PySyncObj syncs neither its journal nor its snapshots.
     # Each node runs this file in a new Python process, which must be able to import PySyncObj. The harness has
     # installed that library into a folder on this process's `sys.path`, so pass that path on.
@@ -86,7 +86,7 @@ class PySyncObj(System):
 
 
 class PySyncObjLogged(PySyncObj):
-    """Reads go through the Raft log like updates, so all operations are linearizable."""
+    """A variant of the PySyncObj adapter that sends reads through the Raft log too, which makes them linearizable."""
 
     reads = "POST"
 

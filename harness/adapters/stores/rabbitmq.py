@@ -3,7 +3,8 @@
 # ///
 """The adapter for RabbitMQ: each key is a quorum queue, with publisher confirms and manual acknowledgements.
 
-The adapter starts the `rabbitmq-server` in PATH. A version other than Debian's needs its Erlang in PATH as well.
+The adapter starts the `rabbitmq-server` that it finds in PATH. If that is not Debian's package, a matching Erlang must
+be in PATH too.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from aiormq import Channel, connect
 
 from splitbrain.harness.adapters.api import Node, OutcomeUnknown, System
 
-HEARTBEAT_SECONDS = 5  # RabbitMQ recommends no shorter heartbeat interval.
+HEARTBEAT_SECONDS = 5  # This is the shortest heartbeat interval that RabbitMQ recommends.
 
 # By default, RabbitMQ 4 drops a message that was delivered 20 times without an acknowledgement. The checker would
 # report that as a lost message, so raise the limit. A huge number is used instead of -1 ("unlimited"), because RabbitMQ

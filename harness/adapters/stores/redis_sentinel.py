@@ -116,7 +116,10 @@ class RedisSentinel(System):
             server.bgsave(schedule=True)
 
     def update(self, client: redis.Redis, *command: object) -> object:
-        """Executes an update and returns the reply. An error reply, as from a replica, means that nothing changed."""
+        """Executes an update and returns the reply.
+
+        If Redis replies with an error, for example because the node is a read-only replica, the update had no effect.
+        """
         try:
             return client.execute_command(*command)
         except redis.ResponseError as error:
