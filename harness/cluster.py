@@ -37,11 +37,13 @@ class OperationRequest(msgspec.Struct, frozen=True):
     idempotency key.
     """
 
-    worker: int  # Worker number i is assigned to client_nodes[i % len(client_nodes)], its home node.
+    # The number of the worker that submits the operation. Worker i is assigned to the node `client_nodes[i %
+    # len(client_nodes)]`.
+    worker: int
     op: str  # `op` is the id of the operation in the history.
     f: str  # `f` is the kind of operation, such as read, write, cas or append.
     key: str
-    value: Any  # The operation's argument is a value to write, [expected, new] for cas, or None for a read.
+    value: Any  # The operation's argument: the new value for a write, [expected, new] for a cas, or None for a read.
     # The client sends the request to `preferred_node` first.
     # If no node is preferred, reads go to the worker's own node, and updates go to the last known leader.
     preferred_node: str = msgspec.field(name="prefer")
@@ -50,9 +52,9 @@ class OperationRequest(msgspec.Struct, frozen=True):
     attempt_timeout_ns: int = msgspec.field(name="attempt_timeout")
     # `keys_hold_lists` is True for a transaction whose keys hold lists rather than single values.
     keys_hold_lists: bool = msgspec.field(default=False, name="lists")
-    # Normally, if a node refuses a request or is unreachable, the client tries another node. If `stop_at_refusal` is
-    # set, the client gives up instead. Tests of adapters use this to verify that a refused update really had no effect.
-    # With retries, they could not tell which attempt had changed the store.
+    # If True, the client gives up when a node refuses the request or is unreachable, instead of trying another node.
+    # The check of an adapter uses this to verify that a refused update really had no effect. With retries, it could not
+    # tell which attempt had changed the store.
     stop_at_refusal: bool = False
     # True for workloads with user-defined invariants. The operation's `value` is then a dict of keyword arguments for
     # the adapter's method. The method's return value goes into the history as JSON, without further conversion.
@@ -69,10 +71,12 @@ class OperationAttempt(msgspec.Struct, frozen=True):
     status: int = STATUS_NO_RESPONSE
     # The error is the store's error code, or a transport error such as connect-failed. It is empty on success.
     error: str = ""
-    sent: bool = True  # `sent` is False only if the request certainly never left, as after a refused connection.
-    definite: bool = False  # True means that the node has declared that the operation did not happen.
+    # False only if the request was definitely never sent, for example because the connection was refused.
+    sent: bool = True
+    definite: bool = False  # True if the node's response guarantees that the operation had no effect.
     body: Any = None  # `body` is the decoded JSON body of the response.
-    # Some client libraries find the leader by themselves. If another node than `node` responded, `served_by` names it.
+    # The node that actually responded, if it differs from `node`. Some client libraries send requests to the leader on
+    # their own.
     served_by: str = msgspec.field(default="", name="by")
 
     @property
@@ -97,7 +101,7 @@ class OperationAttempt(msgspec.Struct, frozen=True):
 
     @property
     def was_unavailable(self) -> bool:
-        """Returns whether the adapter raised an exception after HTTP status 503, leaving the outcome unknown."""
+        """Returns whether the node responded with HTTP 503 and the adapter raised. The outcome is then unknown."""
         return not self.definite and self._status_before_adapter_error == STATUS_UNAVAILABLE
 
     @property
@@ -118,7 +122,7 @@ class OperationAttempt(msgspec.Struct, frozen=True):
 
 
 class Completion(msgspec.Struct, frozen=True):
-    """The end of one operation, with all of its attempts in order."""
+    """The result of a finished operation, including each attempt to send it, in order."""
 
     worker: int
     op: str
@@ -141,9 +145,8 @@ class Trigger(msgspec.Struct, frozen=True):
     """
 
     on: str
-    # The trigger fires at the nth occurrence of the event `on`, counted from the start of the run. There is one
-    # exception, for a trigger that ends a fault. If the nth occurrence came before the fault started, the fault ends at
-    # the first occurrence after its start.
+    # Which occurrence of the event fires the trigger, counted from the start of the run. If the trigger ends a fault,
+    # and that occurrence came before the fault started, the first occurrence after the fault's start is used instead.
     nth: int = 1  # For example, with `nth=2` the trigger fires the second time that the event occurs.
     after: int = 0  # `after` is the delay after the event, in nanoseconds.
     # The deadline for the event, in nanoseconds since the start of the run. With 0, the trigger waits for as long as
@@ -160,7 +163,7 @@ Edge = tuple[str, str]
 
 
 class LeaderHistory(msgspec.Struct, frozen=True):
-    """The current and the previous leader, as far as the nodes have reported them. "" means that there was none."""
+    """The names of the current and the previous leader, as reported by the nodes. A name is "" if there is none."""
 
     term: int = 0
     current: str = ""
@@ -213,7 +216,8 @@ class FaultProgress(msgspec.Struct, frozen=True):
     # When the fault reached this phase, in nanoseconds. The cluster reports the time on its own clock, and the run loop
     # converts that to the time since the run began.
     at: int
-    resolved: dict[str, Any] = {}  # `resolved` holds the actual nodes and links behind targets such as "leader".
+    # The nodes and links that the fault actually hit, such as "n2" for the target "leader".
+    resolved: dict[str, Any] = {}
     # Details for the report, such as measurements of the fault's effect, or the reason why the fault was skipped.
     evidence: dict[str, Any] = {}
 
@@ -238,14 +242,14 @@ ClusterReport = Completion | FaultProgress | NodeEvent
 
 
 class UnsupportedFault(msgspec.Struct, frozen=True):
-    """Explains why a cluster cannot inject faults of a type."""
+    """The reason why a cluster cannot inject a particular type of fault."""
 
     fault: str  # `fault` is the name of the fault type.
     reason: str
 
 
 class ClusterError(Exception):
-    """The infrastructure failed: a daemon is missing, or a node does not start. The message says what to do."""
+    """An infrastructure failure, such as a missing daemon or a node that does not start. The message suggests a fix."""
 
 
 class ClusterTiming(msgspec.Struct, frozen=True):
@@ -254,7 +258,7 @@ class ClusterTiming(msgspec.Struct, frozen=True):
     # If set, each fault waits until the cluster has recovered from the previous fault. A fault that isolates the leader
     # also lasts until the other nodes have elected a new leader.
     paces_faults: bool
-    # A fault that kills the leader is delayed while there is no leader.
+    # If set, a fault that kills the leader waits until the cluster has a leader.
     waits_for_leader_to_kill: bool
     # If set, a fault with several steps, such as a sequence of crashes, never overlaps another fault.
     serializes_exclusive_faults: bool
@@ -266,8 +270,8 @@ class ClusterTiming(msgspec.Struct, frozen=True):
     # If set, each node gets one client that only reads. During a fault, all other clients may be stuck waiting for
     # writes, and then nobody else would test reads.
     has_read_only_clients: bool
-    # After the last planned fault, the cluster has this long to elect a leader and serve again. If it does not, it
-    # counts as unresponsive. For a slow store this time is longer, like all other timeouts.
+    # How long the cluster may take after the last planned fault to elect a leader and serve requests again. If it takes
+    # longer, it counts as unresponsive. Like all timeouts, this one is scaled up for a slow store.
     election_grace_ns: int
 
 
@@ -316,9 +320,9 @@ class ClusterCapabilities(msgspec.Struct, frozen=True):
     has_crash_points: bool = True
     # If set, a partition blocks all traffic as soon as it is installed, so the harness need not test the links.
     installs_faults_instantly: bool = False
-    # The cluster samples the memory and disk usage of its nodes.
+    # If set, the cluster regularly measures the memory and disk usage of its nodes.
     measures_resources: bool = True
-    # The nodes' data directories are in the run's folder, where they can be read after the run.
+    # If set, the nodes' data directories are inside the run's results folder, so they can be read after the run.
     keeps_node_data: bool = False
     # If set, the nodes are objects in the harness's own process. They restart at once, and they can run only the
     # revision of the store's code that this process has imported.
@@ -363,7 +367,7 @@ class Cluster(Protocol):
         """Returns the time on the cluster's clock."""
 
     def check_fault_support(self, family: str) -> UnsupportedFault | None:
-        """Tries out whether faults of a type can be injected here. Returns the reason if not, and otherwise None."""
+        """Tests whether this cluster can inject a type of fault. Returns None if it can, or the reason if it cannot."""
 
     def subscribe(self, kinds: frozenset[str]) -> None:
         """Selects the kinds of node events that `poll` must report. By default, `poll` reports all kinds."""
@@ -374,12 +378,11 @@ class Cluster(Protocol):
         Every client is assigned to one node, and stays on that node's side of every partition. So both sides of a
         partition receive requests.
         """
-        # When a node redirects a client to the leader, the client takes only the leader's name from the response. The
-        # address in the response could lead over a different network link, where the client's partitions would not
-        # apply.
+        # A client that is redirected to the leader uses only the leader's name from the response, and ignores the
+        # address. Connecting to that address could use a different network link, and so bypass a partition.
 
     def inject(self, fault: Fault) -> None:
-        """Resolves the targets of a fault and starts it without blocking. `poll` reports its progress."""
+        """Chooses the nodes that a fault hits, and starts the fault without blocking. `poll` reports its progress."""
 
     def heal(self, fault: str) -> None:
         """Ends the injected fault with this id without blocking. `poll` reports its progress.
@@ -388,10 +391,13 @@ class Cluster(Protocol):
         """
 
     def poll(self, until: int) -> list[ClusterReport]:
-        """Waits until something has happened or the clock reaches `until`, and returns the reports in order."""
+        """Returns new operation results, fault progress and node events, in order.
+
+        If there are none yet, waits for one, but no longer than until the clock reaches `until`.
+        """
 
     def close(self) -> None:
-        """Heals, stops and removes all that the cluster has started. Safe to call twice, and after a failed start."""
+        """Heals all faults, stops the nodes and frees all resources. Safe to call twice, or after a failed start."""
 
 
 class Introspection(Protocol):

@@ -21,8 +21,9 @@ UNACKNOWLEDGED = "unacknowledged"
 MAX_FORMATTED_LENGTH = 80
 
 INTEGER = re.compile(r"-?\d{1,19}")
-# Adapters get numbers as text, and what they read back is converted to an integer if it matches this pattern. Python's
-# `int` would also accept "007" or "1_0". The harness never writes those, so converting them could hide corrupted data.
+# This pattern matches an integer in the exact form that the harness writes. Numbers are stored as text, and only text
+# in this form is converted back to an integer. Python's `int` would also accept "007" or "1_0", which could hide
+# corrupted data.
 CANONICAL_INTEGER = re.compile(r"-?[1-9][0-9]{0,17}|0")
 CANONICAL_INTEGER_LIST = re.compile(f"(?:(?:{CANONICAL_INTEGER.pattern}),)*")
 
@@ -47,9 +48,9 @@ def _is_bool(value: Any) -> bool:
 
 
 def _is_int64(value: Any) -> bool:
-    """Returns whether a value is a 64-bit integer, or the text of one.
+    """Returns whether a value is a 64-bit integer, given as an `int` or as text.
 
-    The full range is needed, because a store may use a time in nanoseconds as a fencing token.
+    All 64 bits are needed, because a store may use a timestamp in nanoseconds as a fencing token.
     """
     if not _is_scalar(value):
         return False
@@ -58,7 +59,7 @@ def _is_int64(value: Any) -> bool:
 
 
 def _are_strings(values: Collection[Any]) -> bool:
-    """Returns whether all elements are strings, which is the usual case. Avoids a Python call for each element."""
+    """Returns whether all elements are strings. This is faster than a Python loop over the elements."""
     return set(map(type, values)) <= {str}
 
 
@@ -176,7 +177,7 @@ def normalize_result(operation_name: str, result: Any, request_value: Any) -> An
 
 
 def normalize_value(value: Any) -> Any:
-    """Converts numbers, which adapters handle as text, back to integers, also inside lists and sets."""
+    """Converts numeric strings such as "5" back to integers, including those inside lists and sets."""
     if isinstance(value, list | tuple | set | frozenset):
         if _are_canonical_integer_strings(value):
             return list(map(int, value))

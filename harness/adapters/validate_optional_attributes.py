@@ -40,7 +40,7 @@ class DeclarationError(Exception):
 
 
 def describe_ignored_attributes(adapter: System) -> list[str]:
-    """Returns a note for each optional attribute, such as `varied`, that is ignored because its type is wrong."""
+    """Returns a warning message for each optional adapter attribute that is ignored because it has the wrong type."""
     notes = []
     for name, (types, expected) in EXPECTED_SHAPES.items():
         value = getattr(type(adapter), name, None)
@@ -68,9 +68,10 @@ def _read_declaration(adapter: System, name: str) -> Any:
 
 
 def read_randomized_settings(adapter: System, allowed_values: Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
-    """Validates and returns the adapter's attribute `varied`, which maps settings to values to pick from at random.
+    """Validates and returns the adapter's attribute `varied`, which lists the candidate values of randomized settings.
 
-    `allowed_values` maps each of the adapter's settings to its permitted values, with the default first.
+    For example, `{"snap_count": (10, 100)}` lets a run pick 10 or 100. `allowed_values` maps each of the adapter's
+    settings to its permitted values, with the default first.
     """
     varied = {}
     for name, values in (_read_declaration(adapter, "varied") or {}).items():
@@ -127,7 +128,7 @@ def read_maintenance_actions(adapter: System) -> list[str]:
 
 
 def read_custom_faults(adapter: System) -> dict[str, CustomFaultDeclaration]:
-    """Validates the classes in the adapter's attribute `custom_faults`, and describes each of them."""
+    """Validates the adapter's user-defined faults (`custom_faults`), and returns their declarations by name."""
     classes = _read_declaration(adapter, "custom_faults") or {}
     if not _has_custom_faults(classes):
         return {}
@@ -153,7 +154,7 @@ def _has_custom_faults(values_by_name: Mapping[Any, Any]) -> bool:
 
 
 def _validate_custom_fault_class(fault_class: type[CustomFault]) -> None:
-    """Raises `DeclarationError` if a method is missing, or if the harness could not call it."""
+    """Raises `DeclarationError` if a user-defined fault class lacks a required method or has a wrong signature."""
     subject = f"custom_faults has {fault_class.__name__}"
     try:
         inspect.signature(fault_class).bind()

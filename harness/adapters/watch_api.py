@@ -19,7 +19,7 @@ MAX_ERROR_BYTES = 200
 
 
 class Change(NamedTuple):
-    """An event of a watch: `key` got `value` at `revision`. The value of a delete is None."""
+    """A watch event that says that `key` was set to `value` at `revision`. If the key was deleted, `value` is None."""
 
     revision: int
     key: str | bytes
@@ -33,7 +33,10 @@ class Progress(NamedTuple):
 
 
 class Compacted(Exception):
-    """The store has discarded changes that the watch has yet to deliver. A new watch can start at `revision`."""
+    """A watch event that says that the store has compacted its history and discarded undelivered changes.
+
+    A new watch can start at `revision`.
+    """
 
     def __init__(self, revision: int) -> None:
         super().__init__(f"compacted up to revision {revision}")
@@ -53,7 +56,7 @@ def http_stream(
         all_headers.setdefault("Content-Type", "application/json")
     with closing(HTTPConnection(node.host, port or node.port, timeout=node.seconds)) as connection:
         connection.request(method, path, body, all_headers)
-        connection_socket = connection.sock  # `getresponse` may take the socket away from the connection.
+        connection_socket = connection.sock  # Save the socket now, because `getresponse` may reset `sock` to None.
         with connection.getresponse() as response:
             if response.status != 200:
                 raise OSError(f"{response.status} {response.read(MAX_ERROR_BYTES).decode(errors='replace').strip()}")

@@ -49,7 +49,7 @@ class WatchContractError(Exception):
 
 @make_struct_decoding_thread_safe
 class WatchRequest(msgspec.Struct, frozen=True):
-    """The value of a `watch` operation."""
+    """The arguments of a `watch` operation."""
 
     watcher: int
     resume: bool = False
@@ -111,7 +111,7 @@ class EventStream:
                     return
 
     def _append(self, event: Any) -> bool:
-        """Buffers an event. Returns whether the stream is still in use."""
+        """Adds an event to the buffer. Returns False if the stream has been abandoned."""
         if not _is_valid_event(event):
             raise WatchContractError(
                 f"yielded {format_value(event)}; it must yield Change(revision, key, value) or Progress(revision),"
@@ -145,7 +145,7 @@ class Watcher:
 
 
 class WatcherGroup:
-    """The watchers that the clients of one node share."""
+    """All watches that are shared by the clients assigned to one node."""
 
     def __init__(
         self, system: System, nodes: Sequence[Node], home: str, key_prefix: str, await_result: AwaitResult
@@ -171,8 +171,8 @@ class WatcherGroup:
         deadline = time.monotonic() + node.seconds * WAIT_SHARE_OF_TIMEOUT
         watcher = self._watchers.setdefault((prefix, request.watcher), Watcher())
         if request.until is not None:
-            # Use a connection timeout that is shorter than the wait for the revision `request.until`. An unresponsive
-            # node then causes an error, instead of looking like a watch that has stopped delivering events.
+            # Make a connection attempt time out before the wait for events does. Otherwise, an unresponsive node would
+            # not cause an error, and would look like a watch that has stopped delivering events.
             node = replace(node, seconds=min(node.seconds / 2, MAX_CONNECT_SECONDS))
         with watcher.lock:
             if request.resume or request.jump is not None:

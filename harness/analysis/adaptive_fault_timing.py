@@ -22,8 +22,8 @@ from splitbrain.harness.faults.delay_faults_until_recovery import FaultPacer
 from splitbrain.harness.faults.triggers import FaultScheduler
 from splitbrain.harness.util.units import SECOND
 
-# After a new leader has been elected, the old one stays cut off for this much longer. Clients then talk to both leaders
-# at once, which exposes an old leader that still serves requests.
+# How long the old leader stays isolated after a new leader has been elected. During this time, clients talk to both
+# leaders, which reveals whether the old one still serves requests.
 TWO_LEADERS_OVERLAP_NS = SECOND
 
 
@@ -49,7 +49,7 @@ class FaultTiming:
         self._pacer = FaultPacer()
 
     def record_update(self, now_ns: int) -> None:
-        """Records an acknowledged update."""
+        """Records that the store has acknowledged a write. The pace of writes shows whether it has recovered."""
         self._pacer.record_update(now_ns, self._log.baseline_end_ns)
 
     def must_hold(self, scheduler: FaultScheduler, unrecovered: AbstractSet[str], now_ns: int) -> bool:
@@ -59,9 +59,9 @@ class FaultTiming:
             return True
         if any(self.would_exceed_outage_limit(fault, unrecovered) for fault in scheduler.timed_faults_due_by(now_ns)):
             return True
-        # The checks below give the cluster time to recover between faults. Skip them if the run has been extended
-        # beyond its planned end (`planned_faults_end_ns` is set). An extended run adds a fault only after the cluster
-        # has recovered from the previous one.
+        # The checks below give the cluster time to recover between faults. A run that has been extended past its
+        # planned end (`planned_faults_end_ns` is set) does not need them, because it already waits for recovery before
+        # adding each fault.
         if not self._paces_faults() or self._is_replay or log.planned_faults_end_ns:
             return False
         # Delay new faults while an earlier fault has not been applied yet. For example, a power cut may be waiting for
@@ -101,7 +101,7 @@ class FaultTiming:
         return fault if now_ns < latest_ns else None
 
     def active_exclusive_faults(self, unrecovered: AbstractSet[str]) -> list[Fault]:
-        """Returns the faults in progress whose type must run alone, without any other fault.
+        """Returns the exclusive faults that are in progress. An exclusive fault must not overlap with any other fault.
 
         A fault counts as in progress until the cluster has recovered from it, even long after its planned end.
         """

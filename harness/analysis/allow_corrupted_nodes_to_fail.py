@@ -65,7 +65,7 @@ def describe_file_damage(step: FaultProgress) -> str:
 
 
 def make_note_about_file_damage(steps: Sequence[FaultProgress]) -> Finding:
-    """Returns the note that accompanies a violation in a run in which files were damaged."""
+    """Returns a note that lists the files that faults have corrupted, to be shown next to a violation."""
     lines = ["files were damaged; a store may stop then, but must not serve wrong data or harm the healthy copies"]
     lines += map(describe_file_damage, steps[:MAX_LISTED_DAMAGE])
     if len(steps) > MAX_LISTED_DAMAGE:

@@ -84,7 +84,7 @@ class RunAnalysis(msgspec.Struct):
     raft: RaftCheck
     disks: DiskComparison | None = None  # This is None if the nodes' disks were not compared.
     logs: RaftLogs = []  # `logs` holds the Raft logs that were read from the disks.
-    resources: ResourceCheck | None = None  # This is None if the run was too short to show growth.
+    resources: ResourceCheck | None = None  # The check for resource leaks, or None if the run was too short for it.
 
     @property
     def explanation(self) -> str | None:
@@ -97,8 +97,8 @@ class RunAnalysis(msgspec.Struct):
 
 
 def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: None) -> RunAnalysis:
-    """Runs all checks on a run. After Ctrl-C, the histories that have not been checked yet stay undecided."""
-    # The checks add their findings to a copy, so that analyzing a log twice gives the same result.
+    """Runs all checks on a run's log. If the user presses Ctrl-C, unchecked histories get the verdict "unknown"."""
+    # The checks append findings to the log. Give them a copy, so that analyzing a log twice gives the same result.
     log = msgspec.structs.replace(log, findings=list(log.findings))
     extra_checks = get_store_specific_checks(log.plan.system).extra_checks
     verdicts = _check_histories(log, print_message)
@@ -132,7 +132,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
 
 
 def summarize_consensus_properties(log: RunLog, analysis: RunAnalysis) -> list[ConsensusProperty]:
-    """Returns the evidence that an analyzed run gives for each property of consensus, such as agreement."""
+    """Summarizes what an analyzed run shows about each consensus property, such as agreement."""
     requires_majority = ExtraCheck.MAJORITY_WRITES in get_store_specific_checks(log.plan.system).extra_checks
     analyzed_log = msgspec.structs.replace(log, findings=analysis.findings)
     return evaluate_consensus_properties(analyzed_log, analysis.raft, requires_majority=requires_majority)
@@ -268,10 +268,10 @@ def _failed_heal_findings(log: RunLog) -> list[Finding]:
 
 
 def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool) -> list[Finding]:
-    """Returns a finding for each unmet pass criterion.
+    """Returns a finding for each pass criterion that the run has not met, such as a minimum number of successes.
 
-    `with_advice` adds a hint on how to meet the criterion, but never the same hint twice. The caller turns hints off if
-    the run has other findings, because those probably explain the unmet criteria.
+    If `with_advice` is true, the findings include hints on how to meet the criteria, and each hint appears only once.
+    The caller turns hints off if the run has other findings, because those probably explain the unmet criteria.
     """
     findings = []
     advice_given = set()

@@ -1,8 +1,10 @@
-"""Checks the final reads: once a store has healed, all its nodes must be up to date, even if it allows stale reads.
+"""Checks the final reads, which clients make at the end of a run, after all faults have healed.
 
-An update with an unknown outcome can make this impossible to decide, because it may take effect as late as during the
-final reads. For example, n1 already returns the new value, while n2 still returns the old one. This store allows n2 to
-lag for a moment, and the history does not show whether n2 ever caught up. In that case, the verdict is "unknown".
+By then, all nodes must be up to date, even if the store otherwise allows stale reads.
+
+An update with an unknown outcome can make this impossible to check, because it may take effect in the middle of the
+final reads. For example, n1 already returns the new value, while n2 still returns the old one. n2 is allowed to lag for
+a moment, and the history does not show whether it ever caught up. In that case, the verdict is "unknown".
 """
 
 from __future__ import annotations
@@ -16,14 +18,18 @@ from splitbrain.checker import Verdict
 from splitbrain.harness.util.text import format_count
 from splitbrain.workloads.generator import is_read
 
-LATE_UPDATE = "late update"  # Marks an "unknown" verdict that is due to an update during the final reads.
+# The label of a verdict that is "unknown" because an update took effect during the reads at the end of the run.
+LATE_UPDATE = "late update"
 
 Event = dict[str, Any]
 Operation = tuple[Event, Event]  # An invocation and its completion.
 
 
 def check_final_state(events: list[Event], check_events: Callable[[list[Event]], Verdict]) -> Verdict:
-    """Checks the updates and the final reads of one workload with `check_events`. Earlier reads may be stale."""
+    """Checks that the reads at the end of a run are consistent with a workload's updates.
+
+    `check_events` is the checker to use. Earlier reads are allowed to be stale.
+    """
     updates_and_final_reads = drop_reads_before_heal(events)
     verdict = check_events(updates_and_final_reads)
     if verdict.verdict != "invalid":
@@ -35,12 +41,15 @@ def check_final_state(events: list[Event], check_events: Callable[[list[Event]],
     if not repeats:
         return verdict
 
-    # A node that merely repeats its earlier result may be lagging. Everything else must be correct without those reads.
+    # An update may have taken effect during the final reads. A node that still returns its previous result may just not
+    # have seen that update yet. Drop those reads, and check that the rest of the history is valid.
     remaining = [event for event in updates_and_final_reads if id(event) not in repeats]
     remaining_verdict = check_events(remaining)
     if remaining_verdict.verdict == "invalid":
         return remaining_verdict
-    # The agreed results must include all acknowledged updates, and the new results must be later states.
+    # A late update explains the failure only if two more checks pass. First, the state that all nodes returned just
+    # before the final reads must include every acknowledged update. Second, any final read that differs from that state
+    # must show a newer state.
     agreed = {id(event) for read in agreed_reads for event in read}
     updates = [event for op in _pair_events(events) if not _is_read(op[0]) for event in op]
     reason = (
@@ -60,14 +69,15 @@ def check_final_state(events: list[Event], check_events: Callable[[list[Event]],
 
 
 def find_incomplete_final_read(events: list[Event], check_events: Callable[[list[Event]], Verdict]) -> Verdict | None:
-    """Returns an invalid verdict if a final read lacks an acknowledged element, or else None.
+    """Returns an "invalid" verdict if a read at the end of the run misses an acknowledged set element, or else None.
 
-    The model set-full excuses a read that lacks an element if any later read has it. So a node that has lost an element
-    would only be noticed if that node happened to be read last. This function takes a history that set-full accepts,
-    and checks the updates with one final read at a time.
+    Jepsen's set-full check allows a read to miss an element as long as a later read returns it. So it notices that a
+    node has lost an element only if that node happens to be read last. To close that gap, this function takes a history
+    that has passed set-full, and checks each final read separately against the updates.
     """
     operations = list(_pair_events(events))
-    reads_by_request: dict[str, dict[str, Operation]] = {}  # For each request, this holds one read per distinct result.
+    # Groups the final reads by request, and then by result. Of several identical reads, only one is kept.
+    reads_by_request: dict[str, dict[str, Operation]] = {}
     for invocation, completion in operations:
         if invocation.get("final") and _is_read(invocation) and completion["type"] == "ok":
             read_by_result = reads_by_request.setdefault(_describe_request(invocation), {})
@@ -97,10 +107,11 @@ def _explain_incomplete_final_read(completion: Event, verdict: Verdict) -> str:
 
 
 def _find_keys_with_new_final_result(events: list[Event]) -> set[Any]:
-    """Returns the keys that have an indeterminate update, and a final result that no earlier read has returned.
+    """Returns the keys on which an update with an unknown outcome may have taken effect at the very end of the run.
 
-    Reads before the key's first indeterminate update do not count. For example, a late delete brings back the nil that
-    the first reads returned.
+    The sign of this is that a final read returns a value that no earlier read returned. Reads from before the key's
+    first such update are ignored, because the update may restore an old value. For example, a delete makes a key nil,
+    just as it was at the start of the run.
     """
     operations = list(_pair_events(events))
     first_unknown_update_ns: dict[Any, int] = {}
@@ -125,9 +136,10 @@ def _find_keys_with_new_final_result(events: list[Event]) -> set[Any]:
 
 
 def _find_agreed_reads(events: list[Event]) -> list[Operation]:
-    """Returns each node's last reads before the final reads, for the keys on which all those reads agreed.
+    """Returns the reads that show that the nodes agreed on a key just before the run's final reads began.
 
-    Only reads that began after the last update had completed count, and only if a final read repeats their request.
+    This function takes each node's latest read of each key, and drops the keys on which the nodes differ. It considers
+    a read only if it began after the last update had completed, and if one of the final reads makes the same request.
     """
     final_requests = {_describe_request(event) for event in events if event["type"] == "invoke" and event.get("final")}
     last_reads: dict[tuple[str, Any], Operation] = {}
@@ -151,10 +163,11 @@ def _find_agreed_reads(events: list[Event]) -> list[Operation]:
 
 
 def _find_repeated_results(events: list[Event], agreed_reads: list[Operation], *, is_set: bool) -> Iterator[Operation]:
-    """Yields the final reads in which a node returned the same result as in one of `agreed_reads`.
+    """Yields the reads at the end of the run that may come from a lagging node.
 
-    Once a node has returned a new result for a key, the node has caught up. Its later reads of that key are left out.
-    The order of a result's elements matters, except in a set.
+    Such a read returns the same result as the node's earlier read in `agreed_reads`. A node that has returned a new
+    result for a key has caught up, so its later reads of that key are not yielded. If `is_set` is true, results are
+    compared regardless of the order of their elements.
     """
 
     def normalize(result: Any) -> Any:

@@ -4,7 +4,7 @@ The roles are: leader, newly elected leader, deposed leader, follower, and recen
 different roles usually come from different bugs, so they are reported separately. This works for any store whose
 leaders are known.
 
-One bug can show in several roles, though. For example, if followers serve reads from their local state, then so do
+One bug can affect several roles, though. For example, if followers serve reads from their local state, then so do
 deposed leaders and restarted nodes. `EXPLAINED_ROLES` lists these cases.
 """
 
@@ -25,15 +25,15 @@ RESTARTED = "restarted"
 FOLLOWER = "follower"
 UNKNOWN_ROLE = ""
 
-# For some stores, the harness learns of an election only by asking the nodes periodically who leads. The recorded time
-# of an election can then be this much too late.
+# The longest expected delay between an election and the time that is recorded for it. The delay arises because, for
+# some stores, the harness detects elections only by polling the nodes.
 ELECTION_REPORT_DELAY_NS = 500 * MILLISECOND
 CATCH_UP_AFTER_RESTART_NS = 2 * SECOND
 EXPLAINED_ROLES = {
     UNKNOWN_ROLE: {RESTARTED},
-    # Suppose that a bug lets followers serve stale reads. A node that is elected at about the time of a read may still
-    # be a follower, or lag behind, when it serves that read. So the bug explains NEW_LEADER too. It does not explain
-    # LEADER, which stands for an established leader.
+    # A bug that lets followers serve stale reads also explains a stale read from a newly elected leader: when that node
+    # served the read, it may still have been a follower, or still catching up. The bug does not explain a stale read
+    # from an established leader (LEADER).
     FOLLOWER: {DEPOSED_LEADER, RESTARTED, NEW_LEADER},
     RESTARTED: {DEPOSED_LEADER},
     LEADER: {NEW_LEADER},

@@ -1,4 +1,4 @@
-"""Collects the errors that clients got during a run, so that every outcome other than a pass can show them."""
+"""Collects the errors that clients got during a run, so that they can be shown if the run does not pass."""
 
 from __future__ import annotations
 
@@ -83,8 +83,9 @@ def list_most_frequent_errors(failed_operations: Iterable[FailedOperation]) -> l
 
 
 def select_client_errors_to_show(errors: Iterable[ClientError], outcome: str) -> list[ClientError]:
-    """Returns the errors to show with an outcome.
+    """Returns the client errors to print with a run's outcome.
 
-    Faults cause errors in every run, so a pass shows only the programming errors of the adapter.
+    Faults cause client errors in every run. So if the run has passed, only errors from bugs in the adapter are
+    returned.
     """
     return [error for error in errors if error.in_adapter or outcome != Outcome.PASS]

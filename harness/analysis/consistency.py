@@ -48,9 +48,10 @@ SESSION_CONSISTENCY_LEVELS = frozenset(
 RULES_FORBIDDEN_AT_EVERY_LEVEL = frozenset({rules.INVENTED, rules.EARLY, rules.REFUSED})
 """Stale reads cannot explain these anomalies, so no consistency model allows them."""
 
-STEP_BUDGET = Budget(steps=2_000_000, seconds=None)  # A budget in steps gives the same verdict on every machine.
-# If several keys have an invalid history, only one of them is explained in full. Each of the others is checked with
-# this small limit on search steps, just to see whether it shows a different kind of anomaly.
+# The checker's search limit. It counts steps rather than seconds, so that every machine reaches the same verdict.
+STEP_BUDGET = Budget(steps=2_000_000, seconds=None)
+# The search limit for a quick check of one key. If several keys have invalid histories, only one is explained in full.
+# The others get this quick check, to see whether they show a different kind of anomaly.
 OTHER_KEY_BUDGET = Budget(steps=5_000, seconds=None)
 MAX_OTHER_KEYS = 16
 
@@ -109,11 +110,15 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
 
 
 def _check_linearizability(workload: str, consistency: str, check: HistoryChecker, events: Events) -> Verdict:
-    """Checks events against the workload's model. For set-full, this includes a check of each final read."""
+    """Checks a history against the workload's data model, such as a register or a set.
+
+    With the `set-full` model, each read at the end of the run is also checked for missing elements.
+    """
     model = WORKLOADS[workload].judge()
     check_events = partial(_check_events, model=model, check=check)
     verdict = check_events(events)
-    # Session guarantees alone do not require that all nodes ever get an element.
+    # Check that every node has every set element at the end of the run. Skip this if the store promises only session
+    # guarantees, because those do not require an element to reach all nodes.
     if verdict.verdict == "valid" and model.name == "set-full" and consistency != SESSIONS:
         return find_incomplete_final_read(events, check_events) or verdict
     return verdict
@@ -189,7 +194,7 @@ def _drop_read_steps_of_update(event: dict[str, Any]) -> dict[str, Any]:
 
 
 def _drop_overwritten_writes(events: Events) -> Events:
-    """Returns the history without the writes whose values were overwritten, judging by the reads at the end of the run.
+    """Removes overwritten writes from a history. The reads at the end of the run show which writes survived.
 
     A totally available store accepts writes on both sides of a partition, and later keeps only one of them. That is
     correct as long as all nodes end up with the same value. So the other writes must not be reported as lost.
@@ -213,7 +218,7 @@ def _drop_overwritten_writes(events: Events) -> Events:
 
 
 def explain_other_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
-    """Checks the other invalid keys besides the one that `verdict` describes, and yields a verdict for each.
+    """Yields a verdict for each additional key whose history is invalid. `verdict` itself explains only one key.
 
     Different keys may reveal different bugs. At most `MAX_OTHER_KEYS` keys are checked.
     """
@@ -238,7 +243,8 @@ def _check_weaker_consistency(
         if final_state.verdict == "invalid":
             return final_state
         if final_state.verdict != "valid":
-            undecided_final_state = final_state  # A broken session guarantee would still be a violation.
+            # Do not return "unknown" yet, because the check of session guarantees below may still find a violation.
+            undecided_final_state = final_state
     valid = Verdict(
         verdict="valid",
         way=consistency,

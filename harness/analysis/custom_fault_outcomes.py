@@ -32,9 +32,10 @@ def find_interrupted_custom_faults(log: RunLog) -> set[str]:
 
 
 def count_effective_faults_of_interrupted_types(log: RunLog) -> dict[str, int]:
-    """For each type of user-defined fault that was ever interrupted, returns how often that type took effect.
+    """Counts how many user-defined faults of each type took effect, for the types that were interrupted at least once.
 
-    An interrupted fault need not take effect itself, but the run can pass only if another fault of its type did.
+    A fault is allowed to have no effect if another fault interrupts it. But the run can pass only if at least one fault
+    of the same type did take effect.
     """
     interrupted_ids = find_interrupted_custom_faults(log)
     effective_ids = {step.fault for step in log.fault_steps if step.phase == FaultPhase.TOOK_EFFECT}

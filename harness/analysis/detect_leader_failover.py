@@ -1,4 +1,4 @@
-"""Determines whether another node took over while a fault kept the leader away from the majority.
+"""Determines whether another node took over as leader while a fault cut the old leader off from the majority.
 
 A run tests failover only if a failover really happens. If the leader returns before the other nodes notice its absence,
 nothing was tested. So the harness prolongs such a fault to give the store time to replace the leader. A run passes only
@@ -27,7 +27,7 @@ LEADER_ISOLATING_KINDS = {
 
 
 class LeaderAbsence(msgspec.Struct, frozen=True):
-    """A period in which a fault kept the leader away from a majority of the nodes."""
+    """A period in which a fault cut the leader off from a majority of the nodes."""
 
     start_ns: int
     replaced_at_ns: int | None  # This is None if no other node became the leader during the fault.

@@ -16,7 +16,7 @@ VARIABLE_PARTS = (
     re.compile(r"\"[^\"\s]*\"|(?<!\w)'[^'\s]*'"),  # This matches a quoted name or value, but not a quoted sentence.
     # This pattern matches a path or the end of a URL.
     re.compile(r"(?<![\w/])(?![iI]/[oO]\b|input/output)[\w.~@-]*/[^\s:,;()\[\]\"']+"),
-    # This pattern matches a number, time, address, id or numbered name.
+    # This pattern matches a number, a time, an address, an id, or a name that contains a digit, such as "n2".
     re.compile(r"\b[a-f]{8,}\b|[\w.+-]*\d[\w+-]*(?:\.\w+)*"),
 )
 BRACKETS_WITH_VALUES = re.compile(r"\[[^\[\]]*#[^\[\]]*\]|\{[^{}]*#[^{}]*\}")
@@ -48,7 +48,7 @@ def error_signature(message: str, frame: str | None = None) -> str:
 
 
 def _extract_json_log_message(line: str) -> str:
-    """Returns the message and the error of a structured log line, and any other line as it is."""
+    """Extracts the message and error fields from a JSON log line. Any other line is returned unchanged."""
     if not line.startswith("{"):
         return line
     # A log line may be truncated, so its fields are extracted one by one instead of decoding the whole JSON object.

@@ -28,9 +28,10 @@ CANONICAL_RULES = {
 BRACKETED_VALUE = re.compile(r"\w*\([^()]*\)|\[[^\]]*\]")
 VALUE_PATTERNS = (
     re.compile(r"'[^']*'|\"[^\"]*\"|\b[0-9a-f]{8,}\b"),  # This pattern matches a quoted string or a digest.
-    re.compile(r"\b[a-z]+-?\d+\b|\b\d[\d,.]*"),  # This pattern matches a numbered name or a number.
-    # The patterns above replace each value with "#". This pattern collapses a list such as "#, # and #" into one "#",
-    # so that its length does not matter. "nobody" stands for an empty list.
+    re.compile(r"\b[a-z]+-?\d+\b|\b\d[\d,.]*"),  # This pattern matches a number, or a name such as "n2".
+    # The patterns above replace each value with "#". This pattern then collapses a list such as "#, # and #" into one
+    # "#", so that lists of different lengths compare equal. It also matches "nobody", which messages use for an empty
+    # list.
     re.compile(r"(?:#(?:,? and |, | )?)+(?=\W|$)|nobody"),
 )
 
@@ -69,7 +70,7 @@ def normalize_rule_name(rule: str) -> str:
 
 
 def mask_run_specific_values(message: str) -> str:
-    """Replaces the names, numbers and values in the message of an assertion with `#`, as they differ between runs."""
+    """Replaces the parts of an assertion message that vary between runs, such as node names and numbers, with `#`."""
     # The message may already contain `#` from an earlier call of this function. Turn every number and every `#` into
     # "0" first, so that the patterns below handle both alike.
     message = re.sub(r"[\d#]+", "0", message)

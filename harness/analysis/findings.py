@@ -28,8 +28,9 @@ EXIT_STATUS: dict[str, int] = {
     Outcome.INFRASTRUCTURE: 4,
 }
 INTERRUPTED_MESSAGE = "interrupted before the end"
-# This anomaly means that two transactions read the same version of a key and both updated it, so one missed the other's
-# update. The Elle checker calls it a "lost update", but here that name is reserved for data that the store has lost.
+# The name of the anomaly in which two transactions read the same version of a key and both update it, so that one
+# misses the other's update. The Elle checker calls this a "lost update", but Splitbrain reserves that name for data
+# that the store has lost.
 MISSED_UPDATE = "missed-update"
 
 # Violations of these invariants are reported after all others, because they are only symptoms of an earlier mistake.
@@ -65,9 +66,9 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     # or a recovery step that did not happen. For an error in a node's log, it is the message with its numbers replaced
     # by placeholders.
     rule: str = ""
-    # A detail that tells apart two bugs that break the same rule. For a stale read, it is the state of the serving
-    # node, such as "deposed-leader". It can also be the name of a protocol mistake, a node's error message, or the
-    # message of a user-defined invariant.
+    # A detail that distinguishes different bugs with the same `rule`. For example, for a stale read, it is the role of
+    # the node that served the read, such as "deposed-leader". For other findings, it can be the name of a protocol
+    # mistake, a node's error message, or the message of a user-defined invariant.
     part: str = ""
     subject: str = ""  # `subject` is the workload, pass criterion or fault that the finding is about.
     promise: str = ""  # `promise` is the consistency model against which a history was checked.
@@ -173,8 +174,8 @@ def _distance_from_root_cause(finding: Finding) -> tuple[int, int]:
 def label_broken_guarantees(findings: Iterable[Finding]) -> set[str]:
     """Returns a coarse label for each violation, such as "not linearizable" or "not live".
 
-    These labels are used to compare two builds of a store. They omit the workload, because chance decides which
-    workload exposes a bug first.
+    These labels are used to compare two builds of a store. They omit the workload, because the same bug may show up in
+    a different workload from one run to the next.
     """
     return {_label_broken_guarantee(finding) for finding in findings if finding.is_store_failure}
 

@@ -88,10 +88,9 @@ CAUSE_BY_PHRASE = {
     "knows to have lost its own": "follows",
     "and lost what was committed": "lost",
 }
-# Old releases labelled a broken invariant as "<invariant>: <text>". Converting such a label to the current form
-# normally drops any text that is not recognized. For the invariants in this set, the text is kept, because it can name
-# one specific cause. Without the text, a user's entry for one known failure would match every violation of the
-# invariant.
+# The invariants whose old failure labels may name a specific cause, in the form "<invariant>: <cause>". When an old
+# label is converted, unrecognized text after the colon is normally dropped. For these invariants it is kept. Otherwise,
+# a label that the user has listed as one known failure would match every violation of the invariant.
 RULES_SIGNED_BY_CAUSE = {
     "commit-on-quorum",
     "configuration-in-force",
@@ -110,9 +109,9 @@ HISTORY_REASON = re.compile(
     re.DOTALL,
 )
 INVARIANT_REASON = re.compile(r"safety: (?P<rule>[a-z-]+): (?P<evidence>.*)", re.DOTALL)
-# Old failure labels look like "name: some text". A current label can look the same if it quotes a node's output, as in
-# "etcd: log/disk is full". If the text after the colon starts with one of these prefixes, the label is current and
-# needs no conversion.
+# The prefixes of current failure labels that quote a node's output, as in "etcd: log/disk is full". Such a label
+# resembles the old format, "name: some text". The prefix after the colon shows that the label is current and must not
+# be converted.
 PREFIXES_THAT_QUOTE_NODES = ("assertion/", "exit/", "log/", "liveness/")
 RULE_NAME = re.compile(r"[a-z]+(?:-[a-z]+)*")
 # This pattern matches a number, or the ellipsis that old releases put in place of a variable value. Both are replaced
@@ -156,7 +155,7 @@ def _upgrade_lost_update_rule(finding: Finding) -> Finding:
 def parse_legacy_failure_messages(reasons: Iterable[str], outcome: str = Outcome.INCONCLUSIVE) -> list[Finding]:
     """Converts the messages (`reasons`) that an old release stored for a run into findings.
 
-    An unknown `outcome` counts as inconclusive. A run that never finished has such an outcome.
+    If `outcome` is not a valid outcome, as happens for a run that never finished, it is treated as inconclusive.
     """
     known_outcome = next((known for known in Outcome if known == outcome), Outcome.INCONCLUSIVE)
     return [_parse_legacy_reason(reason, known_outcome) for reason in reasons]
@@ -208,7 +207,10 @@ def _parse_liveness_reason(message: str) -> Finding:
 
 
 def _find_cause_in_message(message: str) -> str | None:
-    """Returns the cause that an old message names. If several known phrases match, the one that ends last counts."""
+    """Returns the cause of a failure, by searching an old release's message for the phrases in `CAUSE_BY_PHRASE`.
+
+    If several phrases match, the one that ends closest to the end of the message is used. Returns None if none match.
+    """
     matches = [
         (message.rfind(phrase) + len(phrase), cause) for phrase, cause in CAUSE_BY_PHRASE.items() if phrase in message
     ]
@@ -250,5 +252,5 @@ def _names_a_cause(rule: str, message: str) -> bool:
 
 
 def migrate_legacy_failure_signatures(signatures: Sequence[str]) -> list[str]:
-    """Converts several signatures to the current form, and removes duplicates."""
+    """Converts failure labels (signatures) from earlier releases to the current form, and removes duplicates."""
     return list(dict.fromkeys(map(migrate_legacy_failure_signature, signatures)))

@@ -30,7 +30,8 @@ from splitbrain.workloads.catalog import WORKLOADS
 def check_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
     """Returns findings for the reads at the end of the run that got no response.
 
-    Nodes in `exited_nodes` are already reported for their exit, so their silence needs no second finding.
+    The nodes in `exited_nodes` have already been reported for exiting, so they are not reported again for failing to
+    respond.
     """
     if not log.unread_keys and not log.unresponsive_nodes:
         return []
@@ -43,8 +44,7 @@ def check_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> list[F
     unresponsive = {node for _, node in log.unresponsive_nodes}
     corrupted = find_corrupted_nodes(log)
     # A node whose disk was corrupted on purpose is allowed to stop responding, but the other nodes must still serve
-    # every key. `unread_keys` lists the keys that no node has served. If there are any, one corrupted node does not
-    # explain the failure.
+    # every key. So the corruption is no excuse if some keys could not be read from any node (`unread_keys`).
     is_more_than_corruption = bool(log.unread_keys and unresponsive & corrupted)
     if unresponsive and unresponsive <= exited_nodes | corrupted and not is_more_than_corruption:
         return [
@@ -62,7 +62,7 @@ def check_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> list[F
 
 
 def _finding_with_logged_error(log: RunLog, node: str, error: str, *, is_proved: bool) -> Finding:
-    """Returns the finding for a node that runs but does not respond. It quotes the likely cause from the node's log."""
+    """Returns a finding for a node that is running but unresponsive, with the likely cause quoted from its log."""
     crash = describe_last_crash(log, node)
     headline = f"{node} runs, but does not serve" if crash is None else f"{crash}, and now runs without serving"
     evidence = f"{headline}\nits first error: {error}"
@@ -84,8 +84,8 @@ def _has_adapter_worked_before(log: RunLog) -> bool:
         final_read = WORKLOADS[workload].final
         if (workload, final_read) in succeeded:
             return True
-        # Some workloads never read until the final reads at the end of the run. If those fail, there is no other read
-        # to go by. So for such a workload, any successful operation counts as proof that the adapter works.
+        # Some workloads read only at the very end of the run, so they have no earlier read to show that the adapter
+        # works. For those workloads, accept any successful operation as proof.
         if final_read not in WORKLOADS[workload].kinds and any(name == workload for name, _ in succeeded):
             return True
     return False

@@ -27,8 +27,9 @@ from splitbrain.harness.util.units import SECOND
 
 EXCUSING_FAULT_TYPES = MEMBERSHIP_FAULT_TYPES | {CLOCK.name}
 """A correct node may exit under these faults: it was removed from the cluster, or it cannot trust its clock."""
-# If a fault gives a node a valid reason to exit, that reason still holds for this long after the fault has ended. For
-# example, healing a clock fault resets the clock, and that jump can make a node exit too.
+# Some faults can cause even a correct node to exit. This is the grace period after such a fault ends, during which an
+# exit is still not a violation. For example, ending a clock fault resets the clock, and that jump can also cause a node
+# to exit.
 EXCUSE_GRACE_NS = 2 * SECOND
 NEVER_INSTALLED_PHASES = frozenset({FaultPhase.NOT_REACHED, FaultPhase.UNSUPPORTED, FaultPhase.FAILED})
 MAX_NAMED_FAULTS = 3
@@ -36,7 +37,7 @@ MAX_NAMED_FILES = 5
 
 
 def is_exit_justified_by_fault(log: RunLog, node: str, at_ns: int) -> bool:
-    """Returns whether a fault gives even a correct node a reason to exit at the time `at_ns`.
+    """Returns whether a node's exit at the time `at_ns` is an acceptable reaction to a fault.
 
     A node may exit at any time after its disk was corrupted. It may also exit during or shortly after a clock skew, or
     a fault that removes it from the cluster.
@@ -65,16 +66,20 @@ def _can_excuse_exit(fault: Fault, steps: list[FaultProgress], node: str) -> boo
 
 
 def describe_last_crash(log: RunLog, node: str, at_ns: float = math.inf) -> str | None:
-    """Says at which file system call the node was killed, as in "n2 was killed before ...".
+    """Describes the file system call at which a `crash` fault killed the node, as in "n2 was killed before ...".
 
-    Returns None if the last fault on the node was not such a crash.
+    Returns None if the last fault on the node was not a `crash` fault.
     """
     crash = find_last_crash_fault(log, node, at_ns)
     return None if crash is None else describe_crashes(node, crash.parameters)
 
 
 def describe_faults_before(log: RunLog, node: str, at_ns: int) -> list[str]:
-    """Returns one line for each fault that was active at `at_ns`, and one for the last earlier fault on the node."""
+    """Describes the faults that led up to the time `at_ns`, one per line.
+
+    The lines name the faults that were still active, and the most recent fault that had ended, preferably one on
+    `node`.
+    """
     active_lines, ended = [], []
     for fault in log.schedule:
         steps = _fault_steps_until(log, fault, at_ns)
@@ -87,7 +92,7 @@ def describe_faults_before(log: RunLog, node: str, at_ns: int) -> list[str]:
             ended.append((any(_step_targets_node(step, node) for step in steps), end_ns, fault))
     lines = active_lines[-MAX_NAMED_FAULTS:]
     if ended:
-        # The latest fault on this node is preferred. If there was none, the latest fault on any node is named.
+        # Pick the most recently ended fault that hit this node. If none hit it, pick the most recent one overall.
         _, end_ns, fault = max(ended, key=lambda entry: entry[:2])
         seconds = (at_ns - end_ns) / SECOND
         lines.append(f"{seconds:.1f} s after the end of {fault.id} ({describe_fault_with_actual_target(log, fault)})")
@@ -95,7 +100,10 @@ def describe_faults_before(log: RunLog, node: str, at_ns: int) -> list[str]:
 
 
 def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
-    """Returns a line that names the files which lost data, if the last fault that killed the node was a power cut."""
+    """Returns a report line that lists the files in which a node lost data in a power cut.
+
+    The result is empty unless the last fault that killed the node was a power cut.
+    """
     killing_ids = {fault.id for fault in log.schedule if is_node_killing_fault(fault)}
     kills = [
         step
@@ -118,7 +126,10 @@ def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
 
 
 def _data_lost_by_node(step: FaultProgress, node: str) -> dict[str, Any]:
-    """Returns which files of a node lost unsynced data in a power cut: their `paths`, and the number of `files`."""
+    """Returns a record of a node's files that lost unsynced data in a power cut.
+
+    In the record, `paths` lists the files and `files` is their count.
+    """
     lost: dict[str, Any] = step.evidence.get("lost") or {}
     # A `crash` fault hits one node, and records that node's losses directly. A `power` fault can hit several nodes, and
     # records the losses by node.

@@ -57,14 +57,15 @@ def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
         log.crashes.setdefault(event.node, node_exit)
         log.crash_times.setdefault(event.node, []).append(now_ns)
     else:
-        # If several starts fail in the same way, the first one is kept, because it is closest to the cause.
+        # If a node repeatedly fails to start with the same error, keep the first failure. It happened soonest after the
+        # fault that caused it.
         earlier_exit = log.failed_starts.get(event.node)
         if earlier_exit is None or _exit_signature(earlier_exit) != _exit_signature(node_exit):
             log.failed_starts[event.node] = node_exit
 
 
 def check_for_unexpected_node_exits(log: RunLog) -> list[Finding]:
-    """Returns a finding for each node that crashed while it served, or that exited and did not serve again."""
+    """Returns a finding for each node that crashed while serving clients, or that exited and never recovered."""
     unresponsive = {node for _, node in log.unresponsive_nodes}
     exits = {node: failed for node, failed in log.failed_starts.items() if node in unresponsive} | log.crashes
     return [
@@ -104,7 +105,7 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
 
 
 def _exit_signature(node_exit: NodeExit) -> str:
-    """Returns a text that is the same for all exits with the same cause."""
+    """Returns a label for the cause of a node's exit. Exits with the same cause get the same label."""
     fields = node_exit.fields
     error, code = fields.get("first_error"), fields.get("code") or 0
     if error is not None and CRASH_LINE.search(error):
@@ -131,8 +132,8 @@ def _is_exit_caused_by_host(event: NodeEvent) -> bool:
     if event.fields.get("code") in SIGKILL_EXIT_CODES:
         return True
     lines = event.fields.get("last_lines", [])[-3:]
-    # The last lines are not enough after a panic, because they hold only the end of its stack trace. The error message
-    # is on the panic's first line, so search that line too.
+    # After a panic, the node's last log lines hold only the end of the stack trace. The error message is on the panic's
+    # first line, so search that line too.
     if CRASH_LINE.search(first_error := event.fields.get("first_error", "")):
         lines = [first_error, *lines]
     return any(HOST_ERROR.search(line) for line in lines)

@@ -65,13 +65,13 @@ FAILED_PHASE_DESCRIPTIONS = {
 """Once a fault has reached one of these phases, the run cannot pass, however long it continues."""
 
 MIN_SUCCESSES_PER_KIND = 5
-# While faults are injected, the average rate of successes must be at least this fraction of the rate before the faults.
+# The minimum throughput during faults for a run to pass, as a fraction of the throughput before the faults.
 MIN_RATE_SHARE_UNDER_FAULTS = 0.10
 MIN_READ_RATE_SHARE_IN_PARTITIONS = 0.05
-# After the leader is killed, a new leader must be elected. The deadline is this long after the killed node restarts.
+# The time limit for electing a new leader after the old one was killed. It is counted from the killed node's restart.
 ELECTION_GRACE_NS = 3 * SECOND
-# If the harness itself stalls for this long, the test machine is overloaded. The store is then not blamed for
-# responding too late.
+# The longest tolerated stall of the harness itself. A longer stall means that the test machine is overloaded, so the
+# store is not blamed for responding too late.
 MAX_HARNESS_STALL_NS = 2 * SECOND
 MAX_NAMED_KEYS = 5
 BEFORE_RUN_NS = -1
@@ -98,7 +98,7 @@ class PassCriterion(msgspec.Struct, frozen=True):
 
 
 def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:
-    """Returns all pass criteria of a run, whether they are met or not."""
+    """Evaluates the conditions that a run must meet to pass, and returns both the met and the unmet ones."""
     criteria = _criteria_with_baseline(log) if log.baseline_end_ns else _criteria_without_baseline(log)
     return [*criteria, *_crash_point_criteria(log), *_final_read_criteria(log)]
 
@@ -179,7 +179,7 @@ def _minimum_count_criterion(name: str, minimum: int, count: int, advice: str = 
 
 
 def _unscheduled_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """Returns an unmet pass criterion for each requested fault type that is missing from the schedule."""
+    """Returns a failed check for each fault type that was requested but never scheduled."""
     scheduled_types = {fault.family for fault in log.schedule}
     return {
         name: PassCriterion(
@@ -217,12 +217,12 @@ def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _explain_skipped_fault(log: RunLog, fault: Fault) -> str | None:
-    """Returns why a user-defined fault or a file corruption was abandoned after it had started.
+    """Returns the reason why a user-defined fault or a file corruption was abandoned after it had started.
 
     Returns None if the fault was not abandoned, or is of another type.
 
-    When a fault has not taken effect, the user is normally advised to run the test for longer. These two types of fault
-    work only if the store allows it, so more time would not help. The user is shown this reason instead.
+    The reason replaces the usual advice to run the test for longer. Whether these two types of fault can take effect
+    depends on the store, so more time would not help.
     """
     steps = log.steps_by_phase(fault.id)
     depends_on_store = fault.family not in FAULT_TYPES or fault.family == BIT_ROT.name
@@ -252,9 +252,10 @@ def _aimed_fault_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _interrupted_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """Checks that each type of user-defined fault that was interrupted has also taken effect at least once.
+    """Checks that each type of user-defined fault took effect at least once, if other faults have interrupted it.
 
-    For example, a user may define a fault that takes a backup. If a kill interrupts one backup, another must succeed.
+    For example, a user may define a fault that takes a backup. If a kill interrupts one backup, another backup must
+    succeed.
     """
     return {
         name: _minimum_count_criterion(f"{name} faults that took effect", 1, count, "use fewer --faults")
@@ -286,10 +287,10 @@ def _fault_phase_criterion(log: RunLog, fault: Fault, phase: FaultPhase, phase_l
 
 
 def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
-    """Checks that at least one `crash` fault has killed a node at a file system call, as it is meant to.
+    """Checks that at least one `crash` fault has killed a node at a file system call.
 
-    The fault may have to restart the node first, for example in order to crash it during its recovery. That restart
-    does not count as a crash, because it tests no more than a plain kill.
+    To crash a node during startup, the fault first has to restart the node. That restart alone does not count, because
+    it tests nothing that an ordinary kill does not.
     """
     if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or CHAOS in log.plan.faults:
         return []
@@ -322,7 +323,7 @@ def _load_criteria(log: RunLog) -> list[PassCriterion]:
 
 
 def _baseline_load_criteria(log: RunLog) -> list[PassCriterion]:
-    """Requires a few successful operations of each kind before the first fault."""
+    """Checks that each kind of operation succeeded at least a few times before the first fault."""
     successes = _count_successes(log, BEFORE_RUN_NS, log.baseline_end_ns)
     criteria = []
     for kind in log.operation_kinds:
@@ -347,16 +348,17 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
     planned_duration_ns = max(0, planned_end_ns - start_ns)
     in_baseline = _count_successes(log, BEFORE_RUN_NS, log.baseline_end_ns)
     under_planned_faults = _count_successes(log, start_ns, planned_end_ns)
-    # Decide until when successes count toward MIN_SUCCESSES_PER_KIND. Normally, that is until the faults end. But a
-    # store with several kinds of nodes (roles) may serve nothing during a fault, for example while its only database is
-    # down. A short run could then never pass, so for such a store, count to the end of the run.
+    # Normally, an operation counts toward MIN_SUCCESSES_PER_KIND only if it succeeded before the faults ended. But a
+    # store with several kinds of nodes (roles) may be completely unavailable during a fault, for example while its only
+    # database is down. A short run could then never pass. So for such a store, count successes up to the end of the
+    # run.
     last_counted_ns = NEVER_NS if log.plan.roles else log.faults_end_ns
     under_all_faults = _count_successes(log, start_ns, last_counted_ns)
     for kind in log.operation_kinds:
         share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.baseline_end_ns)
-        # `share` is the number of successes to require, based on the throughput before the faults. Do not use it in a
-        # run that compares the speed of two builds (`plan.side` is set). There, clients send as fast as they can only
-        # until the faults begin, so `share` would be far too high.
+        # `share` is the number of successes to require during the faults, based on the throughput before them. Ignore
+        # it if this run compares the speed of two builds (`plan.side` is set). In such a run, clients go at full speed
+        # before the faults and then slow down, so `share` would be far too high.
         is_frequent = share > MIN_SUCCESSES_PER_KIND and not log.plan.side
         if is_frequent:
             # Count only the successes during the planned faults, even if the run was extended. A store that rejected
@@ -379,12 +381,12 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
 
 
 def _find_start_of_faults(log: RunLog) -> int:
-    """Returns the time from which successful operations count as having happened under faults.
+    """Returns the start of the period in which the store's throughput under faults is measured.
 
     Normally, this is the planned start of the faults.
 
     For a store with several kinds of nodes (roles), it is the time at which the first fault really began. For example,
-    suppose that faults are planned from 5 s, but the first one begins at 7 s and the store never serves again. The
+    suppose that faults are planned from 5 s, but the first one begins at 7 s and the store never responds again. The
     successes between 5 s and 7 s must not let the store pass.
     """
     if not log.plan.roles:
@@ -402,7 +404,7 @@ def _count_successes(log: RunLog, after_ns: int, until_ns: int) -> Counter[Opera
 
 
 def _format_operation_kind(kind: OperationKind) -> str:
-    """Joins a workload's name and an operation's name, as in "register read". Equal names are not repeated."""
+    """Returns a label such as "register read". If workload and operation have the same name, it appears only once."""
     workload, f = kind
     return f if workload == f else f"{workload} {f}"
 
@@ -438,7 +440,8 @@ def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
         return []
     functions = {f for _, f in log.operation_kinds}
     if "read" in functions:
-        # Only reads can reveal stale data. Other operations count toward the minimum only if no workload has reads.
+        # Count only reads, because only they can reveal stale data. If the workloads have no reads, all operations are
+        # counted instead.
         functions = {"read"}
     read_times = sorted(end_ns for end_ns, _, f, type_ in log.completions if f in functions and type_ == "ok")
     baseline_count = bisect_right(read_times, log.baseline_end_ns)
@@ -455,15 +458,15 @@ def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
 
 
 def _partition_periods(log: RunLog) -> list[tuple[int, int]]:
-    """Returns the start and end time of the run's partitions, except those that may rightly block all reads.
+    """Returns the start and end time of each partition during which a correct store should still serve reads.
 
     A partition must have been both installed and healed to be included.
     """
     periods = []
     for fault in log.schedule:
-        # Leave out a partition if a correct store might serve no reads during it. That happens if the partition cuts
-        # off a node that every read needs, such as the only database. This is possible if the user has chosen which
-        # node to cut off, or if the store has several kinds of nodes (roles).
+        # Skip partitions during which a correct store might serve no reads, because they may cut off a node that every
+        # read needs, such as the only database. That can happen if the user has chosen which node to cut off, or if the
+        # store has several kinds of nodes (roles).
         if fault.family != PARTITION.name or ":" in fault.parameters.get(VARIANT_PARAMETER, "") or log.plan.roles:
             continue
         steps = log.steps_by_phase(fault.id)
@@ -513,7 +516,7 @@ def _final_read_criteria(log: RunLog) -> list[PassCriterion]:
 
 
 def _can_replace_leader(log: RunLog, fault: Fault) -> bool:
-    """Returns whether the group of nodes that a fault targets has a leader, and is large enough to elect another."""
+    """Returns whether the nodes that a fault targets belong to a group that can elect a replacement leader."""
     role = log.role_of_fault(fault)
     return role.has_leader and len(role.nodes) >= 3
 
@@ -525,9 +528,9 @@ def _election_criteria(log: RunLog) -> list[PassCriterion]:
     kills need one election, and four kills need two.
     """
     started_ids = {fault.id for fault in list_started_faults(log)}
-    # List all scheduled kills of the leader, even those that a slow run never got to. With an empty list, no election
-    # would be required, so the run could pass without ever replacing a leader. Leave out a kill only if it was waiting
-    # for an event that never happened.
+    # List the scheduled leader kills, including those that a slow run had no time for. Otherwise the list could be
+    # empty, and the run would pass without a single election. The only kills left out are those whose triggering event
+    # never happened.
     kills = [
         fault
         for fault in log.schedule
@@ -557,8 +560,8 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
     kill = steps.get(FaultPhase.INSTALLED)
     if kill is None:
         return None
-    # A leader that gets SIGTERM can hand over its role within milliseconds, before the fault is recorded as installed.
-    # The fault `stop` therefore records how much earlier it began to send the last signal.
+    # Look for elections from the moment at which the signal was sent, which is `signal_seconds` before the `stop` fault
+    # was logged. A leader that gets SIGTERM can hand over leadership within those few milliseconds.
     start_ns = kill.at - round(kill.evidence.get("signal_seconds", 0) * SECOND)
     role = log.role_of_fault(fault)
     old_term, old_leader = log.leader_before(start_ns, role)

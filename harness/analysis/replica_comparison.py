@@ -1,7 +1,7 @@
-"""Compares the nodes' own copies of the data after the faults have healed.
+"""Checks that all replicas hold the same data after the faults have healed.
 
 Replicas may lag, and operations with an unknown outcome may still take effect. So a difference is a violation only if
-it does not change at all for the whole recovery timeout.
+it stays exactly the same for as long as the store is given to recover from a fault.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 
-# Replicas count as stuck only if this many comparisons show the same difference. Elapsed time alone is not enough,
-# because the test machine itself may have stalled.
+# The number of consecutive comparisons that must show the same difference before the replicas count as diverged. A
+# timeout alone would be unreliable, because the test machine itself may have stalled.
 MIN_STABLE_ROUNDS = 3
-# If the replicas keep changing, the comparison gives up without a verdict. It waits at most this multiple of the time
-# that a store gets to recover from faults.
+# The time limit for comparing replicas, as a multiple of the time that a store gets to recover from a fault. If the
+# replicas are still changing by then, the comparison ends without a verdict.
 MAX_RECOVERY_TIMEOUTS = 3
 UNREADABLE_REPLICA_TIMEOUT_NS = 3 * SECOND
 MAX_VALUE_LENGTH = 80
@@ -62,7 +62,7 @@ class ReplicaComparison:
         self._differences: Differences = {}
         self._stable_since_ns = start_ns
         self._stable_rounds = 0
-        self._all_read_ns = start_ns  # When the replicas that disagree were last all readable.
+        self._all_read_ns = start_ns  # The last time at which every replica involved in a mismatch could be read.
         self.finding: Finding | None = None
         self.summary: str | None = None  # The result as text. It is None until the comparison is over.
 
@@ -100,10 +100,10 @@ class ReplicaComparison:
         return not compared <= states.keys() and now_ns - self._all_read_ns < self._recovery_ns
 
     def _contains_client_keys(self, states: Mapping[str, Mapping[str, Any]]) -> bool:
-        """Returns whether the replicas' states contain at least one key that the clients used.
+        """Returns whether the data read from the replicas contains at least one key that the clients used.
 
-        If not, the states are probably not stored data, and must not be compared. An older adapter's `local_state` may
-        return a node's status instead, which differs even between healthy nodes.
+        This guards against older adapters, whose `local_state` method may return a node's status instead of its data. A
+        status differs even between healthy nodes, so it must not be compared.
         """
         # Match substrings, because the store may add a prefix to keys.
         return any(used in key for state in states.values() for key in state for used in self._used_keys)
@@ -119,7 +119,7 @@ class ReplicaComparison:
 
 
 def find_keys_where_replicas_differ(states: Mapping[str, Mapping[str, Any]]) -> Differences:
-    """Returns the keys on which the states differ. A missing key equals one whose value is None."""
+    """Returns the keys whose values differ between replicas. A missing key is treated as having the value None."""
     differences = {}
     for key in sorted({key for state in states.values() for key in state}):
         values = {node: msgspec.json.encode(state.get(key), order="sorted").decode() for node, state in states.items()}
@@ -147,7 +147,7 @@ def _divergence_finding(differences: Differences, since_ns: int, stable_ns: int)
 
 
 def _format_differing_value(value: str, all_values: Collection[str]) -> str:
-    """Returns a value for display. A long value is shortened to the part where the values begin to differ."""
+    """Formats one replica's value for a message. A long value is cut to the part where the replicas begin to differ."""
     if value == "null":
         return "no value"
     if len(value) <= MAX_VALUE_LENGTH:

@@ -24,18 +24,21 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.force_snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 
-MIN_RUN_SECONDS = 120.0  # A shorter run says nothing about growth.
+MIN_RUN_SECONDS = 120.0  # The minimum length of a run that is checked for memory and disk leaks.
 MIN_SAMPLES_PER_THIRD_OF_RUN = 10
-# To find a leak, the middle and the last third of a process's lifetime are compared. Each needs this many memory
-# measurements. The number is low, because with frequent kills a process rarely lives longer than half a minute.
+# The minimum number of memory measurements in each of the two periods that the leak check compares: the middle third
+# and the last third of a process's lifetime. The minimum is low, because frequent kills mean that a process rarely
+# lives longer than half a minute.
 MIN_SAMPLES_PER_THIRD_OF_PROCESS = 8
-# A node's median memory usage may grow by this fraction without counting as a leak, because the clients keep adding
-# data.
+# The fraction by which a node's median memory usage may grow without counting as a leak. Some growth is normal, because
+# the clients keep adding data.
 MAX_MEMORY_GROWTH = 0.10
-# Disk usage may grow by this fraction in the last third of a run. A steady leak would exceed the limit: growing from
-# two thirds of the final size to the full size is an increase of 50 %.
+# The fraction by which disk usage may grow in the last third of a run without counting as a leak. A steady leak would
+# exceed this limit: it would take usage from, say, 200 MB to 300 MB, an increase of 50 %.
 MAX_DISK_GROWTH = 0.25
-SLACK_BYTES = 2 * SHORT_LOG_LIMITS["segment_bytes"]  # Logs are compacted in whole segments, so their size fluctuates.
+# Extra growth that the leak check tolerates. Raft logs are compacted a whole segment at a time, so their size
+# fluctuates.
+SLACK_BYTES = 2 * SHORT_LOG_LIMITS["segment_bytes"]
 MEGABYTE = 1_000_000
 
 Sample = Mapping[str, Any]
@@ -62,13 +65,13 @@ class NodeUsage(msgspec.Struct, frozen=True):
 
 
 class ResourceCheck(msgspec.Struct, frozen=True):
-    """The content of `checks/resources.json`."""
+    """The result of the check for memory and disk leaks. It is saved as `checks/resources.json`."""
 
     # The verdict is "unknown" if a node's memory or disk usage grew, or if there were too few measurements. Otherwise
     # it is "valid".
     verdict: str
     reason: str
-    broken: list[str]  # `broken` holds a message for each unmet criterion.
+    broken: list[str]  # One message for each leak check that did not pass.
     nodes: dict[str, NodeUsage]
     criteria: list[PassCriterion] = msgspec.field(name="floors")
 
@@ -80,7 +83,7 @@ def should_check_resource_growth(plan: Plan) -> bool:
 
 
 def check_resource_growth(lines: Iterable[Mapping[str, Any]], plan: Plan) -> ResourceCheck:
-    """Checks the resource samples among the lines of `cluster.jsonl`."""
+    """Checks for memory and disk leaks, using the usage measurements in the lines of `cluster.jsonl`."""
     nodes = {
         node: _measure_node_usage(processes, plan.end_ns)
         for node, processes in _group_samples_by_process(lines, plan).items()
@@ -110,7 +113,7 @@ def check_resource_growth(lines: Iterable[Mapping[str, Any]], plan: Plan) -> Res
 
 
 def _group_samples_by_process(lines: Iterable[Mapping[str, Any]], plan: Plan) -> dict[str, list[list[Sample]]]:
-    """Groups the usage samples by node. Each node gets a list of lists, and each restart begins a new inner list."""
+    """Groups the memory and disk measurements by node, and then by process. Each restart begins a new process."""
     processes: dict[str, list[list[Sample]]] = {node: [[]] for node in plan.node_ids}
     for line in lines:
         if line["kind"] == "started":

@@ -32,7 +32,7 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 MEMBERSHIP_FAULT_TYPES = frozenset({"members", "replace"})
 CRASH_LOOP_EXITS = 3
-# To save time, the search for the latest successful operation covers only this many recent operations.
+# How many recent operations to search when looking for the last successful one. The limit keeps the search fast.
 RECENT_COMPLETIONS = 10_000
 
 
@@ -46,15 +46,16 @@ class NodeExit(msgspec.Struct, frozen=True):
 class NodeLogs(msgspec.Struct, frozen=True):
     """The output of real nodes at the end of a run, and the adapter's rules for finding errors in it."""
 
-    # For each node, the parts of its output to search for errors. Some faults, such as a failing disk, make even a
-    # correct node log errors. Output from the time of such a fault is left out.
+    # The parts of each node's output to search for errors. Output written during certain faults, such as a disk
+    # failure, is left out, because error messages are expected then.
     spans: dict[str, list[OutputSpan]]
     # When the run ended, in nanoseconds since the cluster was created. Most other times count from the run's start.
     end_ns: int
     error_patterns: tuple[str, ...] = ()
     ignore_patterns: tuple[str, ...] = ()
     fails_fast: bool = False
-    # Maps each node to the errors that its last process has logged. They are read only if some node is unresponsive.
+    # The errors that each node has logged since it was last started. They are collected only if some node is
+    # unresponsive.
     last_errors: dict[str, list[str]] = {}
 
 
@@ -69,7 +70,7 @@ class RunLog(msgspec.Struct):
     # If the run was extended with extra faults, this is the originally planned `faults_end_ns`. Otherwise it is
     # normally 0. `splitbrain shrink` sets this field in advance, which prevents its runs from being extended.
     planned_faults_end_ns: int = 0
-    fault_types: tuple[str, ...] = ()  # A pass requires a fault of each of these types.
+    fault_types: tuple[str, ...] = ()  # The fault types that must each occur at least once for the run to pass.
     # The fault types that `--faults chaos` has left out, because they do not work on this machine.
     unsupported_fault_types: tuple[str, ...] = ()
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
@@ -79,11 +80,11 @@ class RunLog(msgspec.Struct):
     completions: list[tuple[int, str, str, str]] = []
     failed: list[FailedOperation] = []
     final_read_count: int = 0
-    unread_keys: list[str] = []  # No node has served the final read of these keys.
+    unread_keys: list[str] = []  # The keys that could not be read from any node at the end of the run.
     # Each pair (workload, node) says that the node served none of that workload's reads at the end of the run.
     unresponsive_nodes: list[tuple[str, str]] = []
-    # Set if every failed read at the end of the run failed because of a bug in the adapter, rather than in the store.
-    # It holds the adapter's exception.
+    # The exception that the adapter raised during the reads at the end of the run. It is set only if all the reads that
+    # failed did so because of a bug in the adapter, rather than in the store.
     final_adapter_error: str | None = None
 
     # The following fields record the faults.
@@ -99,7 +100,8 @@ class RunLog(msgspec.Struct):
     resignations: list[tuple[int, str]] = []  # Each leader that stepped down is stored as (time, node).
     # `failover_seconds` is the longest time that the cluster took to replace an absent leader.
     failover_seconds: float = 0.0
-    refused_starts: list[str] = []  # These nodes refused to start because their disk was corrupted, which is allowed.
+    # The nodes that refused to start because their disk was corrupted. Such a refusal is not a violation.
+    refused_starts: list[str] = []
     crashes: dict[str, NodeExit] = {}  # `crashes` holds the first exit of each node that crashed while it was serving.
     crash_times: dict[str, list[int]] = {}  # For each node, the times at which it crashed while it was serving.
     # Exits that count as a failed start rather than a crash, such as an exit before the node accepted connections.
@@ -114,17 +116,18 @@ class RunLog(msgspec.Struct):
     completed: bool = False  # Whether the main loop has gone through all of its phases.
     extended_ns: int = 0  # How much longer than planned the clients ran, in order to meet the pass criteria.
     extended_for: list[str] = []  # `extended_for` holds the names of the pass criteria for which the run was extended.
-    # The longest time by which the harness woke up later than it had planned, for example on an overloaded machine.
+    # The longest delay between a planned and an actual wake-up of the harness. An overloaded machine causes such
+    # delays.
     worst_stall_ns: int = 0
     simulated_ns: int = 0  # `simulated_ns` is the virtual time that a simulated run took.
     trace_hash: str = ""  # `trace_hash` is a digest of all events of a simulated run.
 
     # The following fields are filled in after the run has ended, for the analysis to use.
     history: list[dict[str, Any]] = []
-    # The history sometimes names the wrong node for an operation. This maps the id of each such operation to the node
-    # that really responded, or to "" if that node is unknown.
+    # Maps an operation's id to the node that really responded, or to "" if that node is unknown. It covers only
+    # operations for which the history may name the wrong node, because the client library sent the request elsewhere.
     responders: dict[str, str] = {}
-    # `node_events` holds the protocol events of each node, if they are to be checked.
+    # Each node's log of Raft events. It is empty if Raft's invariants are not checked in this run.
     node_events: Mapping[str, EventSource] = {}
     node_logs: NodeLogs | None = None
     node_data_dir: Path | None = None  # `node_data_dir` is the folder that contains `<node>/data` for each node.
@@ -140,8 +143,8 @@ class RunLog(msgspec.Struct):
     def time_scale(self) -> float:
         """Returns the factor by which timeouts are multiplied for a slow store. It is at least 1.
 
-        The adapter may declare the factor. Otherwise it is derived from the slowest replacement of a leader in this
-        run: if that took 4 seconds, the factor is 4.
+        The adapter may declare the factor. Otherwise it is the duration, in seconds, of this run's slowest leader
+        failover.
         """
         if self.plan.time_scale != 1:
             return max(1.0, self.plan.time_scale)
@@ -162,7 +165,10 @@ class RunLog(msgspec.Struct):
         return [(at_ns, node, term) for at_ns, node, term in self.elections if node in role.nodes]
 
     def leader_before(self, at_ns: int, role: RoleLayout) -> tuple[int, str]:
-        """Returns (term, node) of the role's newest leader elected before `at_ns`, or (0, "") if there was none."""
+        """Returns (term, node) for the last leader that a group of nodes (`role`) elected before `at_ns`.
+
+        Returns (0, "") if the group had not elected a leader yet.
+        """
         elections = self.elections_in(role)
         return max(((term, node) for elected_ns, node, term in elections if elected_ns < at_ns), default=(0, ""))
 
@@ -262,9 +268,9 @@ def find_last_crash_fault(log: RunLog, node: str, until_ns: float = math.inf) ->
 
 
 def has_served_since_last_heal(log: RunLog, now_ns: int, grace_ns: int = 0) -> bool:
-    """Returns False if the store seems stuck since the last fault was healed.
+    """Returns whether an operation has succeeded since the last fault was healed.
 
-    The store seems stuck if no operation has succeeded since then, although at least `grace_ns` has passed.
+    Also returns True during the first `grace_ns` after the heal, when it is too early to call the store stuck.
     """
     last_heal_ns = max((step.at for step in log.fault_steps if step.phase == FaultPhase.HEALED), default=0)
     recent_completions = log.completions[-RECENT_COMPLETIONS:]
@@ -301,7 +307,7 @@ def list_started_faults(log: RunLog) -> list[Fault]:
 
 
 def find_nodes_with_unhealed_faults(log: RunLog, unrecovered_faults: Collection[str]) -> frozenset[str]:
-    """Returns the nodes that may still suffer from a fault, because it is active or not confirmed as healed."""
+    """Returns the nodes affected by faults that are still active, or whose healing has not been confirmed yet."""
     failed_phases = {FaultPhase.HEAL_FAILED, FaultPhase.HEAL_UNCONFIRMED}
     fault_ids = {*unrecovered_faults, *(step.fault for step in log.fault_steps if step.phase in failed_phases)}
     nodes: set[str] = set()

@@ -1,4 +1,4 @@
-"""Warns before a run if its options make a pass unlikely even for a correct store, or leave something untested."""
+"""Warns before a run starts if its options would leave something untested, or keep a correct store from passing."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.util.text import join_with_and
 
-# Roughly one in this many operations is a successful compare-and-set, which is the rarest kind of success. This ratio
-# is used to estimate how many operations a run needs.
+# The approximate number of operations that it takes to get one successful compare-and-set. No other kind of operation
+# succeeds as rarely, so this number determines how many operations a run needs in order to pass.
 OPERATIONS_PER_RAREST_SUCCESS = 10
 
 
@@ -57,7 +57,7 @@ def iter_run_option_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[st
 
 
 def _fault_types_without_time(plan: Plan) -> list[str]:
-    """Returns the requested fault types for which the run is too short to schedule a single fault."""
+    """Returns the requested fault types that are missing from the schedule because the run is too short."""
     if plan.scheduled_faults:
         return []
     faults = generate_schedule(

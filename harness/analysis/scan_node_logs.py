@@ -35,11 +35,12 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 
 MAX_FINDINGS = 10
-MAX_REPORTS_PER_SPAN = 1000  # If a node floods its log with errors, the first ones are enough for a finding.
+# The maximum number of errors to read from one section of a node's log, in case the node floods its log.
+MAX_REPORTS_PER_SPAN = 1000
 
 
 class LoggedError(msgspec.Struct, frozen=True):
-    """An error that a node has logged, and that cannot be put down to an injected fault."""
+    """An error in a node's log that no injected fault explains."""
 
     at_ns: int
     node: str
@@ -50,7 +51,10 @@ class LoggedError(msgspec.Struct, frozen=True):
 def record_node_log_positions(
     log: RunLog, outputs: Mapping[str, NodeOutput], capabilities: AdapterCapabilities, now_ns: int
 ) -> None:
-    """Records in `log` how much output the nodes have written so far. Call this before the cluster is shut down."""
+    """Records how much output each node has written so far.
+
+    Call this before shutting down the cluster, so that errors logged during the shutdown are ignored.
+    """
     try:
         spans = {node: output.unexcused_spans() for node, output in outputs.items()}
         last_errors = {node: output.logged_errors() for node, output in outputs.items() if log.unresponsive_nodes}
@@ -144,7 +148,7 @@ def _logged_error_finding(log: RunLog, signature: str, occurrences: list[LoggedE
 
 
 def suggest_ignore_pattern(error: LogError) -> str:
-    """Returns a regular expression for `log_ignore` that also matches later occurrences of the error."""
+    """Returns a regular expression that the user can add to the adapter's `log_ignore` to suppress this error."""
     constant_parts = re.split(r"\S*[\d/]\S*", error.message)
     text = error.frame or max(constant_parts, key=len).strip() or error.message
     # Special characters are replaced with a wildcard, because that is easier to read than escaping them.

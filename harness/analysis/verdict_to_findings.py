@@ -81,7 +81,7 @@ def _broken_invariant_findings(workload: str, verdict: Verdict) -> Iterator[Find
 
 
 def _watch_findings(workload: str, verdict: Verdict) -> Iterator[Finding]:
-    """Yields a finding for each distinct way in which the store broke the guarantees of watches, earliest first."""
+    """Yields a finding for each distinct violation in the store's watch events, earliest first."""
     for rule, summary in verdict.anomalies.items():
         if summary["forbidden"]:
             for cause, example in summary["examples"].items():
@@ -123,8 +123,8 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
         stale_indexes = {index for index in stale_indexes & served.keys() if served[index].invocation.get("final")}
     stale_indexes = stale_indexes or {first_index_by_rule.get(rules.STALE)}
     stale_reads = [served[index] for index in sorted(stale_indexes & served.keys())]
-    # Besides the main anomaly, report other kinds of anomaly that suggest a separate bug. Skip the generic kinds in
-    # `rules.GENERAL`, because they are a side effect of almost any update that is lost or becomes visible too late.
+    # Also report other kinds of anomaly, because they may come from a separate bug. Skip the nonspecific kinds
+    # (`rules.GENERAL`): almost any lost or delayed update causes those as a side effect.
     other_rules = [rule for rule in verdict_by_rule if rule not in {main_rule, *rules.GENERAL}]
     if stale_reads:
         other_rules.append(rules.STALE)
@@ -144,7 +144,7 @@ def _violated_rule(verdict: Verdict) -> str:
 
 
 def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdict: Verdict) -> list[Verdict]:
-    """Explains the anomalies on other keys than the one that `verdict` is about. Returns one verdict for each key.
+    """Returns a verdict for each additional key whose history is invalid. `verdict` itself explains only one key.
 
     Returns an empty list if a node has violated a Raft invariant, because that violation explains all anomalies.
     """
@@ -175,9 +175,9 @@ def _split_stale_reads_by_role(finding: Finding, stale_reads: list[ServedOperati
         example = stale_reads[read_roles.index(role)]
         described_role = role
         if (responder := log.responders.get(example.invocation.get("op", ""))) is not None:
-            # The client sent this read to another node than the history says, so name the real node in the message.
-            # `role` was looked up for the wrong node, so leave it out of the message. Still keep `role` in `part`,
-            # because users' lists of known failures match on that field.
+            # The history names the wrong node for this read, so show the node that really responded. `role` belongs to
+            # the wrong node too, so omit it from the message. It stays in the finding's `part` field, because users'
+            # lists of known failures match on that field.
             example, described_role = example._replace(node=responder), UNKNOWN_ROLE
         evidence = _describe_stale_read(example, described_role, read_roles.count(role), is_additional=index > 0)
         yield msgspec.structs.replace(finding, part=role, node=example.node, evidence=evidence)

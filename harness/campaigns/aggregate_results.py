@@ -28,16 +28,16 @@ from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import Estimate, wilson_interval
 from splitbrain.harness.util.text import format_count
 
-# For each configuration, keep at most this many different error messages from runs that ended without a verdict.
+# The maximum number of distinct error messages to keep, per configuration, from runs that ended without a verdict.
 MAX_NO_RESULT_REASONS = 20
-# Two failures count as having different causes if the cosine distance between their symptoms exceeds this. A distance
-# of 0 means that they show the same symptoms, and 1 that they share none. `benchmarks/triage.py` measures how well this
-# threshold works.
+# The threshold for grouping failures by cause. Two failures go into different groups if the cosine distance between
+# their symptom counts is above this value. A distance of 0 means the same symptoms, and 1 means no symptom in common.
+# `benchmarks/triage.py` measures how well this threshold works.
 MAX_DISTANCE_WITHIN_CAUSE = 0.7
 
 
 class FailureExample(msgspec.Struct, frozen=True):
-    """One failing run that serves as the example of a failure."""
+    """A failing run that the report shows as an example of one kind of failure."""
 
     cell: int
     seed: int
@@ -103,10 +103,10 @@ class FailureGroup(msgspec.Struct):
 
     @property
     def best_bucket(self) -> FailureBucket:
-        """Returns the `FailureBucket` whose example run illustrates this group of failures best.
+        """Returns the subgroup of these failures (`FailureBucket`) that has the best example run to show to the user.
 
-        A run with a results folder is preferred, then one with the group's most frequent symptom, and then one with few
-        operations.
+        In order of priority, the best example has a results folder, shows the group's most frequent symptom, and has
+        few operations.
         """
         usual_signature = self.signatures[0]
         return min(
@@ -164,8 +164,7 @@ class CampaignResults:
         self.buckets: dict[tuple[int, str], FailureBucket] = {}
         self.records: list[RunResult] = []
         self.records_by_cell: list[list[RunResult]] = [[] for _ in cells]
-        # The simulator records when a run gets into certain rare situations of the protocol. This maps the name of each
-        # such situation to the number of runs that got into it.
+        # For each rare Raft situation that the simulator tracks (a probe), the number of runs that reached it.
         self.probe_counts: Counter[str] = Counter()
         self.elapsed_seconds = 0.0
 
@@ -244,9 +243,9 @@ class CampaignResults:
         return signature if system == BUILTIN else f"{Path(system).stem}: {signature}"
 
     def _attach_rerun_folder(self, rerun: JobResult) -> None:
-        """Adds the path of a results folder to the records of a failing seed.
+        """Links the recorded failures of a seed to the results folder that a rerun of that seed has written.
 
-        The seed was first simulated without writing any files. `rerun` has repeated that seed to write the folder.
+        The first simulation of a seed writes no files, so a failing seed is run again to produce them.
         """
         for records in (self.records, self.records_by_cell[rerun.cell]):
             for index, record in enumerate(records):
@@ -268,8 +267,8 @@ class CampaignResults:
             if len(bucket.variant_signatures) > 1:
                 signature_counts.append(bucket.variant_signatures)
             elif general_signature in all_signatures:
-                # Treat a label such as "stale-read/restarted" as "stale-read", if that plain label also occurred. The
-                # failure evidently does not depend on a restart.
+                # If both "stale-read" and "stale-read/restarted" occurred, group them together. The first label shows
+                # that the failure also happens without a restart.
                 signature_counts.append({general_signature: 1})
             else:
                 signature_counts.append({bucket.signature: 1})

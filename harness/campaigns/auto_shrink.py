@@ -15,8 +15,8 @@ from splitbrain.harness.failures.shrink_simulated_failure import shrink_simulate
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 
-# After its last run, a campaign reduces new failures to minimal scenarios. It may spend about this fraction of its
-# running time on that. Each failure gets an equal share, within the two limits below.
+# The time that a campaign may spend on minimizing new failures after its last run, as a fraction of its running time.
+# Each failure gets an equal share, clamped between MIN_SECONDS_PER_GROUP and MAX_SECONDS_PER_GROUP.
 SHRINK_TIME_FRACTION = 0.1
 MIN_SECONDS_PER_GROUP = 5.0
 MAX_SECONDS_PER_GROUP = 60.0

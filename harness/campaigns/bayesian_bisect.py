@@ -15,7 +15,8 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import special
 
-# The possible values for the fraction of runs that fail on a bad commit. At first, all are equally likely.
+# The candidate values for a bad commit's failure rate, which is the fraction of its runs that fail. All candidates have
+# the same prior probability.
 FAILURE_RATES = np.geomspace(0.005, 1.0, 50)
 # The prior probability that the bad commits have different failure rates, rather than one common rate.
 VARYING_RATE_PRIOR = 0.1
@@ -58,9 +59,10 @@ class CommitPosterior:
         return highest
 
     def choose_next_commit(self, runs: int) -> int | None:
-        """Returns the commit for which `runs` more runs have the highest expected information gain.
+        """Chooses the commit to test next: the one whose results are expected to reveal the most information.
 
-        Returns None if further runs would add almost no information.
+        `runs` is the number of times that the commit will be tested. Returns None if further runs would add almost no
+        information.
         """
         joint = self._compute_joint_posterior()
         all_pass_with_varying_rate = np.exp(self._log_likelihood_any_rate(runs) - self._log_likelihood_any_rate(0))
@@ -69,7 +71,7 @@ class CommitPosterior:
         for index in range(len(current)):
             if index in self.untestable:
                 continue
-            # The probability that all `runs` runs pass although the commit is bad, for each possible failure rate.
+            # For each candidate failure rate, the probability that a bad commit passes all of the next runs by luck.
             all_pass = np.append((1 - FAILURE_RATES) ** runs, all_pass_with_varying_rate[index])
             after_passing = np.where(np.arange(len(current))[:, None] <= index, joint * all_pass, joint).sum(axis=1)
             after_failing = current - after_passing

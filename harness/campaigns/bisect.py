@@ -21,11 +21,10 @@ from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.text import format_count
 
 MIN_RUNS_BEFORE_SKIPPING = 2
-# Each simulator process does this many runs. Batching pays off because starting a process takes about as long as ten
-# runs.
+# The number of runs per simulator process. Runs are batched because starting a process takes about as long as ten runs.
 SIMULATED_BATCH_SIZE = 10
-# Before bisecting, the failure must be reproduced on the revision that the user has marked as bad. Give up after this
-# many tries, each of which is one batch of runs.
+# The maximum number of batches of runs to spend on reproducing the failure on the known bad revision. Bisection cannot
+# start until the failure has been reproduced there.
 MAX_BATCHES_UNTIL_FIRST_FAILURE = 60
 
 CommitReplayer = Callable[[str, int, int], ReplayStatistics]
@@ -110,7 +109,10 @@ class _BisectSearch:
         self._run_count = 0
 
     def verify_first_and_last_commit(self, earlier_recurrence: tuple[int, int]) -> None:
-        """Raises `UsageError` unless the good and the bad commit can both be tested, and the bad one really fails."""
+        """Checks the two ends of the commit range before bisecting.
+
+        Raises `UsageError` if either commit cannot be tested, or if the failure cannot be reproduced on the bad commit.
+        """
         bad_index = len(self._commits) - 1
         self._test_commit(0)
         max_runs = MAX_BATCHES_UNTIL_FIRST_FAILURE * self._batch_size
@@ -191,7 +193,8 @@ def _format_bisect_message(suspects: list[TestedCommit], certainty: float, *, in
     if interrupted:
         return f"interrupted: the likeliest commit so far is {likeliest}, with {suspects[0].probability:.0%}"
     if len(suspects) == 1:
-        error_bound = 1 - certainty + 0.0005  # Adding half of the last printed digit rounds the bound up.
+        # The bound is printed in steps of 0.1 %. Add 0.05 %, so that it is always rounded up.
+        error_bound = 1 - certainty + 0.0005
         return f"{likeliest} introduced the failure; such a result is wrong in less than {error_bound:.1%} of searches"
     others = ", ".join(suspect.commit[:12] for suspect in suspects[1:])
     return f"{likeliest} introduced the failure, or one of these, which no run can rule out: {others}"

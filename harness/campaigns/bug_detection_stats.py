@@ -42,7 +42,7 @@ class RealClusterReplays(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 
 
 class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How small a planted bug's failing scenario became by shrinking, and how reliably it still fails."""
+    """The size of a planted bug's failing scenario after minimization, and how reliably that scenario fails."""
 
     faults: int
     operations: int
@@ -56,7 +56,7 @@ class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     # How reliably the minimized scenario shows the failure, as (failing simulations, all simulations). This is measured
     # with new random timing. Reusing the timing from the minimization would overstate the rate.
     recurs: tuple[int, int]
-    wall_seconds: float = msgspec.field(name="wall")  # The wall-clock time that shrinking took on all cores.
+    wall_seconds: float = msgspec.field(name="wall")  # The elapsed time of the minimization, which used all CPU cores.
     revision: str
     # The replay results by type of cluster. A type is missing if it cannot inject the faults that the failure needs.
     real_clusters: dict[str, RealClusterReplays] = msgspec.field(default_factory=dict, name="elsewhere")
@@ -82,7 +82,7 @@ class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     failures: dict[str, int]  # How often each check detected the bug, by the check's name.
     # How often each strategy for generating faults, such as `storm`, produced the run that exposed the planted bug.
     strategies: dict[str, int]
-    seed: int | None  # The failing seed with the fewest simulated events.
+    seed: int | None  # Of all seeds that exposed the bug, the one with the shortest simulation, measured in events.
     failure: Failure | None  # This is the failure that `seed` produces.
     revision: str
     date: str

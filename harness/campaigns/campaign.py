@@ -76,7 +76,8 @@ def run_campaign(
     """
     _warn_about_referenced_files(campaign, file, progress)
     cells = expand_campaign(campaign, file, campaign.name)
-    # Comparisons run last, so their settings are validated now, before hours of other runs.
+    # Comparisons between builds run at the end of the campaign. Validate their settings now, so that a mistake does not
+    # go unnoticed for hours.
     for cell in cells:
         if cell.against:
             prepare_comparison_plan(_build_comparison_spec(cell, out), progress)
@@ -133,14 +134,14 @@ def _write_final_results(report: CampaignReport, fatal_error: str | None, progre
 
 
 def _build_comparison_spec(cell: Cell, folder: Path) -> ComparisonSpec:
-    """Returns the settings for comparing a configuration's build (B) with its baseline (A), which `against` names."""
+    """Returns the settings for comparing the build under test with the baseline build named in `cell.against`."""
     rate = 0.0 if should_alternate_load_between_builds(cell.plan) else cell.plan.rate
     plan = replace(cell.plan, seconds=0.0, rate=rate, block=1, out=str(folder / COMPARISONS_FOLDER))
     return ComparisonSpec(plan, cell.against, cell.plan.build, limits=parse_performance_limits(cell.limit))
 
 
 def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> CampaignReport:
-    """Compares builds with their baselines, where the campaign's file requests that, and returns the updated report.
+    """Runs the build comparisons that the campaign's file requests, and returns the report with their results.
 
     If a comparison is interrupted or fails, the campaign counts as unfinished, but keeps its other results.
     """
@@ -174,9 +175,10 @@ def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> Camp
 
 
 def _compute_campaign_digest(cells: Sequence[Cell], progress: ProgressReporter) -> str:
-    """Hashes the campaign's configurations, the code under test and the harness, to detect changes before resuming.
+    """Returns a hash of the campaign's configurations, the code under test and the harness.
 
-    Raises an error if one of the configurations cannot run on this machine.
+    An interrupted campaign is resumed only if this hash is unchanged. Raises an error if one of the configurations
+    cannot run on this machine.
     """
     targets = sorted({(cell.plan.system, cell.plan.build, cell.plan.cluster, cell.plan.options) for cell in cells})
     store_digests = []

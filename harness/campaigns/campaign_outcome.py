@@ -54,8 +54,9 @@ class CampaignReport(msgspec.Struct, frozen=True):
     untried_seeds: int
     known: tuple[KnownFailure, ...]
     groups: list[FailureGroup]
-    missing_clusters: tuple[str, ...] = ()  # Jobs remained for these types of cluster, but no worker could run them.
-    # One result for each configuration that is compared with a baseline build, in the configurations' order.
+    # The cluster types, such as Docker, whose jobs did not run because no worker supported them.
+    missing_clusters: tuple[str, ...] = ()
+    # The results of the comparisons with baseline builds, in the same order as the configurations that requested them.
     compared: tuple[Comparison, ...] = ()
 
     @property
@@ -146,7 +147,7 @@ def _summarize_group(
 
 @functools.cache
 def _read_faults_active_at_violation(run_folder: str) -> list[str]:
-    """Returns the names of the faults that were active at a run's violation, or [] if the run cannot be read."""
+    """Returns the names of the faults that were active when a violation occurred, or [] if the run is unreadable."""
     if not run_folder:
         return []
     try:

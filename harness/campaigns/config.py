@@ -46,12 +46,12 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     nodes: int | str | UnsetType = UNSET  # A store with roles takes text such as "app=3,cache=2".
     rate: float | UnsetType = UNSET
     concurrency: int | UnsetType = UNSET
-    # With `chaos` (random faults) in the simulator, each job runs this many seeds.
-    # Only a seed that fails gets a results folder.
+    # The number of seeds per job, for simulated runs with random faults (`chaos`). Only the seeds that fail get a
+    # results folder.
     block: Annotated[int, msgspec.Meta(ge=1)] = DEFAULT_PLAN.block
     # Configurations share the time budget in proportion to their weights.
     weight: Annotated[float, msgspec.Meta(gt=0)] = 1.0
-    # The time limit for each configuration, such as "1h". The durations of all its runs count towards the limit.
+    # The limit on the total duration of each configuration's runs, such as "1h".
     budget: str = ""
     least: NonNegativeInt = 1  # Each configuration runs at least this many times.
     enough: NonNegativeInt = 0  # A configuration gets no more runs after this many violations. 0 means no limit.
@@ -98,7 +98,10 @@ class Campaign(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def parse_duration_seconds(text: str, option: str) -> float:
-    """Parses a duration such as 90s, 10m, 6h or 1d, and returns 0 for "". Raises a `UsageError` that names `option`."""
+    """Converts a duration such as 90s, 10m, 6h or 1d to seconds. An empty string gives 0.
+
+    Raises `UsageError` if the text is not a positive duration. `option` is the option's name for that error message.
+    """
     if not text:
         return 0.0
     match = DURATION_PATTERN.fullmatch(text.strip())
@@ -152,7 +155,10 @@ def _explain_validation_error(path: Path, message: str) -> str:
 
 
 def _find_line_of_field(text: str, field: str, matrix_index: int | None) -> int | None:
-    """Returns the first line that assigns `field`, searching from the given `[[matrix]]` table or from the top."""
+    """Returns the number of the first line in the TOML text that sets `field`, or None if there is none.
+
+    The search starts at the `[[matrix]]` table with the index `matrix_index`, or at the top if that is None.
+    """
     table_offsets = [match.start() for match in re.finditer(r"(?m)^\s*\[\[\s*matrix\s*\]\]", text)]
     offset = 0
     if matrix_index is not None and table_offsets:

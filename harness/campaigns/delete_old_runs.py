@@ -36,7 +36,10 @@ class _DeletableRun(msgspec.Struct, frozen=True):
 
 
 def delete_expired_runs(report: CampaignReport, retention: Retention, progress: ProgressReporter) -> None:
-    """Applies the retention limits to the runs of all campaigns that have this campaign's name."""
+    """Deletes the run folders that exceed the campaign's limits on age and disk space.
+
+    Runs from earlier campaigns with the same name are included.
+    """
     if not retention.days and not retention.gigabytes:
         return
     runs = sorted(_list_deletable_runs(report), key=lambda run: run.started)
@@ -58,7 +61,7 @@ def delete_expired_runs(report: CampaignReport, retention: Retention, progress: 
 
 
 def _select_runs_over_size_limit(runs_oldest_first: list[_DeletableRun], max_bytes: float) -> list[_DeletableRun]:
-    """Returns the runs to delete so that the others fit into `max_bytes`. Runs without a violation go first."""
+    """Chooses runs to delete so that the rest fit into `max_bytes`. Runs without a violation are chosen first."""
     total_bytes = sum(run.size_bytes for run in runs_oldest_first)
     runs_per_signature = Counter(run.failure_signature for run in runs_oldest_first)
     selected = []

@@ -1,7 +1,8 @@
 """Expands a campaign's test matrices into "cells". A cell is one combination of settings, with the seeds to run.
 
 A campaign may request "fresh" seeds, which differ each time it runs. They are derived from the settings and from the
-name of the results folder, which contains the start time. So that name is enough to compute them again.
+name of the results folder, which contains the start time. So the same seeds can be recomputed later from the folder's
+name.
 """
 
 from __future__ import annotations
@@ -36,8 +37,8 @@ from splitbrain.harness.runner.simulate_git_revision import is_build_from_other_
 from splitbrain.harness.util.errors import UsageError
 
 MAX_JOBS = 100_000
-# With `seeds = "fresh"`, a configuration runs at most this many consecutive seeds. The first seed is a pseudo-random
-# multiple of this number, so two different ranges of seeds never overlap.
+# The size of the range of consecutive seeds that a configuration gets with `seeds = "fresh"`. Each range starts at a
+# pseudo-random multiple of this size, so two different ranges never overlap.
 MAX_FRESH_SEEDS = 10_000_000
 FRESH_SEEDS_PATTERN = re.compile(r"fresh(?:\s+(\d+))?")
 # A comma separates two settings only if NAME= follows it, because a value may contain commas.
@@ -69,7 +70,7 @@ class Cell(msgspec.Struct, frozen=True):
     def in_memory(self) -> bool:
         """Returns whether each job simulates many seeds in one process, without writing a results folder for each seed.
 
-        Such a job runs the store's code in its own process. So it cannot test a build from another git revision.
+        Such a job uses the store code that is already imported, so it cannot test a build from another git revision.
         """
         has_many_seeds = self.fresh or self.plan.block > 1
         return self.plan.cluster == "sim" and has_many_seeds and not is_build_from_other_git_revision(self.plan.build)
@@ -131,9 +132,9 @@ def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
         if cell.regression or cell.scenario:
             continue
         earlier_seeds = seeds_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), set())
-        # `seeds = "fresh"` lets Splitbrain derive the seeds from the settings. So two such entries with equal settings
-        # would repeat the same runs. Both entries get the placeholder seed -1 here, which makes the loop below report
-        # them as duplicates.
+        # With `seeds = "fresh"`, the seeds are derived from the settings, so two such entries with equal settings would
+        # repeat the same runs. Give these entries the placeholder seed -1, so that the loop below detects the
+        # duplicate.
         seeds = (-1,) if cell.fresh else cell.all_seeds
         for seed in seeds:
             if seed in earlier_seeds:

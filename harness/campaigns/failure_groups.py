@@ -29,7 +29,7 @@ MAX_EARLIER_CAMPAIGNS = 60
 
 
 class GroupStatus(StrEnum):
-    """The status of a group of failures according to the list of known failures."""
+    """Says whether a group of failures is new, already known, or back after being marked as fixed."""
 
     NEW = "new"
     KNOWN = "known"
@@ -51,7 +51,10 @@ class CampaignOutline(msgspec.Struct, frozen=True):
 
 
 def read_basic_campaign_info(folder: Path) -> CampaignOutline:
-    """Reads the basic facts about a campaign from its campaign.json. Raises `OSError` or `msgspec.DecodeError`."""
+    """Reads the basic facts about a campaign from its campaign.json.
+
+    Raises `OSError` if the file cannot be read, and `msgspec.DecodeError` if it is malformed.
+    """
     return msgspec.json.decode((folder / METADATA_FILE).read_bytes(), type=CampaignOutline)
 
 
@@ -75,7 +78,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     # exists.
     scenario: str = ""
     story: tuple[str, ...] = ()
-    # The date and git revision of the campaign in which this failure appeared. All later campaigns had the failure too.
+    # The date and git revision of the first campaign in the current unbroken streak of campaigns with this failure.
     first_seen: str = ""
     last_without: str = ""  # The date and git revision of the last campaign that did not have this failure.
     # The number of consecutive earlier campaigns that also had this failure.
@@ -103,16 +106,17 @@ class CampaignSummary(msgspec.Struct, frozen=True):
     runs: int
     groups: list[GroupSummary]
     folder: str = ""
-    # The number of runs that were inconclusive or had an infrastructure error, and the first such run's reason.
+    # These two fields describe the runs that were inconclusive or had an infrastructure error: how many there were, and
+    # what went wrong in the first one.
     runs_without_result: int = msgspec.field(default=0, name="without_result")
     first_no_result_reason: str = msgspec.field(default="", name="why")
     failed_comparisons: list[str] = msgspec.field(default_factory=list, name="worse")
 
 
 def read_campaign_summary(folder: Path) -> CampaignSummary:
-    """Reads a campaign's summary, and upgrades failure signatures that an earlier release wrote.
+    """Reads a campaign's summary, and converts failure labels from earlier releases to the current format.
 
-    Raises `OSError` or `msgspec.DecodeError`.
+    Raises `OSError` if the file cannot be read, and `msgspec.DecodeError` if it is malformed.
     """
     summary = msgspec.json.decode((folder / SUMMARY_FILE).read_bytes(), type=CampaignSummary)
     groups = []

@@ -1,4 +1,8 @@
-"""Adds up, for each store, which faults and crash points the runs of a campaign have tried, and on which roles."""
+"""Adds up the fault coverage of a campaign's runs, for each store.
+
+The coverage says which faults were injected, which kinds of node they hit, and at which system calls nodes were
+crashed.
+"""
 
 from __future__ import annotations
 
@@ -53,8 +57,8 @@ def _group_runs_by_store(
 def _name_store(plan: Plan, run: RunResult) -> str:
     """Returns a name for the tested store, such as "etcd, 3 nodes".
 
-    If the store has several kinds of node, the name gives their total. That total comes from the run's result, because
-    the planned settings do not list these nodes.
+    If the store has several kinds of node, all of them are counted. The count then comes from the run's result, because
+    `plan` does not list these nodes.
     """
     node_count = sum(len(role.nodes) for role in run.roles) or plan.nodes
     name = f"{plan.target_name}, {format_count(node_count, 'node')}"

@@ -12,10 +12,10 @@ from splitbrain.harness.util.errors import require_known_name
 
 
 def restrict_campaign_to_systems(campaign: Campaign, names: Sequence[str]) -> Campaign:
-    """Returns a campaign with only the `[[matrix]]` entries of these systems. Raises `UsageError` for an unknown name.
+    """Returns a copy of the campaign that tests only the given stores. Raises `UsageError` for an unknown store.
 
-    The system names are appended to the campaign's name. So each selection of systems has its own results folder, and
-    can be resumed on its own.
+    The stores' names are appended to the campaign's name. So each selection of stores has its own results folder, and
+    can be resumed separately.
     """
     available = {_shorten_system_name(system) for matrix in campaign.matrix for system in matrix.systems}
     names = [_shorten_system_name(name) for name in names]
@@ -30,6 +30,9 @@ def restrict_campaign_to_systems(campaign: Campaign, names: Sequence[str]) -> Ca
 
 
 def _shorten_system_name(system: str) -> str:
-    """Returns "shop" for "examples/shop/shop.py". The result has only characters that a campaign's name may have."""
+    """Shortens a store's name for use in a campaign's name. For example, "examples/shop/shop.py" becomes "shop".
+
+    The result contains only characters that are allowed in a campaign's name.
+    """
     file_stem = system.rpartition("/")[2].partition(".py")[0]
     return re.sub(r"[^A-Za-z0-9._-]", "_", file_stem)

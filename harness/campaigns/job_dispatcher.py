@@ -29,8 +29,8 @@ from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
 
 MIN_OUTPUT_INTERVAL_SECONDS = 60.0
-# The output files are rewritten periodically.
-# The pause between writes is at least this many times as long as one write takes.
+# Limits the time that a running campaign spends on updating its reports. With a factor of 20, an update that takes 5
+# seconds is followed by a pause of at least 100 seconds.
 OUTPUT_INTERVAL_FACTOR = 20.0
 CAMPAIGN_INTERRUPTED_MESSAGE = (
     "interrupted: running clusters end their faults and are checked; the same command runs the other seeds"
@@ -54,9 +54,8 @@ class JobDispatcher:
         )
         self._results = CampaignResults(metadata.cells, folder)
         self._known_failures = read_known_failures(Path(metadata.known_failures_file))
-        # A failing seed is simulated a second time to save its logs and history, but only once for each distinct
-        # failure. This set holds the failures that have already been queued for that, as (configuration index, failure
-        # label).
+        # The failures for which a rerun has been queued, as (configuration index, failure label). A rerun simulates a
+        # failing seed again to save its logs and history. This set avoids doing that repeatedly for the same failure.
         self._rerun_signatures: set[tuple[int, str]] = set()
         self._priority_jobs: list[Job] = []  # Reruns and retries wait here, and start before any new job.
         self._submitted_jobs: dict[JobKey, Job] = {}
@@ -79,7 +78,7 @@ class JobDispatcher:
         return self._build_campaign_report(ended=not self._is_stopping)
 
     def _poll_and_handle_errors(self) -> bool:
-        """Makes one iteration of the main loop. Returns False once no job is running and none can be started."""
+        """Runs one iteration of the main loop. Returns False once no job is running and none can be started."""
         try:
             # Ctrl-C is postponed until this call returns, so that the result of a finished job is never lost.
             with defer_interrupts():
@@ -107,7 +106,7 @@ class JobDispatcher:
         if not self._pool.count_active_jobs():
             if is_over or not self._scheduler.find_unfinished_cells():
                 return False
-            # Jobs remain, but no worker supports their type of cluster. Such a worker may still join.
+            # No worker supports the cluster type that the remaining jobs need. Wait, because one may still connect.
             time.sleep(POLL_TIMEOUT_SECONDS)
         for result in self._pool.poll_results():
             self._record_or_retry_job(replace(result, elapsed_seconds=round(self._elapsed_seconds, 3)))
@@ -124,7 +123,7 @@ class JobDispatcher:
         self._next_output_at = now + max(MIN_OUTPUT_INTERVAL_SECONDS, OUTPUT_INTERVAL_FACTOR * (now - started))
 
     def _has_reached_limit(self) -> bool:
-        """Returns whether the campaign has reached its limit of time, of runs, or of violations."""
+        """Returns whether the campaign has run out of time, or has reached its maximum number of runs or violations."""
         campaign, budget_seconds = self._campaign, self._metadata.budget_seconds
         return bool(
             (budget_seconds and self._elapsed_seconds >= budget_seconds)
@@ -210,8 +209,8 @@ class JobDispatcher:
             self._priority_jobs.append(job)
             return
         result = replace(result, tries=attempts)
-        # Writing to the journal raises an error if the disk is full. The result is counted first, so that a violation
-        # still decides the campaign's outcome in that case.
+        # Count the result before writing it to the journal. If the disk is full and the write raises, a violation in
+        # this result is then still reflected in the campaign's outcome.
         self._count_job_result(result)
         self._journal.append_result(result)
         if job.keeps_folder:
@@ -233,9 +232,9 @@ class JobDispatcher:
         failed_rows = [row for row in result.rows if row.outcome == Outcome.VIOLATION]
         for index, row in enumerate(failed_rows):
             key = result.cell, next(iter(row.signatures), "")
-            # Seeds are first simulated without writing any files, so a failing seed must run again to save its logs and
-            # history. One example of each kind of failure is normally enough. If the user has chosen the seeds, the
-            # first failing seed in this job's result also runs again, even if its kind of failure is not new.
+            # Rerun one seed for each new kind of failure, because the first simulation saved no logs or history. If the
+            # user has listed the seeds explicitly, also rerun each job's first failing seed, even if that kind of
+            # failure has been seen before.
             if key not in self._rerun_signatures or (index == 0 and not cell.fresh):
                 self._rerun_signatures.add(key)
                 rerun = make_rerun_job(result.cell, cell, row.seed, str(self._folder.parent), self._folder.name)
@@ -245,7 +244,7 @@ class JobDispatcher:
         try:
             self._known_failures = read_known_failures(Path(self._metadata.known_failures_file))
         except UsageError as error:
-            # The file of known failures may be invalid only because the user is editing it, so the campaign continues.
+            # The user may be in the middle of editing the file of known failures. Keep the previous list and continue.
             self._progress.print_message(f"using the list of known failures as it was before: {error}")
         return CampaignReport(
             folder=self._folder,

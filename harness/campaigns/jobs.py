@@ -44,11 +44,11 @@ from splitbrain.harness.util.text import format_count
 
 logger = logging.getLogger("splitbrain")
 
-# A job may simulate many seeds. To keep its result small, only this many failure messages are kept per seed. The
-# exception is a seed with more distinct violations than this, which keeps one message per violation.
+# The number of failure messages to keep per seed, so that the result of a job with many seeds stays small. The limit is
+# exceeded if necessary to keep one message for each distinct violation.
 MAX_REASONS_PER_SEED = 3
-# A failing seed is simulated again with each of these extra seeds (salts), to see which other symptoms its bug can
-# cause. A salt changes the random behaviour of the network, disks and clocks, but not the operations or faults.
+# The extra random seeds (salts) for repeating a failed simulation, to see which other symptoms its bug can cause. A
+# salt changes the random behaviour of the network, disks and clocks, but not the operations or faults.
 VARIANT_SALTS = range(1, 7)
 
 JobKey = tuple[int, int, bool]
@@ -59,8 +59,8 @@ class Job(msgspec.Struct, frozen=True):
     """A unit of work in a campaign: one or more seeds to run with one configuration."""
 
     cell: int  # The index of the job's configuration in the campaign's test matrix.
-    # Jobs that run the same settings are numbered 0, 1, 2, and so on. A job that runs a failing seed again uses the
-    # seed as its number instead.
+    # The job's position among the jobs of its configuration, starting at 0. For a rerun of a failing seed, this field
+    # holds the seed instead.
     number: int
     plan: Plan  # The run settings, including the job's first seed.
     seeds: tuple[int, ...]
@@ -86,8 +86,8 @@ class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
     operations: tuple[int, int, int]  # The numbers of operations that completed as ok, fail and info.
     wall_seconds: float
     simulated_seconds: float = 0.0
-    # Messages that say why the run did not pass. First comes one message for each distinct violation, in the same order
-    # as the violations' labels in `signatures`.
+    # Messages that say why the run did not pass. The first messages describe the violations, one for each label in
+    # `signatures` and in the same order.
     reasons: tuple[str, ...] = ()
     run: str = ""  # This is the name of the run's folder, if it has one.
     signatures: tuple[str, ...] = ()  # Short labels for the run's violations, with likely root causes first.
@@ -108,8 +108,7 @@ class JobResult(msgspec.Struct, frozen=True):
     number: int
     record: RunResult
     rows: list[SeedResult]
-    # The simulator records when a run gets into certain rare situations of the protocol. This maps the name of each
-    # such situation to the number of runs that got into it.
+    # For each rare Raft situation that the simulator tracks (a probe), the number of runs that reached it.
     probe_counts: dict[str, int] = msgspec.field(default_factory=dict, name="seen")
     # One bug can show different symptoms, so a failing seed is simulated again with different timing. This field maps
     # the original symptom to a count of all symptoms seen. For example, {"A": {"A": 5, "B": 2}} says that a seed first
@@ -147,7 +146,7 @@ def run_test_for_build_comparison(plan: Plan, progress: ProgressReporter, argv: 
 
 
 def run_scenario_file(file: str, plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
-    """Runs a scenario file with the seed and the output folder of `plan`."""
+    """Runs the test case that is saved in a scenario file. `plan` supplies only the seed and the output folder."""
     scenario = load_replay_source(Path(), file).scenario
     scenario_plan = replace(scenario.plan, seed=plan.seed, out=plan.out, name=plan.name)
     command = shlex.join([PROGRAM, "replay", file, "--cluster", scenario_plan.cluster])
@@ -155,7 +154,10 @@ def run_scenario_file(file: str, plan: Plan, progress: ProgressReporter, argv: l
 
 
 def run_job(job: Job, runner: PlanRunner = run_test_for_campaign) -> JobResult:
-    """Runs a job. Raises `ResultsWriteError` if results cannot be written. Other errors become the job's outcome."""
+    """Runs a job and returns its result.
+
+    Raises `ResultsWriteError` if results cannot be written. Any other error is reported in the result.
+    """
     if not job.keeps_folder:
         return _simulate_seeds_in_memory(job)
     if job.scenario:
@@ -238,7 +240,7 @@ def convert_run_to_seed_result(record: RunResult) -> SeedResult:
 
 
 def _run_plan_catching_errors(plan: Plan, runner: PlanRunner) -> RunResult:
-    """Makes one run. An error in the harness becomes an infrastructure outcome, so that the campaign can continue."""
+    """Runs one test. A harness exception is reported as an infrastructure error, so that the campaign continues."""
     try:
         return runner(plan, SilentProgress(), None)
     except ResultsWriteError:
@@ -258,8 +260,8 @@ def make_result_for_unstarted_run(plan: Plan, reason: str, outcome: Outcome = Ou
 def _simulate_seeds_in_memory(job: Job) -> JobResult:
     """Simulates all seeds of a job without writing files.
 
-    It continues after a violation. That violation may be a known failure, and stopping there would hide new failures in
-    the remaining seeds.
+    A violation does not stop the job. It may be a known failure, and stopping would hide new failures in the remaining
+    seeds.
     """
     started, coverage = time.monotonic(), Coverage()
     plan = replace(job.plan, block=1)

@@ -29,7 +29,7 @@ class CampaignMetadata(msgspec.Struct, frozen=True):
     campaign: str
     file: str
     digest: str
-    began: str  # The time is in UTC, like the one in the folder's name.
+    began: str  # The campaign's start time in UTC, which the folder's name uses too.
     cells: tuple[Cell, ...]
     # The number of planned jobs. It leaves out tests that have no fixed number of seeds and run until the time is up.
     planned_jobs: int = msgspec.field(name="asked")
@@ -90,7 +90,8 @@ class Journal:
     def __init__(self, folder: Path) -> None:
         path = folder / JOURNAL_FILE
         if path.exists():
-            # An incomplete last line is removed, because it would otherwise corrupt the next line too.
+            # A killed campaign may have left a partial last line. Remove it, or the next result would be appended to it
+            # and be unreadable too.
             complete_length = path.read_bytes().rfind(b"\n") + 1
             with path.open("r+b") as file:
                 file.truncate(complete_length)

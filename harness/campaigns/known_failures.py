@@ -31,21 +31,21 @@ KNOWN_FAILURES_HEADER = """\
 
 
 class TriageStatus(StrEnum):
-    """The status that a user has given to a failure."""
+    """Says whether the user has marked a failure as known or as fixed."""
 
     KNOWN = "known"
     FIXED = "fixed"
 
 
 class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One `[[failure]]` entry. The fields `since`, `note` and `example` are only for human readers."""
+    """One `[[failure]]` entry in the file of known failures. `since`, `note` and `example` are only informational."""
 
     signature: str
-    also: tuple[str, ...] = ()  # These are further signatures of the same failure.
-    # Limits this entry to certain builds, each of which contains a deliberate bug. These builds are meant to fail, so
-    # all of their failures count as known, whatever the symptoms.
+    also: tuple[str, ...] = ()  # The labels of other symptoms of the same failure.
+    # The builds with a deliberately planted bug to which this entry is limited. These builds are meant to fail, so all
+    # of their failures count as known, whatever the symptoms.
     #
-    # If no builds are listed, the entry applies to every build, but only to the symptoms that it lists.
+    # If this is empty, the entry applies to every build, but only to the symptoms that it lists.
     planted: tuple[str, ...] = ()
     status: TriageStatus = TriageStatus.KNOWN
     since: dt.date | None = None
@@ -71,10 +71,10 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return bool(self.signatures & other.signatures)
 
     def subtract_entry(self, other: KnownFailure) -> KnownFailure | None:
-        """Returns a copy of this entry without the builds or symptoms that `other` lists, or None if nothing is left.
+        """Returns the part of this known-failure entry that `other` does not cover, or None if `other` covers it all.
 
-        Builds are compared first. If this entry lists the builds X and Y, and `other` lists X, the copy lists only Y,
-        and keeps all symptoms. If no build is left over, the symptoms are subtracted in the same way.
+        If this entry lists builds that `other` does not, the result has just those builds, and all of this entry's
+        symptoms. Otherwise, the result has just the symptoms that `other` does not list.
         """
         if remaining_builds := tuple(build for build in self.planted if build not in other.planted):
             return replace(self, planted=remaining_builds)
@@ -88,7 +88,10 @@ class _KnownFailuresFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 
 
 def compute_failure_group_id(signature: str) -> str:
-    """Returns a short hash of a failure signature. Users refer to a group of failures by this id in all campaigns."""
+    """Returns the id that users type to refer to a group of failures.
+
+    The id is a short hash of the failure's label (signature), so it is the same in every campaign.
+    """
     return blake2b(signature.encode(), digest_size=3).hexdigest()
 
 
@@ -111,7 +114,7 @@ def lookup_failure_triage_status(known: Sequence[KnownFailure], signature: str, 
 
 
 def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:
-    """Returns the file's entries, or none if the file does not exist.
+    """Reads the file of known failures. A missing file is treated as empty.
 
     Raises `UsageError` if the file is unreadable or invalid.
     """

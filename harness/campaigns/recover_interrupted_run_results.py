@@ -62,7 +62,10 @@ class StoredRun(msgspec.Struct):
 
 
 def read_stored_run(path: Path) -> StoredRun:
-    """Reads a run.json of this or an earlier release. Raises `OSError` or `msgspec.DecodeError`."""
+    """Reads a run.json that this release or an earlier one has written.
+
+    Raises `OSError` if the file cannot be read, and `msgspec.DecodeError` if it is malformed.
+    """
     stored = msgspec.json.decode(path.read_bytes(), type=StoredRun)
     stored.findings = load_stored_findings(stored)
     return stored
@@ -140,8 +143,8 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
     analysis = analyze_run(log)
     if analysis.outcome != Outcome.VIOLATION:
         return None
-    # A run passes only if enough operations and faults happened in it. A killed run had no time for that, so complaints
-    # about too little activity are dropped.
+    # Drop the findings that say that too few operations or faults happened. That is to be expected in a run that was
+    # killed early.
     findings = [finding for finding in analysis.findings if finding.check != Check.PASS_CRITERION]
     return replace(
         stored,

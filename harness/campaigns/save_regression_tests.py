@@ -41,12 +41,12 @@ LIST_KEY_BY_OPTION = {
     "--faults": "faults",
 }
 NUMBER_KEY_BY_OPTION = {"--time": "time", "--nodes": "nodes", "--rate": "rate", "--concurrency": "concurrency"}
-OUTPUT_OPTIONS = {"--out", "--name"}  # These options do not affect the run itself, so a regression test omits them.
+OUTPUT_OPTIONS = {"--out", "--name"}  # These options only choose where results go, so a regression test omits them.
 SCHEMA_BY_TABLE = {"matrix": Matrix, "scenario": ScenarioEntry}
 
 
 class _RegressionEntry(NamedTuple):
-    """A `[[matrix]]` or `[[scenario]]` table that repeats one failure."""
+    """One regression test, as a `[[matrix]]` or `[[scenario]]` table for regressions.toml."""
 
     table: str
     values: dict[str, Any]
@@ -101,7 +101,8 @@ def save_failure_as_regression_test(source: Path, file: Path) -> str:
 def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
     """Returns a regression test that repeats a run from its seed and settings.
 
-    If those are not enough to repeat the run, its whole scenario is saved next to `file` instead.
+    If the seed and settings cannot reproduce the run, the test uses a scenario file instead, which is saved next to
+    `file`.
     """
     try:
         stored = read_stored_run(run / "run.json")

@@ -31,7 +31,7 @@ class Scheduler:
         self._violation_count = [0] * len(cells)
 
     def record_job_result(self, result: JobResult) -> None:
-        """Counts a finished job, which may also come from the journal of an interrupted campaign."""
+        """Records that a job has finished, either just now or before the campaign was interrupted and resumed."""
         if result.is_rerun:
             return
         self._assigned_job_numbers[result.cell].add(result.number)
@@ -42,7 +42,7 @@ class Scheduler:
         self._violation_count[result.cell] += sum(row.outcome == Outcome.VIOLATION for row in result.rows)
 
     def take_next_job(self, lacks_cluster: Callable[[str], bool]) -> Job | None:
-        """Returns the next job, or None if no job is left for a type of cluster that the workers can run."""
+        """Returns the next job to run, or None if the workers cannot run any of the remaining jobs."""
         missing_clusters = self.find_missing_clusters(lacks_cluster)
         candidates = [i for i in self.find_unfinished_cells() if self._cells[i].plan.cluster not in missing_clusters]
         if not candidates:
@@ -78,7 +78,7 @@ class Scheduler:
         return self._next_job_number[index] < cell.job_count
 
     def _compute_cell_priority(self, index: int) -> tuple[int, float, int]:
-        """Returns a sort key: the smallest key gets the next job. Regression tests come before other configurations."""
+        """Returns a configuration's priority as a sort key. The lowest key runs next; regression tests come first."""
         cell, assigned_jobs = self._cells[index], len(self._assigned_job_numbers[index])
         if cell.regression:
             return 0, assigned_jobs, index

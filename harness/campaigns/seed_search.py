@@ -35,11 +35,11 @@ from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
-# Seeds go to the worker processes in chunks. A chunk is sized to take about this long, up to `MAX_CHUNK_SEEDS` seeds.
+# The target duration of one batch of seeds in a worker process. A batch never exceeds `MAX_CHUNK_SEEDS` seeds.
 TARGET_CHUNK_SECONDS = 1.0
 MAX_CHUNK_SEEDS = 64
-# This many batches of seeds are queued per worker process. Results are collected in order, so without this reserve, one
-# slow batch would leave the other workers idle.
+# The number of batches of seeds to keep queued per worker process. Results are collected in order, so with a shorter
+# queue, one slow batch would leave the other workers idle.
 QUEUED_CHUNKS_PER_PROCESS = 4
 MAX_REASONS_PER_RUN = 6
 PROGRESS_INTERVAL_SECONDS = 0.5
@@ -114,7 +114,7 @@ def combine_seed_outcomes(seeds: Sequence[tuple[Outcome, bool]]) -> Outcome:
 
 
 def is_inconclusive_from_low_activity(result: RunResult) -> bool:
-    """Returns whether a run was inconclusive only because too little happened in it to meet the pass criteria."""
+    """Returns whether a run was inconclusive only because too few operations or faults happened in it."""
     has_only_unmet_criteria = all(finding.check == Check.PASS_CRITERION for finding in result.findings)
     return result.outcome == Outcome.INCONCLUSIVE and has_only_unmet_criteria
 
@@ -141,7 +141,7 @@ def keep_violation_if_rerun_passed(original: RunResult, rerun: RunResult) -> Run
 
 
 def simulate_seed(plan: Plan, coverage: Coverage | None = None) -> RunResult:
-    """Simulates one seed without writing files, and counts in `coverage` the rare situations that the run reached."""
+    """Simulates one seed without writing files. Adds the rare Raft situations that the run reached to `coverage`."""
     started = time.perf_counter()
     scenario = generate_scenario(plan)
     simulation = simulate(scenario, coverage=coverage)

@@ -50,10 +50,10 @@ class UploadDestination:
 
 
 def check_destination_writable(address: str, log_message: LogMessage) -> None:
-    """Tests the upload address by writing and removing a small file, so that mistakes show before the campaign starts.
+    """Writes and removes a small file at the upload address, to catch a wrong address before the campaign starts.
 
-    Merely looking at the address would not do: fsspec's `isfile` and `exists` return False for every error, including
-    wrong credentials. Raises `UsageError` if the write fails.
+    A read-only check would not work: fsspec's `isfile` and `exists` return False for every error, including wrong
+    credentials. Raises `UsageError` if the write fails.
     """
     with tempfile.NamedTemporaryFile(prefix="splitbrain-write-test-") as file:
         probe = Path(file.name)
@@ -97,7 +97,7 @@ def upload_campaign(folder: Path, address: str, log_message: LogMessage) -> str:
 
 
 def _parse_url_scheme(address: str) -> str:
-    """Returns "s3" for s3://bucket and for a chain such as simplecache::s3://bucket, and "file" for a plain path."""
+    """Returns a URL's scheme: "s3" for both s3://bucket and simplecache::s3://bucket, and "file" for a plain path."""
     schemes, separator, _ = address.partition("://")
     if not separator:
         return "file"

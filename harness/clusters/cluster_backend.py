@@ -61,11 +61,11 @@ class ClusterBackend:
         raise NotImplementedError
 
     def wrap_program(self, program: NodeProgram) -> NodeProgram:
-        """Returns a node's program with this backend's wrapper commands and environment variables added."""
+        """Returns a copy of a node's launch settings, with this backend's wrapper commands and environment added."""
         return program
 
     def create_runtime(self, program: NodeProgram) -> NodeRuntime:
-        """Returns the process, container or external node that runs the program. Does not start the program."""
+        """Returns the object that controls a node's process, container or external server. Starts nothing yet."""
         raise NotImplementedError
 
     def start_all_nodes(

@@ -22,10 +22,10 @@ FD_SETSIZE = 1024
 
 
 class ReportQueue:
-    """Queues results and events for the main loop. Any thread may call `now`, `add` and `report_error`."""
+    """A queue of results and events for the main loop. The methods `now`, `add` and `report_error` are thread-safe."""
 
     def __init__(self) -> None:
-        # Nodes timestamp their events with CLOCK_MONOTONIC too, so their times are comparable with this one.
+        # Use CLOCK_MONOTONIC, as the nodes do for their events, so that the timestamps can be compared.
         self.start_ns = time.monotonic_ns()
         self._reports: deque[ClusterReport] = deque()
         self._errors: deque[BaseException] = deque()

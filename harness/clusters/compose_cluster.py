@@ -38,7 +38,7 @@ HOSTS_FILE = Path("/etc/hosts")
 
 
 class ComposeBackend(DockerBackend):
-    """Takes the nodes' programs, containers and start order from a Compose project instead of the adapter."""
+    """A Docker backend whose commands, containers and start order come from a Compose file, not the adapter."""
 
     starts_all_nodes_itself = True
 
@@ -63,7 +63,7 @@ class ComposeBackend(DockerBackend):
 
     def set_up_infrastructure(self, node_count: int) -> None:
         super().set_up_infrastructure(node_count)
-        # This folder holds secrets and shared volumes, which do not belong among the results.
+        # Put Compose secrets and shared volumes in a temporary folder, to keep them out of the run's results.
         temporary_folder = Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
         remove_folder = partial(shutil.rmtree, temporary_folder, ignore_errors=True)
         self.cleanup_stack.append(("removing the shared volumes", remove_folder))

@@ -57,8 +57,8 @@ class ComposeContainer(ContainerNodeRuntime):
     def exit_status(self) -> int | None:
         """Returns the container's exit status, or None if it is still running.
 
-        Also returns None if the service seems to be a set-up job that has finished successfully. The store must not be
-        blamed for such an exit.
+        Also returns None if the service looks like a one-off job, such as a migration, that has finished successfully.
+        That exit must not be reported as a crash of the store.
         """
         return None if self._has_completed() else super().exit_status()
 

@@ -22,16 +22,17 @@ EXCUSE = "the start of the cluster"
 POLL_INTERVAL_SECONDS = 0.02
 RESTART_DELAY_SECONDS = 0.5
 ONE_SHOT_TIMEOUT_SECONDS = 180.0
-# After a node has passed its health check, the services that depend on it still wait for its port to open. The reason
-# is that PostgreSQL and MySQL images pass the check too early, while they run a temporary server on a Unix socket.
-# Plain Docker checks rarely and so misses that short period, but Splitbrain checks much more often.
+# How long to wait for a node's port to open after its health check has passed, before starting the services that depend
+# on the node.
 #
-# The wait ends after this many seconds, because the node may itself be waiting for one of those services.
+# PostgreSQL and MySQL images briefly pass their health check too early, while they run a temporary server on a Unix
+# socket. Docker runs health checks so seldom that it usually misses this moment, but Splitbrain runs them much more
+# often. The wait has a limit because the node may itself be waiting for one of the dependent services.
 PORT_WAIT_SECONDS = ROLE_START_TIMEOUT_SECONDS / 2
 
 
 class ComposeStartup:
-    """Starts all containers, and waits until all nodes serve and all one-shot containers have completed."""
+    """Starts all containers, and waits until the nodes are ready and the one-off set-up jobs have finished."""
 
     def __init__(
         self,
@@ -41,7 +42,7 @@ class ComposeStartup:
         describe_slow_start: Callable[[str, float], str],
         time_scale: float,
     ) -> None:
-        """`nodes` has an entry for every container, including the set-up jobs that run once and exit."""
+        """Prepares the start-up. Despite its name, `nodes` also includes the containers that run once and exit."""
         self._deployment = deployment
         self._containers = containers
         self._nodes = nodes
@@ -121,8 +122,8 @@ class ComposeStartup:
 
     def _check_timeouts(self, started: list[Instance]) -> None:
         running = [instance for instance in started if self._containers[instance].exit_status() is None]
-        # While a set-up job such as a migration is running, only that job can time out. The nodes may simply be waiting
-        # for it.
+        # While a set-up job such as a migration is running, apply the timeout only to that job. The nodes may be slow
+        # just because they are waiting for it.
         suspects = [instance for instance in running if not instance.is_node] or running
         for instance in suspects:
             # The start-up timeout is doubled for a container that keeps restarting. `_handle_exit` then has time to

@@ -42,7 +42,7 @@ from splitbrain.harness.nodes.extract_node_errors import STDERR
 from splitbrain.harness.process import tree
 from splitbrain.harness.util.errors import HostError
 
-# A shell exits with this status if a command is missing, and the dynamic loader does so if a library is missing.
+# The exit status of a shell that cannot find a command, and of the dynamic loader if it cannot find a library.
 EXIT_STATUS_NOT_FOUND = 127
 MISSING_PACKAGE_HINT = (
     "the image {} lacks the program or library named above: add its Debian package to `packages` of the"
@@ -64,8 +64,8 @@ class ContainerSpec(msgspec.Struct, frozen=True):
     image: Image
     network: DockerNetwork
     program: NodeProgram
-    # The host folder with the socket of the daemon that intercepts the node's fsync calls, or None without
-    # interception.
+    # The host folder that contains the socket of the fsync interception daemon. It is None if this node's fsync calls
+    # are not intercepted.
     disk_socket_folder: Path | None = None
     # The Docker options from the node's Compose service. If this is None, default options are used.
     options: ContainerOptions | None = None
@@ -182,7 +182,7 @@ class ContainerNodeRuntime:
             self._on_error(error)
 
     def _record_exit(self, container_id: str) -> None:
-        """Records the exit status after the container's streams have closed, and logs known causes of the exit."""
+        """Records the exit status of a container that has stopped. If the cause is known, adds it to the node's log."""
         try:
             state = self._engine.api.inspect_container(container_id)["State"]
         except RequestException:
@@ -201,7 +201,7 @@ class ContainerNodeRuntime:
             stderr.write(message.encode())
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Signals the node directly if possible, or else through Docker.
+        """Sends a signal straight to the container's process, or through the Docker API if that is not possible.
 
         Raises `APIError` if Docker rejects the request.
         """
@@ -232,9 +232,9 @@ class ContainerNodeRuntime:
             elif self.is_stopped():
                 api.unpause(container_id)
         except APIError as error:
-            # The error is ignored if it only means that the container has just exited. For a kill, both Docker and
-            # Podman report that with HTTP status 409. For a pause, their statuses differ, so the error message is
-            # checked.
+            # Ignore the error if it only means that the container has just exited. After a kill request, Docker and
+            # Podman both report this as HTTP 409. After a pause request, they use different status codes, so check the
+            # error message instead.
             is_kill_conflict = uses_kill and error.status_code == HTTPStatus.CONFLICT
             if not is_kill_conflict and "is not running" not in str(error):
                 raise
@@ -242,7 +242,7 @@ class ContainerNodeRuntime:
     def is_stopped(self) -> bool:
         """Returns whether the container is paused.
 
-        If the container's process is not visible from here, Docker is asked. Raises `APIError` if that request fails.
+        Asks Docker if the harness cannot see the container's process. Raises `APIError` if that request fails.
         """
         if self._process:
             return tree.is_process_tree_stopped(self.pid)
@@ -313,7 +313,7 @@ def _create_node_container(engine: Engine, spec: ContainerSpec) -> str:
 def _choose_default_options(spec: ContainerSpec) -> ContainerOptions:
     """Returns the Docker options for a node that has no Compose service. The root file system is read-only."""
     data_folder = _format_data_folder(spec.program)
-    # Host folders are mounted under their own paths, so a command line means the same inside and outside the container.
+    # Mount each host folder at the same path in the container, so that paths in the command line work unchanged.
     binds = {folder: {"bind": folder, "mode": "ro"} for folder in spec.image.folders}
     binds[data_folder] = {"bind": data_folder, "mode": "rw,z"}
     container_options = {

@@ -55,15 +55,17 @@ FAULT_ID = f"{CRASH.name}-0"
 # The crash is a SIGKILL, which loses no unsynced data. A simulated power cut would also discard the files that the
 # adapter's set-up scripts wrote without syncing. The store would be wrongly blamed for that loss.
 CRASH_KIND = "kill"
-# A run can kill a node during its very first start, and each run picks one file system call for the kill. Once every
-# call has been tested, such kills become rarer: only this fraction of runs has one.
+# The fraction of runs that still kill a node during its very first start, once such a kill has been tested at every
+# file system call of that start.
 REPEAT_SHARE = 1 / 4
 POLL_INTERVAL_SECONDS = 0.05
 START_TIMEOUT_SECONDS = 20.0
-# Some stores keep setting up their files after they have opened their port. So a start counts as finished only when the
-# port is open, and the node has made no new kind of file system call for this long.
+# How long a starting node must go without making a new kind of file system call before its start-up counts as finished.
+# Its port must be open too, but that alone proves little: some stores keep setting up their files after opening the
+# port.
 QUIET_SECONDS = 1.0
-# A crashed node gets several tries to start, because some stores repair their files, exit, and expect a restart.
+# How many times to try starting a node after its crash. Some stores repair their files, exit, and expect to be
+# restarted.
 MAX_START_ATTEMPTS = 3
 SHELLS = frozenset({"sh", "ash", "bash", "busybox", "csh", "dash", "fish", "ksh", "mksh", "tcsh", "zsh"})
 MAX_SHEBANG_BYTES = 256
@@ -85,10 +87,10 @@ class FirstStart:
         """Lets a subclass examine a node's command line before the node starts. Does nothing by default."""
 
     def arm_crash_trap(self, disks: Disks | None) -> None:
-        """Arranges for the starting node to be paused at the file system call at which it is to be killed."""
+        """Sets a trap that pauses the starting node at a chosen file system call, so that it can be killed there."""
 
     def crash_and_restart_node(self, context: FaultContext) -> None:
-        """Waits until the node reaches the crash point, kills the node there, and starts it again."""
+        """Waits until the node reaches the chosen file system call, and then kills and restarts the node."""
 
     def add_to_schedule(self, log: RunLog) -> None:
         """If a node was crashed, adds that crash to the run's fault schedule, so that a replay repeats it."""
@@ -117,16 +119,16 @@ class FirstStartCrash(FirstStart):
         self._is_skipped = False
         self._is_armed = False
         self._crash: Crash | None = None
-        # `_failed_start` describes the node's last exit, if all attempts to restart it after the crash have failed.
+        # The node's last exit. It is set only if every attempt to restart the node after the crash has failed.
         self._failed_start: NodeExit | None = None
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Decides not to kill the node during its first start if the node is started by a shell script.
+        """Cancels the planned kill if the node is started by a shell script.
 
-        Such a script usually belongs to the adapter, and not to the store. A kill could leave the script's work half
-        done, so that the restart fails. The store would then be blamed for a bug in the script.
+        Such a script usually belongs to the adapter, and not to the store. A kill during the first start could leave
+        the script's work half done, so that the restart fails. The store would then be blamed for a bug in the script.
 
-        The node is still killed if the fault schedule explicitly requests the kill.
+        The kill is not cancelled if the fault schedule explicitly requests it.
         """
         if program.name == self._node and not self._is_scheduled:
             self._is_skipped = is_shell_command(program.command, program.environment)
@@ -143,8 +145,8 @@ class FirstStartCrash(FirstStart):
         try:
             self._await_trap_or_startup(node, disks)
         except HostError:
-            # On this machine, system calls cannot be intercepted, so the node cannot be crashed at one. The user learns
-            # that later, when the harness tests which fault types work here.
+            # Skip the crash, because this machine cannot intercept system calls. The user is told later, when the
+            # harness checks which fault types work here.
             return
         point = disks.close_trap(self._node)
         seen_points = disks.trap_state(self._node).seen
@@ -278,7 +280,7 @@ def is_shell_command(command: Sequence[str], environment: Mapping[str, str]) -> 
 
 
 def _find_executable_after_env(command: Sequence[str]) -> str | None:
-    """Returns the first argument that is neither `env` itself, nor one of its options or variable assignments."""
+    """Returns the program that a command runs, skipping `env` and its arguments: "sh" for `env -i A=1 sh run.sh`."""
     return next((argument for argument in command if not re.fullmatch(r"(.*/)?env|-.*|\w+=.*", argument)), None)
 
 

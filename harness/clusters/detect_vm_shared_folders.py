@@ -16,7 +16,7 @@ OCTAL_ESCAPE = re.compile(r"\\([0-7]{3})")
 
 
 def format_shared_folder_warning(run_folder: Path) -> str | None:
-    """Returns a warning if the nodes' data would be in a shared folder, or else None."""
+    """Returns a warning if the nodes' data would be in a folder shared between a VM and its host, or else None."""
     file_system_type = _find_file_system_type(run_folder.resolve())
     if file_system_type not in SHARED_FILE_SYSTEM_TYPES:
         return None
@@ -32,7 +32,7 @@ def _find_file_system_type(path: Path) -> str | None:
         mounts = MOUNT_TABLE.read_text(encoding="utf-8", errors="surrogateescape").rstrip("\n").split("\n")
     except OSError:
         return None
-    # A later mount hides an earlier one at the same place.
+    # If two file systems have the same mount point, keep the later one, because it hides the earlier one.
     type_by_mount_point = {}
     for mount in mounts:
         _, escaped_mount_point, file_system_type, *_ = mount.split(" ")

@@ -58,7 +58,7 @@ class PortReservation:
 
 
 class DevClusterAccess(msgspec.Struct, frozen=True):
-    """Holds what a client needs to connect: each node's URL, and with TLS the token and the CA certificate's path."""
+    """The details for connecting to a development cluster: node URLs and, if TLS is on, a token and a CA file path."""
 
     urls: dict[str, str] = {}
     token: str = ""
@@ -88,9 +88,10 @@ class DevNodeConfig(msgspec.Struct, frozen=True):
 
 
 class _AccessFile(msgspec.Struct, frozen=True):
-    """Holds the content of the access file: the cluster's URLs and credentials, and the process that wrote them.
+    """The file that tells clients how to reach a development cluster, and which process runs that cluster.
 
-    If that process is killed, the cluster dies but the file remains. Readers therefore check that the process lives.
+    If that process is killed, the cluster dies but the file remains. Readers therefore check that the process is still
+    running.
     """
 
     access: DevClusterAccess

@@ -23,7 +23,10 @@ def create_certificate_authority(folder: Path, name: str = "authority") -> Path:
 
 
 def issue_node_certificate(folder: Path, node: str, authority: str = "authority") -> tuple[Path, Path]:
-    """Returns a new certificate and key for the node's name and localhost. The authority must be in the same folder."""
+    """Creates a TLS certificate and key that are valid for the node's name and for localhost, and returns their paths.
+
+    The certificate authority that signs the certificate must already exist in the same folder.
+    """
     request, certificate, key = (folder / f"{node}.{suffix}" for suffix in ("csr", "pem", "key"))
     extensions = folder / f"{node}.ext"
     extensions.write_text(f"subjectAltName=DNS:{node},DNS:localhost,IP:127.0.0.1\n", encoding="ascii")

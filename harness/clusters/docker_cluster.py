@@ -66,7 +66,7 @@ class DockerBackend(ClusterBackend):
         print_message: Callable[[str], None],
         role_images: Mapping[str, Image] | None = None,
     ) -> None:
-        """`role_images` maps a role to its own image. The nodes of all other roles use `image`."""
+        """Creates the backend. Nodes run in `image`, unless `role_images` has another image for their kind of node."""
         super().__init__(run_folder)
         self.engine = engine
         self.image = image
@@ -81,7 +81,7 @@ class DockerBackend(ClusterBackend):
         self._placeholder_id: str | None = None
 
     def set_up_infrastructure(self, node_count: int) -> None:
-        """Creates the Docker network, and takes control of its bridge if permitted.
+        """Creates the Docker network, and sets up fault injection on its bridge if the privileges allow that.
 
         Raises `ClusterError` if the network cannot be created on this machine.
         """
@@ -126,7 +126,10 @@ class DockerBackend(ClusterBackend):
                 self.no_network_reason = f"by this process: {direct_error}; by a helper container: {sidecar_error}"
 
     def _ensure_tools_image(self) -> str:
-        """Returns an image with a shell, Python and msgspec for helper containers. A store's image may lack these."""
+        """Returns the Docker image for the harness's own containers, such as the network sidecar.
+
+        Those containers need a shell, Python and msgspec, which the store's image may lack.
+        """
         return ensure_node_image(PROJECT_ROOT, self._print_message, self.engine)
 
     def address_of_host(self, last_octet: int) -> str:

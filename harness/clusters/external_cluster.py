@@ -1,8 +1,12 @@
 """Tests a cluster that is already running on other hosts. The user must confirm that the cluster is theirs.
 
-Splitbrain neither starts nor stops such a cluster. It injects only the faults for which the adapter has methods: kill
-and start, pause and resume, and cut and heal with a reachability probe. All faults are undone at the end. Clients run
-on this host, so partitions never affect them.
+Splitbrain neither starts nor stops such a cluster. It injects only the faults for which the adapter has methods:
+
+- Kills need methods to kill and to start a node.
+- Pauses need methods to pause and to resume a node.
+- Partitions need methods to cut a link, to heal it, and to test whether it works.
+
+All faults are undone at the end. Clients run on this host, so partitions never affect them.
 """
 
 from __future__ import annotations
@@ -124,7 +128,7 @@ class ExternalNodeRuntime:
 
 
 class ExternalNetwork:
-    """Implements `Network` with the adapter's methods. It ignores client addresses, which are never partitioned."""
+    """Partitions an external cluster by calling the user's adapter. Only links between nodes are cut, never clients."""
 
     mechanism = "the adapter's method cut"
 
@@ -146,9 +150,10 @@ class ExternalNetwork:
         return self._call_adapter(target, method, (source,), timeout_seconds)
 
     def _cut_or_heal_pairs(self, method: str, pairs: Collection[AddressPair]) -> None:
-        """Calls the adapter's method "cut" or "heal" for each link. Continues after a failed call.
+        """Calls the adapter's `cut` or `heal` method for each link.
 
-        Raises `HostError` with all the errors.
+        A failed call does not stop the others. If any calls failed, one `HostError` with all their errors is raised at
+        the end.
         """
         errors = []
         for pair in self._select_node_pairs(pairs):

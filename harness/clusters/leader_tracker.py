@@ -71,7 +71,7 @@ class LeaderTracker:
             time.sleep(POLL_INTERVAL_SECONDS)
 
     def _term_of_claim(self, node: str, claimed_term: int) -> int:
-        """Returns the term of a node that claims to be the leader. If the store has no terms, one is made up."""
+        """Returns the term of a node that claims to be the leader. A store without terms gets a synthetic one."""
         if claimed_term > 1:
             return claimed_term
         # This store has no terms, so the tracker makes them up: it adds 1 whenever a different node becomes the leader.
@@ -82,11 +82,11 @@ class LeaderTracker:
 
     def _record_resignation(self, node: str, at_ns: int, *, was_unresponsive: bool) -> None:
         self._reports.add(NodeEvent(node=node, kind="resigned", at=at_ns, fields={"term": self.leaders.term}))
-        # In a store without terms, two nodes may both claim to lead, and the tracker cannot tell which claim is newer.
-        # So when the presumed leader resigns, the other node is recorded as newly elected.
+        # Two nodes may both claim to be the leader. If the store has no terms, the tracker cannot tell which claim is
+        # newer, and may have picked the wrong node. So if that node steps down, record the other one as the new leader.
         #
-        # No election is recorded if the resigning node did not respond to the previous poll, for example because it was
-        # restarting or paused.
+        # Skip this if the node that steps down missed the previous poll, for example because it was restarting or
+        # paused.
         other_claimants = [
             other for other, term in self._claimed_terms.items() if term and other not in self._unresponsive_nodes
         ]

@@ -33,7 +33,7 @@ from splitbrain.harness.util.files import is_traversable_by_all_users
 
 
 class LocalBackend(ClusterBackend):
-    """Runs nodes and client processes in network namespaces, or behind a TCP proxy where namespaces are forbidden."""
+    """Runs nodes and clients as local processes in network namespaces. Uses a TCP proxy if namespaces are forbidden."""
 
     disks: DiskDaemonClient | None = None
 
@@ -54,7 +54,7 @@ class LocalBackend(ClusterBackend):
         self._temporary_data_root: Path | None = None
 
     def set_up_infrastructure(self, node_count: int) -> None:
-        """Starts the network daemon, and the disk daemon if faults need it.
+        """Starts the daemon that manages the network and, if disk faults need it, the one that intercepts fsync.
 
         Raises `ClusterError` if a daemon cannot be started.
         """
@@ -73,7 +73,10 @@ class LocalBackend(ClusterBackend):
         self.network = self._local_network.network
 
     def _open_network(self, daemon_log: IO[bytes]) -> LocalNetwork:
-        """Uses network namespaces, or a proxy where namespaces are forbidden, as on Ubuntu 24.04 and in containers."""
+        """Creates the cluster's network from network namespaces.
+
+        Falls back to a TCP proxy if namespaces are forbidden, as on Ubuntu 24.04 and in containers.
+        """
         try:
             return NamespaceNetwork(daemon_log, self._on_error)
         except HostError as namespace_error:
@@ -130,9 +133,9 @@ class LocalBackend(ClusterBackend):
 
     def wrap_program(self, program: NodeProgram) -> NodeProgram:
         environment = {**os.environ, **program.environment}
-        # Nodes restart often, and a store written in Python starts much faster with cached bytecode.
-        # PYTHONDONTWRITEBYTECODE would prevent that caching. So it is replaced by a setting that still keeps the source
-        # tree clean, by writing the bytecode to Splitbrain's cache folder.
+        # Let Python cache bytecode even if the user has set PYTHONDONTWRITEBYTECODE. Nodes restart often, and a store
+        # written in Python starts much faster with the cache. The bytecode goes to Splitbrain's cache folder, so the
+        # source tree still stays clean.
         if environment.pop("PYTHONDONTWRITEBYTECODE", ""):
             environment["PYTHONPYCACHEPREFIX"] = str(cache_folder() / "bytecode")
         command = program.command
@@ -172,9 +175,8 @@ def open_local_cluster(
         reports,
         say,
         needs_sync_tracking=any_fault_needs_fsync_interception(families),
-        # A third-party store may switch from root to another user, who must then be able to reach the data folder. The
-        # built-in store never switches. The `events` capability tells them apart, because only the built-in store has
-        # it.
+        # A third-party store may switch from root to another user, who then needs access to the data folder. The
+        # built-in store never does that. It is recognized here by the `events` capability, which no other store has.
         nodes_may_drop_root=not adapter.capabilities.events,
     )
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)

@@ -22,13 +22,13 @@ from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_START_EVENT, 
 
 # Event files are polled very often, so that a fault can start right after an event such as an election.
 EVENT_POLL_SECONDS = 0.001
-# The tailer checks at this interval whether logs have grown and whether nodes have been started.
+# How often to check for new log output and for newly started nodes.
 LOG_POLL_SECONDS = 0.05
 # A thread that waits for a node to exit wakes up this often, to check whether it should shut down.
 EXIT_WAIT_SECONDS = 10.0
 READ_BYTES = 1 << 18
-# A node writes an event line with this text whenever it appends to its Raft log. There are very many such lines, and
-# few runs need them, so by default they are skipped without being parsed.
+# The text that identifies a Raft log append in a node's event file. These events are very frequent and few runs need
+# them, so by default, lines with this text are skipped without being parsed.
 APPEND_EVENT_MARKER = b'"kind":"appended"'
 
 
@@ -55,11 +55,11 @@ class LogTailer:
         self._on_events = on_events
         self._on_unexpected_exit = on_unexpected_exit
         self._on_error = reports.report_error
-        # Log files are also looked for in the nodes' data folders. This is skipped for the built-in store, whose data
-        # folder holds its Raft log and no text logs.
+        # Look for text logs in the nodes' data folders too, except for the built-in store. Its data folder holds its
+        # Raft log, but no text logs.
         self._log_sizes = LogSizeRecorder([node.folder for node in self._nodes], reports.now, with_data=not event_files)
-        # Log lines are timed from the cluster's start, but the HTML report counts time from the run's start. To let the
-        # report convert between the two clocks, a marker event is recorded with its time on both.
+        # The timestamps of log lines count from the cluster's start, but the HTML report counts from the run's start.
+        # Record one event with both kinds of timestamp, so that the report can compute the offset.
         now_ns = reports.now()
         reports.add(NodeEvent(node="", kind=LOG_TIMES_START_EVENT, at=now_ns, fields={"clock": now_ns}))
         self._decoder = msgspec.json.Decoder(dict[str, Any])
@@ -67,7 +67,7 @@ class LogTailer:
         self._event_fds = {node: os.open(path, os.O_RDONLY | os.O_CREAT, 0o644) for node, path in event_files.items()}
         self._skips_append_events = True
         self._closing = threading.Event()
-        # A None in this queue only wakes up the reader thread.
+        # The nodes that have exited. Putting None in the queue wakes up the reader thread without reporting an exit.
         self._exited_nodes: queue.SimpleQueue[ClusterNode | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._tail_until_closed, name="node-events", daemon=True)
         self._thread.start()
@@ -75,7 +75,7 @@ class LogTailer:
             threading.Thread(target=self._watch_for_exits, args=(node,), name=f"exits-{node.name}", daemon=True).start()
 
     def include_append_events(self) -> None:
-        """Stops skipping the events that report Raft log appends. These frequent events are skipped by default."""
+        """Starts delivering the events for Raft log appends. They are skipped by default because there are so many."""
         self._skips_append_events = False
 
     def _tail_until_closed(self) -> None:
@@ -100,8 +100,8 @@ class LogTailer:
         try:
             while not self._closing.is_set():
                 has_exited = not node.is_down and node.runtime.await_exit(EXIT_WAIT_SECONDS) is not None
-                # Only unexpected exits are reported. A fault may have killed the node on purpose while `await_exit` was
-                # waiting. A fault sets `is_down` before it kills, so that flag is checked a second time.
+                # Check `is_down` again, because a fault may have killed the node on purpose during the wait above.
+                # Faults set that flag before they kill, and such an exit must not be reported as unexpected.
                 if has_exited and not node.is_down:
                     self._exited_nodes.put(node)
                 self._closing.wait(LOG_POLL_SECONDS)

@@ -15,10 +15,10 @@ from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process import tree
 
 POLL_INTERVAL_SECONDS = 0.02
-# Ports are probed at this slower interval while no node is starting.
+# How often to probe the nodes' ports while no node is starting.
 IDLE_POLL_INTERVAL_SECONDS = 0.25
-# A node whose main program has exited may still be running as a daemon, so the monitor probes its port. The node counts
-# as dead after this many failed probes.
+# The number of failed port probes after which a node whose main program has exited counts as dead. The probes are
+# needed because the store may still be running as a daemon.
 MAX_FAILED_PROBES = 50
 
 
@@ -32,7 +32,10 @@ class PortMonitor:
         node_starting: threading.Event,
         on_error: Callable[[BaseException], None],
     ) -> None:
-        """Starts a thread that runs until `closed` is set. The cluster sets `node_starting` before each node start."""
+        """Starts a thread that probes the nodes' ports until `closed` is set.
+
+        The cluster sets `node_starting` whenever it is about to start a node, which makes the thread probe more often.
+        """
         self._context = context
         self._closed = closed
         self._node_starting = node_starting
@@ -57,7 +60,7 @@ class PortMonitor:
                 self._on_error(error)
 
     def _probe_nodes(self) -> bool:
-        """Probes each node's port once. Returns True if some node's state is still unclear, as while it starts."""
+        """Probes each node's port once. Returns True if another probe is needed soon, such as for a starting node."""
         self._context.update_serving_nodes()
         nodes = self._context.nodes.values()
         is_undecided = any(not node.is_down and not node.is_serving for node in nodes)

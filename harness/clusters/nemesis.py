@@ -114,8 +114,8 @@ class Nemesis:
             # The last known leader is unavailable and no new leader is known, so an available node is targeted instead.
             leader = available_nodes[0]
             lifecycle.resolved["stands_in_for_leader"] = leader
-        # If the fault is limited to one role, its targets are nodes of that role. It may still affect the network links
-        # between those targets and nodes of any other role.
+        # A fault may be limited to one kind of node (role), so choose its targets among `members`. The affected network
+        # links are computed from all nodes, because a target also has links to other kinds of node.
         resolved_fault = msgspec.structs.replace(fault, targets=resolve_targets(fault, leader, members))
         edges = list_links_affected_by_fault(resolved_fault, leader, tuple(nodes), leaders.previous)
         target_nodes: tuple[str, ...] = ()
@@ -145,7 +145,7 @@ class Nemesis:
         self._on_progress(fault_id, phase, dict(resolved), evidence)
 
     def heal(self, fault_id: str) -> None:
-        """Requests the heal of a fault that was injected earlier."""
+        """Asks a running fault to undo its effects. Does not wait for that to finish."""
         self._lifecycles[fault_id].request_heal()
 
     def abandon_faults(self) -> None:

@@ -102,7 +102,8 @@ class SidecarNetwork(RemoteNetwork):
         partial_line = b""
         for stream, payload in read_stream_frames(stream_fd):
             if stream != STREAM_STDOUT:
-                # Docker may deliver a piece of stderr that holds only a newline. Such a piece is skipped.
+                # Remember the last line of stderr. Docker may deliver a chunk that holds only a newline, so ignore
+                # blank chunks.
                 if error_lines := payload.decode(errors="replace").strip().splitlines():
                     last_error_line = error_lines[-1]
                 continue

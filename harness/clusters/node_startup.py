@@ -1,4 +1,4 @@
-"""Starts the nodes of a real cluster in the order of their roles, and waits until they are ready."""
+"""Starts the nodes of a real cluster in dependency order, and waits until they are ready."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from splitbrain.harness.topology import RoleLayout, Topology
 from splitbrain.harness.util.threads import map_in_threads
 
 NODE_START_TIMEOUT_SECONDS = 20.0
-# A store with several roles gets this longer start timeout, because some of its nodes may have to wait until a database
-# has been initialized.
+# The start-up timeout for a store with several kinds of node (roles). It is longer than usual, because some nodes may
+# have to wait until a database has been initialized.
 ROLE_START_TIMEOUT_SECONDS = 60.0
 NODE_START_POLL_SECONDS = 0.02
 READINESS_CHECK_SECONDS = 2.0
@@ -26,7 +26,7 @@ class NodeNotServingError(ClusterError):
 
 
 class NodeStartup:
-    """Starts nodes for the first time, runs their readiness checks, and explains why a node does not serve."""
+    """Starts nodes for the first time, checks that they are ready, and explains the problem if one is not."""
 
     def __init__(
         self,
@@ -85,7 +85,7 @@ class NodeStartup:
         return all(self._nodes[name].is_serving for name in role.nodes)
 
     def is_node_ready(self, name: str) -> bool:
-        """Runs the readiness checks of a node that accepts connections, and remembers why they fail."""
+        """Returns whether a node whose port is open passes its readiness checks. If not, the reason is saved."""
         problem = None
         if not self._backend.is_node_healthy(name):
             problem = "its container's health check has not passed"
@@ -121,7 +121,7 @@ class NodeStartup:
         self._await_starting_nodes(until=lambda: all(node.is_serving for node in self._nodes.values()))
 
     def _await_starting_nodes(self, until: Callable[[], bool]) -> None:
-        """Waits for a condition that starting nodes will fulfil. Raises `NodeNotServingError` if one fails to start."""
+        """Waits until `until()` is true. Raises `NodeNotServingError` if a node exits or takes too long to start."""
         timeout_seconds = ROLE_START_TIMEOUT_SECONDS if self._topology.has_named_roles else NODE_START_TIMEOUT_SECONDS
         timeout_seconds *= self._timeout_scale
         deadline = time.monotonic() + timeout_seconds

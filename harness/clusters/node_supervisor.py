@@ -24,7 +24,7 @@ class NodeSupervisor:
         self._failed_starts_in_a_row: Counter[str] = Counter()
 
     def schedule_restart(self, node: ClusterNode, *, has_served: bool) -> None:
-        """Restarts an exited node after a delay. The delay doubles after each failed start in a row."""
+        """Restarts an exited node after a delay. The delay doubles with each consecutive failed start."""
         if has_served:
             self._failed_starts_in_a_row[node.name] = 0
         else:

@@ -1,4 +1,4 @@
-"""Runs nodes and other helpers as processes on this host.
+"""Runs nodes, and the harness's other child programs, as processes on this host.
 
 `ClusterNode` in `harness/nodes/` tracks whether a node is up, and `log_tailer.py` reads the node's output.
 """
@@ -48,7 +48,7 @@ class ProcessNodeRuntime:
         self._ledger = ledger
         self._disks = disks
         self._process: ProcessHandle | None = None
-        # A kill sends SIGKILL to all of these processes. The node counts as exited once all of them are gone.
+        # The node's processes that have been sent SIGKILL. The node counts as exited only when all of them are gone.
         self._killed_pids: set[int] = set()
 
     @property
@@ -84,8 +84,7 @@ class ProcessNodeRuntime:
                 )
         except (OSError, HostError) as error:
             raise ClusterError(f"{program.name} could not be started: {error}") from error
-        # `_killed_pids` lists the processes of the node's previous start. It is cleared, because the kernel may give
-        # those pids to other processes.
+        # Forget the pids that were killed before this restart, because the kernel may reuse them for other processes.
         self._killed_pids = set()
         self._ledger.record_process(self.pid, program.name)
 
@@ -124,7 +123,7 @@ class ProcessNodeRuntime:
 
 
 def append_newline_if_missing(path: Path) -> None:
-    """Appends a newline if a kill has torn the file's last line, so that the next event starts on its own line."""
+    """Ends the file's last line if a kill has cut it short, so that the next event starts on a new line."""
     with path.open("a+b") as file:
         if file.tell():
             file.seek(-1, os.SEEK_END)
@@ -150,7 +149,7 @@ class ChildProcess:
 
 
 class ChildProcessStarter:
-    """Implements `ProcessStarter` with children that use the host's network and die with this process."""
+    """Starts plain child processes, which use the host's network and are killed when this process exits."""
 
     def __init__(self) -> None:
         # With PR_SET_PDEATHSIG, a child is killed when its parent *thread* ends, even if the parent process lives on.

@@ -41,8 +41,9 @@ SESSION_SECONDS = 4.0
 PROBE_INTERVAL_SECONDS = 0.1
 # There is one lock for each server address, so that only one client at a time polls that server's status.
 PROBE_LOCKS: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
-# `cas` must notice if a register was deleted and recreated, so the adapter counts deletions. Each deletion of a key
-# also writes to the znode /deletions/KEY, whose version number therefore is the count.
+# The parent of the znodes that count how often each register was deleted. `cas` needs the count to notice that a
+# register was deleted and recreated. Each deletion of KEY also writes to /deletions/KEY, so that znode's version number
+# is the count.
 DELETIONS = "/deletions"
 DEFAULTS: Mapping[str, Any] = {
     "home": "",  # This is the folder of an unpacked release or Debian package. "" selects the installed ZooKeeper.
@@ -50,8 +51,9 @@ DEFAULTS: Mapping[str, Any] = {
     # `snap_count`.
     "snap_count": 100_000,
     "prealloc_kb": 65_536,  # A transaction log grows in steps of this size.
-    # The leader sends a snapshot to a follower if the missing log entries are larger, in bytes, than this fraction of
-    # the snapshot. With -1, the leader always sends a snapshot.
+    # This setting decides whether a lagging follower catches up from the log or from a snapshot. With 0.33, the leader
+    # sends a snapshot if the missing log entries take more than a third of the snapshot's size. With -1, it always
+    # sends a snapshot.
     "snapshot_size_factor": 0.33,
     "snapshot_compression": ("none", "gz"),
     # If `purge_hours` is above 0, ZooKeeper keeps only its three newest snapshots, and deletes older snapshots and
@@ -75,7 +77,10 @@ def is_apache_release(home: Path) -> bool:
 
 
 def class_path_of(home: Path) -> str:
-    """Returns the class path of an unpacked release. Raises `UsageError` if the folder holds none."""
+    """Returns the Java class path for the ZooKeeper release that is unpacked in a folder.
+
+    Raises `UsageError` if the folder does not contain a release.
+    """
     if is_apache_release(home):
         return f"{home}/lib/*"
     for folder in (home / "usr/share/java", home):
@@ -94,12 +99,10 @@ def read_status(node: Node) -> dict[str, str]:
 
 
 def await_quorum(node: Node, deadline: float) -> None:
-    """Waits until a ZooKeeper server has joined a quorum and accepts sessions.
+    """Waits until a ZooKeeper server has joined a quorum and accepts sessions. Raises `TimeoutError` after `deadline`.
 
     Only one client at a time polls the server's status. If all clients kept trying to open sessions, they would slow
-    down the server's start.
-
-    Raises `TimeoutError` if that takes too long.
+    down the server's startup.
     """
     lock = PROBE_LOCKS[node.address]
     if lock.acquire(timeout=node.seconds):
@@ -115,14 +118,17 @@ def await_quorum(node: Node, deadline: float) -> None:
 
 
 def commit(transaction: TransactionRequest) -> None:
-    """Commits a transaction, and raises its error if it fails. kazoo only returns such errors among the results."""
+    """Commits a transaction, and raises an exception if it fails.
+
+    kazoo's own `commit` does not raise in that case. It puts the exception in the list of results.
+    """
     for result in transaction.commit():
         if isinstance(result, Exception) and not isinstance(result, RolledBackError):
             raise result
 
 
 def count_deletions(client: KazooClient, key: str) -> int:
-    """Returns how often a register has been deleted. Creates its counter if there is none."""
+    """Returns how many times a register has been deleted. Creates the znode that holds this count if it is missing."""
     path = f"{DELETIONS}/{key}"
     while (state := client.exists(path)) is None:
         client.ensure_path(path)
@@ -157,7 +163,8 @@ class ZooKeeper(System):
     port = 2181
     packages = ("libzookeeper-java", "libslf4j-java", "default-jre-headless")
     consistency_model = SEQUENTIAL
-    time_scale = 1.5  # Servers notice a silent peer after two seconds.
+    # Lengthen the harness's waits, because ZooKeeper takes two seconds to notice an unresponsive peer.
+    time_scale = 1.5
     tries_other_nodes = False
     settings = DEFAULTS
     varied: Mapping[str, Sequence[Any]] = {
@@ -266,7 +273,7 @@ class ZooKeeper(System):
         return True
 
     def append(self, client: KazooClient, key: str, element: str) -> None:
-        """Creates a child znode, to whose name the server appends a sequence number."""
+        """Appends to a list by creating a sequential child znode. The sequence numbers give the list's order."""
         client.create(f"/{key}/{element}-", sequence=True, makepath=True)
 
     def elements(self, client: KazooClient, key: str) -> list[str]:
@@ -277,7 +284,7 @@ class ZooKeeper(System):
         return [element for element, _ in sorted(children, key=lambda child: int(child[1]))]
 
     def local_state(self, node: Node) -> dict[str, Any]:
-        """Reads all keys at one server, which serves reads from its own copy."""
+        """Returns all keys and values in one server's local copy of the data."""
         client = self.connect(node, [node])
         try:
             state: dict[str, Any] = {}

@@ -1,6 +1,7 @@
-"""Compares the disks of built-in nodes after a run: the logs must match, and a majority must have all commits.
+"""Compares the Raft logs on the disks of the built-in store's nodes after a run.
 
-The event logs show only what the nodes claim, whereas the disks show what they really stored. This check only reads.
+The logs must match, and every committed entry must be on a majority of the disks. The nodes' event logs show only what
+the nodes claim, whereas the disks show what they really stored. This check does not modify the disks.
 """
 
 from __future__ import annotations

@@ -83,7 +83,10 @@ OperationsByObject = dict[tuple[str, str], list[PairedOperation]]
 
 
 def evaluate_consensus_properties(log: RunLog, raft: RaftCheck, *, requires_majority: bool) -> list[ConsensusProperty]:
-    """Evaluates all properties for one run. `requires_majority` says that each update of this store needs a quorum."""
+    """Checks the consensus properties, such as agreement and validity, for one run.
+
+    `requires_majority` is true if the store must replicate each update to a majority before acknowledging it.
+    """
     operations = list(_pair_operations(log.history))
     objects: OperationsByObject = {}
     for operation in operations:
@@ -111,7 +114,10 @@ def find_write_acked_by_minority(log: RunLog) -> str | None:
 
 
 def _pair_operations(history: Iterable[Mapping[str, Any]]) -> Iterator[PairedOperation]:
-    """Yields all operations. One that never completed has the type `info`, because it may have taken effect."""
+    """Pairs the invocations in a history with their completions, and yields the resulting operations.
+
+    An operation that never completed gets the type `info`, because it may have taken effect.
+    """
     open_invocations: dict[int, Mapping[str, Any]] = {}
     for event in history:
         if event["type"] == "invoke":
@@ -171,7 +177,7 @@ def _describe_first_violation(raft: RaftCheck, rules: Collection[str]) -> str | 
 
 
 def _list_elements(result: Any) -> list[Any]:
-    """Returns the elements of a list read. A faulty store may return any value, which then counts as an empty list."""
+    """Returns the result of a read if it is a list, or [] if a faulty store has returned something else."""
     return result if isinstance(result, list) else []
 
 
@@ -186,7 +192,9 @@ def _evaluate_agreement(objects: OperationsByObject, raft: RaftCheck) -> Consens
     for (_, key), operations in objects.items():
         updates = [operation for operation in operations if operation.is_update]
         if any(update.type == "info" for update in updates):
-            continue  # An update with an unknown outcome may take effect between two of the final reads.
+            # Skip this key. An update with an unknown outcome could take effect between two reads, so even correct
+            # nodes might disagree.
+            continue
         last_update_ns = max((update.end_ns for update in updates), default=0)
         results_by_node = {
             read.node: read.result for read in operations if read.is_successful_read and read.start_ns > last_update_ns
@@ -236,7 +244,10 @@ def _evaluate_validity(objects: OperationsByObject) -> ConsensusProperty:
 
 
 def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) -> ConsensusProperty:
-    """Checks that every node responds after the last fault. A redirect of a final read counts as a response."""
+    """Checks that every node responds after the last fault has healed.
+
+    For the reads at the end of the run, a redirect to another node counts as a response.
+    """
     name, description = "termination", "once the faults are over, every node responds"
     # A simulated run stops as soon as an invariant is violated. So it is unknown whether the nodes would have responded
     # after the last fault.
@@ -276,7 +287,7 @@ def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) ->
 def _evaluate_minority_writes(
     log: RunLog, operations: Sequence[PairedOperation], *, requires_majority: bool
 ) -> ConsensusProperty:
-    """Checks that no node acknowledges an update that ran entirely while the node was cut off from the majority."""
+    """Checks that no node both received and acknowledged an update while it was cut off from the majority."""
     description = "a node without a majority refuses updates rather than diverge"
     updates = [update for update in operations if update.is_update and not WORKLOADS[update.workload].eventual]
     rejected_count = 0
@@ -457,8 +468,8 @@ def _evaluate_bounded_recovery(log: RunLog) -> ConsensusProperty:
     if not recovery_seconds:
         return ConsensusProperty(name, description, holds=None, evidence="no node was down")
     evidence = f"after {format_count(len(recovery_seconds), 'outage')}"
-    # Leave out the recovery time if it is always 0. That is so in a simulated run, where a node counts as recovered as
-    # soon as its fault heals.
+    # Mention the recovery time only if it is above 0. In a simulated run it is always 0, because a node counts as
+    # recovered as soon as its fault heals.
     if max(recovery_seconds):
         evidence += f", within {max(recovery_seconds):.1f} s"
     return ConsensusProperty(name, description, holds=True, evidence=evidence)

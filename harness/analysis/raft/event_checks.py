@@ -1,4 +1,7 @@
-"""Checks each kind of protocol event against the cluster's reconstructed state, and then updates that state."""
+"""Checks each event that a Raft node has logged, such as a vote or a commit, against Raft's rules.
+
+The checks use a model of the cluster's state that is built from the earlier events. Each event then updates that model.
+"""
 
 from __future__ import annotations
 

@@ -116,8 +116,8 @@ class ReportedCommits:
                     is_buffering = event.kind == "events-late"
             if is_buffering or has_lost_events:
                 self.nodes_with_gaps.append(node)
-        # Old builds of the node do not log in which term they committed. Their commits cannot be assigned to a term, so
-        # they are left out of the lookup by term.
+        # Ignore commits with an unknown term. They come from old builds of the node, which do not log the term of a
+        # commit.
         highest_commit_by_term.pop(UNKNOWN, None)
         self._terms = sorted(highest_commit_by_term)
         self._highest_commits = list(accumulate((highest_commit_by_term[term] for term in self._terms), max))
@@ -128,7 +128,7 @@ class ReportedCommits:
             self.first_conflict = event.index, f"{first_node} ({digest}) and {node} ({event.digest})"
 
     def highest_commit_until_term(self, term: int) -> int:
-        """Returns the highest index that was certainly committed in this term or an earlier one."""
+        """Returns the highest log index that is known to have been committed in `term` or earlier."""
         position = bisect_right(self._terms, term)
         return self._highest_commits[position - 1] if position else 0
 

@@ -13,10 +13,10 @@ from splitbrain.harness.outcome import Check, Outcome
 VoterGroups = tuple[tuple[str, ...], ...]
 """A quorum needs a majority of each voter group. A joint configuration has two groups, and any other has one."""
 
-# To limit memory use, the checker remembers only this many of the latest indexes of each node's log, with their hashes.
-# That is enough, because truncations and elections concern only the end of a log.
+# The number of recent (index, hash) pairs that the checker keeps for each node's Raft log. Older pairs are dropped to
+# save memory. They are not needed, because truncations and elections involve only the end of a log.
 RETAINED_LOG_POSITIONS = 1_000
-# To limit memory use, the checker discards the digests of old log entries each time it has stored this many new ones.
+# How many new log hashes the checker stores before it discards old ones to save memory.
 DIGESTS_BETWEEN_PRUNINGS = 200_000
 
 
@@ -35,7 +35,7 @@ class RaftEventMarker(msgspec.Struct, frozen=True):
 
 
 class LogPrefix(msgspec.Struct, frozen=True):
-    """Identifies the first entries of a log, up to an index, by a hash of all of them."""
+    """A prefix of a Raft log, identified by its last index and a hash of all its entries."""
 
     index: int
     digest: str
@@ -81,7 +81,7 @@ def remember_recent_log_prefix_hash(prefixes: list[LogPrefix], prefix: LogPrefix
 
 
 class ReplayedCluster:
-    """Holds what the events of all nodes have shown so far. It keeps the first finding for each violated rule."""
+    """The state of a Raft cluster, reconstructed from its nodes' events, and the first violation of each rule."""
 
     def __init__(self, node_ids: list[str], commits: ReportedCommits) -> None:
         self.nodes = {node_id: ReplayedNode(node_id) for node_id in node_ids}
@@ -105,7 +105,7 @@ class ReplayedCluster:
             self.violation_events.append(RaftEventMarker(*self.current_event, f"{rule}: {message}", rule))
 
     def record_term(self, node: ReplayedNode, term: int) -> None:
-        """Records the term that a node reports, and checks that it has not fallen."""
+        """Records the term that a node reports, and checks that the term has not decreased."""
         if term < node.term and term != UNKNOWN:
             self.report_violation("monotonic", f"{node.id} falls from term {node.term} to {term}")
         elif term > node.term:
@@ -133,7 +133,7 @@ class ReplayedCluster:
         )
 
     def check_log_matching(self, node: ReplayedNode, prefix: LogPrefix) -> None:
-        """Checks that all logs that end with the same index and term as `prefix` have the same digest."""
+        """Checks Raft's log matching property: logs that end in the same index and term must have the same hash."""
         if not prefix.index or prefix.term == UNKNOWN or not prefix.digest:
             return
         digest, first_node = self._digests_by_position.setdefault((prefix.index, prefix.term), (prefix.digest, node.id))

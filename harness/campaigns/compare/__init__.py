@@ -1,1 +1,1 @@
-"""Compares two builds in pairs of runs."""
+"""Compares two builds of a store by running both with the same seeds."""

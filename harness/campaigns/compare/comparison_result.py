@@ -22,28 +22,33 @@ from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value
 
 METRIC_KEYS = [metric.key for metric in METRICS]
-# A comparison keeps adding runs until its measurement of this metric, the median latency, is precise enough.
+# The main metric of a comparison: the median latency. Runs are added until it has been measured precisely enough.
 PRIMARY_METRIC = "p50"
-MIN_PAIRS = 8  # With fewer pairs of runs than this, the measurements may agree by chance.
-# Timings on real clusters vary by about 2.5 % between runs. If a few runs agree more closely than that, it is only
-# luck. So the statistics assume at least this relative standard deviation.
+# The minimum number of runs per build. With fewer runs, the measurements could look consistent by chance.
+MIN_PAIRS = 8
+# The smallest relative standard deviation that the statistics assume for timings on real clusters. Such timings vary by
+# about 2.5 % between runs, so if a few runs agree more closely than that, it is only luck.
 MIN_REAL_CLUSTER_SPREAD = 0.025
-# One build may fail more runs than the other by chance alone. So a difference in the number of failed runs counts only
-# if Fisher's exact test gives a p-value below this level. This applies to runs with a violation, and to runs in which
-# the store hardly responded.
+# The p-value below which one build counts as failing more often than the other, rather than being unlucky. Fisher's
+# exact test is applied to two counts: the runs with a violation, and the runs in which the store hardly responded.
 SIGNIFICANCE_LEVEL = 0.01
-# A run counts as unavailable if less than this fraction of its operations got a response.
-# The timings of such a run are meaningless, and are ignored.
+# The minimum fraction of a run's operations that must get a response. Below this fraction, the store counts as
+# unavailable in that run, and the run's timings are ignored because they are meaningless.
 MIN_AVAILABILITY = 0.1
 MAX_BUILD_NAME_LENGTH = 40
-# The plot of the ratios between two builds has an axis from 1/x to x. These constants are the bounds for x.
+# The limits for the axis of the plot that shows the ratios between two builds. A factor of 10 means that the axis runs
+# from 1/10 to 10.
 MIN_PLOT_FACTOR = 1.25
 MAX_PLOT_FACTOR = 10.0
 MAX_PRINTED_DETECTABLE_RATIO = 10.0
 
 
 class ComparisonRow(msgspec.Struct, frozen=True):
-    """One row of the comparison table. `ratio` is B divided by A, or None for rows that count runs."""
+    """One row of the table that compares two builds.
+
+    `ratio` is the tested build's value (B) divided by the baseline's (A). It is None if the row shows a number of runs
+    rather than a metric.
+    """
 
     name: str
     unit: str
@@ -98,10 +103,9 @@ class PairedRuns(msgspec.Struct, frozen=True):
 
     a: str
     b: str
-    runs: Sequence[tuple[str, RunMetrics]]  # Each run is tagged with its side, "a" or "b".
-    # An optional function that lists the failures of a run, except those that the user has marked as known. If the
-    # function lists any failure for the tested build, the comparison fails. Whether the baseline build has the same
-    # failure does not matter.
+    runs: Sequence[tuple[str, RunMetrics]]  # Pairs of ("a" or "b", run). The letter says which build was run.
+    # An optional function that returns a run's new failures, meaning those that the user has not marked as known. Any
+    # new failure of the tested build fails the comparison, even if the baseline build has it too.
     find_new_signatures: NewSignatureFinder | None = None
 
     def select_runs_of_side(self, side: str) -> list[RunMetrics]:
@@ -119,7 +123,7 @@ class PairedRuns(msgspec.Struct, frozen=True):
 
     @property
     def complete_pairs(self) -> list[tuple[RunMetrics, RunMetrics]]:
-        """Returns the runs of A and B with the same seed. After an interrupt, the last run may have no partner."""
+        """Pairs up the two builds' runs by seed. Skips a run that has no counterpart, as can happen after Ctrl-C."""
         b_by_seed = {run.record.seed: run for run in self.select_runs_of_side("b")}
         return [(a, b_by_seed[a.record.seed]) for a in self.select_runs_of_side("a") if a.record.seed in b_by_seed]
 
@@ -151,11 +155,11 @@ def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]
     is_real_cluster = any(run.record.cluster != "sim" for _, run in pairs.runs)
     ratios = {}
     for key in METRIC_KEYS:
-        # The chance that any of the confidence intervals is wrong must stay below `ALPHA`, so the metrics share that
-        # error budget. Median latency matters most and gets 1/3 of the budget. The other metrics together get 1/2.
+        # Split the allowed error probability, `ALPHA`, among the metrics, so that the chance of any wrong confidence
+        # interval stays below `ALPHA`. Median latency matters most and gets 1/3. The other metrics share 1/2.
         #
-        # The last 1/6 is left unused, which widens the intervals a little. This makes up for stopping as soon as the
-        # results look precise: the runs may have agreed by luck, which makes the intervals too narrow.
+        # The remaining 1/6 is a safety margin. A comparison stops as soon as its results look precise, so it tends to
+        # stop when the runs happen to agree. Without the margin, the intervals would be too narrow.
         alpha = ALPHA / 3 if key == PRIMARY_METRIC else ALPHA / 2 / (len(METRIC_KEYS) - 1)
         is_timing = key not in {"availability", "written"}
         min_spread = MIN_REAL_CLUSTER_SPREAD if is_real_cluster and is_timing else 0.0
@@ -166,11 +170,11 @@ def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]
 
 
 def is_comparison_decided(pairs: PairedRuns, limits: Mapping[str, float], target_difference: float) -> bool:
-    """Returns whether a comparison of two builds has enough runs to stop.
+    """Returns whether a comparison of two builds has done enough runs and can stop.
 
-    The runs must be able to detect a latency difference as small as `target_difference`. They do not have to find one.
-
-    The user may also have set limits, such as "at most 20 % slower". The runs must then show whether each limit is met.
+    The measurements must be precise enough that a latency difference of `target_difference` would be detected, if there
+    were one. If the user has set limits, such as "at most 20 % slower", it must also be clear whether each limit is
+    met.
     """
     if len(pairs.complete_pairs) < MIN_PAIRS:
         return False
@@ -197,8 +201,8 @@ def check_performance_limits(
         if not any(value > 0 for value in values_a | values_b):
             continue
         if {0} in (values_a, values_b):
-            # A limit such as "at most 20 % worse" cannot be applied, because one build measured zero in every run. So
-            # the tested build (B) exceeds the limit if it is the worse of the two builds, by any amount.
+            # This metric was zero in every run of one build, so the difference cannot be expressed as a percentage.
+            # Treat the limit as exceeded if the tested build (B) is worse than the baseline by any amount.
             is_b_better = (values_a == {0}) == metric.more_is_better
             statuses[metric.name] = LimitStatus.KEPT if is_b_better else LimitStatus.EXCEEDED
         else:

@@ -15,13 +15,15 @@ from scipy import special
 
 from splitbrain.harness.util.stats import Estimate
 
-ALPHA = 0.05  # A confidence interval may miss the true value with this probability.
+ALPHA = 0.05  # The accepted probability that a confidence interval does not contain the true value.
 POWER = 0.8  # The statistical power: the probability that a comparison detects a real difference.
-MAX_LOG_FACTOR = 100.0  # Logarithms are clamped to this size, so that the resulting factors stay finite and printable.
+# The largest allowed magnitude of a logarithm. Larger values are clamped, so that their exponentials stay finite and
+# printable.
+MAX_LOG_FACTOR = 100.0
 
 
 class Ratio(Estimate, frozen=True):
-    """The value of build B divided by the value of build A, with a confidence interval."""
+    """The ratio of a metric between the tested build (B) and the baseline (A), with a confidence interval."""
 
     pairs: int = 0  # The estimate is based on this many pairs of runs.
     # The smallest difference between the builds that the runs can detect. For example, 1.1 means that a real difference

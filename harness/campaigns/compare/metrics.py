@@ -17,7 +17,8 @@ from splitbrain.workloads.alternate_load_between_builds import LATENCY_PHASE_FRA
 from splitbrain.workloads.generator import READS
 
 KIBIBYTE = 1024
-# Operations during the warm-up are ignored, because caches are cold and connections are still being opened.
+# The length of the warm-up at the start of a run. Its operations are not measured, because caches are still cold and
+# connections are still being opened.
 WARM_UP_NS = SECOND / 2
 
 
@@ -62,7 +63,7 @@ def compute_run_performance_metrics(record: RunResult, plan: Plan) -> RunMetrics
         outages = pd.read_csv(tables / "unavailability.csv")
     except FileNotFoundError:
         return RunMetrics(record, metrics)
-    # A compare-and-set that fails because of a different value still counts as a response from the store.
+    # A compare-and-set that was rejected because the value did not match still counts as a response.
     is_cas_mismatch = (operations["type"] == "fail") & operations["error"].isin(["cas-mismatch", "cas-refused"])
     has_response = (operations["type"] == "ok") | is_cas_mismatch
     is_during_faults = operations["start"] >= (plan.baseline_ns if plan.side and plan.faults else 0)
@@ -121,7 +122,7 @@ def _busy_time_ns(operations: pd.DataFrame) -> float:
 def _resource_use_per_operation(
     folder: Path, operation_starts_ns: pd.Series[int], start_ns: float, end_ns: float
 ) -> tuple[float, float]:
-    """Returns the CPU milliseconds and the KiB written by all nodes, per operation that started in the given period."""
+    """Returns the nodes' combined CPU time (ms) and data written (KiB) per operation, during the given period."""
     events = [event for event in read_json_lines(folder / "cluster.jsonl") if event["kind"] == "resources"]
     samples = pd.DataFrame(events, columns=["t", "node", "cpu_seconds", "written_bytes"])
     by_node = samples[samples["t"].between(start_ns, end_ns)].groupby("node")

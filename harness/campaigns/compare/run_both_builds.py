@@ -57,7 +57,9 @@ from splitbrain.harness.util.progress import ProgressReporter
 PERCENT_PATTERN = re.compile(r"(\d+(?:\.\d+)?)\s*%?")
 DEFAULT_SEEDS = range(1, 13)
 DEFAULT_TARGET_DIFFERENCE = 0.05
-FAULT_PHASE_SECONDS = 6.0  # Faults last this long, which is enough for a store that elects a leader within one second.
+# The length of the part of each run in which faults are injected. It is sized for a store that elects a leader within
+# one second.
+FAULT_PHASE_SECONDS = 6.0
 MIN_OPERATIONS_PER_TURN = 4
 
 
@@ -70,14 +72,17 @@ class ComparisonSpec(msgspec.Struct, frozen=True):
     a: str
     b: str
     seeds: Sequence[int] = DEFAULT_SEEDS  # Each seed is used for at most one pair of runs.
-    limits: Mapping[str, float] = {}  # A limit of 0.2 means that this metric of B may be 20 % worse than that of A.
+    # How much worse than the baseline each metric of the tested build may be. For example, 0.2 means 20 %.
+    limits: Mapping[str, float] = {}
     target_difference: float = DEFAULT_TARGET_DIFFERENCE
     # Whether to stop before the last seed, once there are enough runs for a clear result.
     stop_early: bool = True
 
 
 def parse_performance_limits(text: str) -> dict[str, float]:
-    """Parses `20%` or `p99=20%,failover=50%` into the fraction by which each metric may be worse.
+    """Parses the user's limits on how much worse than the baseline a build's metrics may be.
+
+    For example, `p99=20%,failover=50%` gives {"p99": 0.2, "failover": 0.5}. A bare `20%` applies to every metric.
 
     Raises:
         UsageError: The text is malformed, or names an unknown metric.
@@ -174,11 +179,11 @@ def should_alternate_load_between_builds(plan: Plan) -> bool:
 
 
 def choose_load_time_slice_ms(pairs: PairedRuns) -> int:
-    """Returns the length of a turn in milliseconds, for two builds that take turns to receive load.
+    """Returns how many milliseconds one build receives load before it is the other build's turn.
 
     Short turns spread the machine's noise evenly over both builds. But an operation that outlasts its turn disturbs the
-    other build. So the result is the smallest value in `COMPARISON_TURNS_MS` that has room for several operations of
-    median latency. If no value is large enough, the largest is used.
+    other build. So the result is the shortest turn in `COMPARISON_TURNS_MS` that is at least a few times the median
+    latency. If none is long enough, the longest is used.
     """
     latency_ms = pd.Series([run.metrics["p50"] for _, run in pairs.runs], dtype=float).median()
     for turn_ms in COMPARISON_TURNS_MS:

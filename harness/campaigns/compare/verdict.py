@@ -153,7 +153,7 @@ def _describe_which_build_is_better(
 
 
 def _has_significantly_more_bad_runs(build: BuildRuns, other: BuildRuns) -> bool:
-    """Returns whether `build` has significantly more violations, or more unavailable runs, than the `other` build."""
+    """Returns whether `build` had violations, or was unavailable, in significantly more runs than the `other` build."""
     run_counts = other.run_count, build.run_count
     p_violations = fisher_exact_p_value((other.violation_count, build.violation_count), run_counts)
     p_unavailable = fisher_exact_p_value((other.unavailable_count, build.unavailable_count), run_counts)
@@ -205,8 +205,8 @@ def _describe_limit_statuses(statuses: Mapping[str, LimitStatus], limits: Mappin
     if undecided := [name for name, status in statuses.items() if status == LimitStatus.UNDECIDED]:
         yield f"more seeds are needed to decide the limit of {join_with_and(undecided)}"
     unmeasured = [metric.key for metric in METRICS if metric.key in limits and metric.name not in statuses]
-    # Warn if the user has set a performance limit on a metric that no run has measured. If the user has set a limit on
-    # every metric at once, warn only if no metric at all was measured.
+    # Warn about limits that could not be checked because no run measured their metric. For a blanket limit on all
+    # metrics, such as `--limit 20%`, warn only if nothing was measured at all.
     if unmeasured and (not statuses or len(limits) < len(METRICS)):
         yield f"no run has a figure for the limit of {join_with_and(unmeasured)}"
 
@@ -226,7 +226,8 @@ def _describe_detectable_difference(pairs: PairedRuns, ratio: Ratio, target_diff
     is_in_campaign = pairs.find_new_signatures is not None
     # The advice to run more seeds is omitted in a campaign, which has no --seeds option.
     if ratio.min_detectable > 1 + target_difference and not is_in_campaign:
-        # Estimates how many pairs of runs are needed. Detecting a difference half as large takes four times as many.
+        # Estimate how many runs would reach the target precision. Halving the detectable difference takes four times as
+        # many runs.
         needed_pairs = math.ceil(ratio.pairs * (math.log(ratio.min_detectable) / math.log1p(target_difference)) ** 2)
         seconds_per_pair = fmean(max(a.record.wall_seconds, b.record.wall_seconds) for a, b in pairs.complete_pairs)
         minutes = format_count(math.ceil(needed_pairs * seconds_per_pair / 60), "minute")

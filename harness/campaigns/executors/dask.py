@@ -40,7 +40,8 @@ from splitbrain.harness.search.allowed_faults import should_track_faults_across_
 from splitbrain.harness.util.program_name import PROGRAM
 
 DASK_REQUIREMENTS = ("distributed==2026.11.0",)  # All machines must use the same version of Dask.
-JOBS_PER_THREAD = 2  # Each worker thread has a second job queued, so that it never waits for the next one.
+# The number of jobs to submit per worker thread: one to run and one in the queue, so that the thread is never idle.
+JOBS_PER_THREAD = 2
 SHIPPED_FOLDERS = ("harness", "checker", "workloads", "raftnode", "docker", "requirements")
 FUTURE_POLL_INTERVAL_SECONDS = 0.02
 
@@ -51,7 +52,7 @@ def install_and_import(module: str, log_message: LogMessage, requirements: Seque
     Raises `UsageError` if the installation fails.
     """
     folder = install_libraries(list(requirements), "this", log_message)
-    # The folder is appended to the end of the import path, so that Splitbrain's pinned packages take priority.
+    # Put the newly installed packages last on the import path, so that they cannot shadow Splitbrain's pinned packages.
     if folder not in sys.path:
         sys.path.append(folder)
     return importlib.import_module(module)
@@ -130,7 +131,7 @@ class DaskPool(WorkerPool):
         return [result for result in results if result is not None]
 
     def _download_job_result(self, future: Any, job: Job) -> JobResult | None:
-        """Returns the result of a finished future and unpacks its run folder. Returns None for an interrupted job."""
+        """Fetches a finished job's result from Dask, and unpacks its files. Returns None if the job was interrupted."""
         if future.cancelled():
             if self._interrupted:
                 return None
@@ -153,7 +154,7 @@ class DaskPool(WorkerPool):
         return result
 
     def _add_run_to_search_memory(self, plan: Plan, run_folder: Path) -> None:
-        """Adds the faults that a remote run has tried to the local record, so that later runs prefer other faults.
+        """Records on this machine which faults a remote run has tried, so that later runs prefer other faults.
 
         If this fails, a message is printed, and the run's result is not affected.
         """
@@ -195,7 +196,7 @@ def _unpack_run_folder(folder_zip: bytes, campaign_folder: Path) -> Path:
 
 
 def zip_source_tree() -> bytes:
-    """Returns the source tree as a zip file of the package `splitbrain`. The same tree always gives the same bytes."""
+    """Zips Splitbrain's source code for sending to workers. The same code always produces the same bytes."""
     names_by_path = {path: path.name for path in sorted((PROJECT_ROOT / "packaging" / "splitbrain").glob("*.py"))}
     for folder in SHIPPED_FOLDERS:
         for path in sorted((PROJECT_ROOT / folder).rglob("*")):

@@ -18,9 +18,10 @@ from splitbrain.harness.search import tried_fault_counts_file
 
 
 def main() -> None:
-    """Runs jobs until standard input is closed, or the worker dies. The only argument is the worker's process id."""
+    """Runs jobs until stdin is closed or the parent Dask worker dies. `sys.argv[1]` is that worker's process id."""
     die_with_parent(int(sys.argv[1]))
-    # Only results may reach the worker's pipe, so everything else that is printed to stdout is redirected to stderr.
+    # The Dask worker reads job results from this process's stdout. Keep a private copy of that pipe and redirect stdout
+    # to stderr, so that stray output cannot corrupt the results.
     result_pipe = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     while (folder := sys.stdin.buffer.readline()) and (job_json := sys.stdin.buffer.readline()):

@@ -19,7 +19,7 @@ from typing import Any
 
 
 def run_job_on_worker(source_zip: bytes, digest: str, job_json: bytes, timeout_seconds: float) -> tuple[bytes, bytes]:
-    """Returns the job's result as JSON, and the run's folder as a zip file.
+    """Runs a job in a subprocess of this Dask worker, and returns (result as JSON, zipped results folder).
 
     If the subprocess exits or times out without a result, an error message takes the place of the JSON.
     """
@@ -60,7 +60,7 @@ def _unpack_source_tree(source_zip: bytes, digest: str) -> Path:
         folder.parent.mkdir(mode=0o700, exist_ok=True)
         temporary_folder = tempfile.mkdtemp(dir=folder.parent)
         zipfile.ZipFile(io.BytesIO(source_zip)).extractall(temporary_folder)
-        # The rename fails if another thread has unpacked the same tree in the meantime.
+        # The rename fails if another thread has already unpacked the same source code, which is harmless.
         with contextlib.suppress(OSError):
             Path(temporary_folder).rename(folder)
     return folder

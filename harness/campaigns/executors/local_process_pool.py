@@ -59,7 +59,7 @@ class WorkerPool(Protocol):
         """Starts the job without waiting for its result."""
 
     def poll_results(self) -> list[JobResult]:
-        """Returns the results since the last call, and waits briefly if there are none.
+        """Returns the results of the jobs that have finished since the last call. Waits briefly if there are none.
 
         Raises `ResultsWriteError` if a run could not write its results.
         """
@@ -91,9 +91,9 @@ class _JobProcess(msgspec.Struct):
 
 
 class LocalProcessPool(WorkerPool):
-    """Runs each job in a forked process. As many jobs run in parallel as the machine has CPU capacity for.
+    """Runs each job in a forked process.
 
-    If `max_jobs` is set, it decides the number of parallel jobs instead.
+    By default, the machine's CPU capacity limits how many jobs run in parallel. `max_jobs` overrides that limit.
     """
 
     def __init__(
@@ -250,7 +250,7 @@ def _run_job_in_child(job: Job, job_runner: JobRunner, result_pipe: connection.C
 
 
 def read_machine_cpu_seconds() -> float:
-    """Returns the busy time of all cores together. In a container, /proc/stat may report the time of the host."""
+    """Returns the CPU time used so far, summed over all cores. In a container, this may be the whole host's time."""
     try:
         totals = PROC_STAT.read_text(encoding="ascii").splitlines()[0]
         user, nice, system, _idle, _iowait, *interrupt_ticks = map(int, totals.split()[1:8])

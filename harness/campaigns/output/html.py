@@ -1,4 +1,4 @@
-"""Renders the HTML page of a campaign, with its new, known and disappeared failures, and how much it has tested."""
+"""Renders a campaign's HTML report: new failures, known failures, failures that no longer occur, and coverage."""
 
 from __future__ import annotations
 

@@ -28,10 +28,10 @@ INVALID_XML_CHARACTERS = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0
 
 
 def render_junit(report: CampaignReport) -> str:
-    """Returns the campaign as one test suite.
+    """Renders the campaign as a JUnit XML test suite.
 
-    A new violation is a failure, a run without a verdict is an error, and a known violation is skipped. Every test case
-    has a unique name, because GitLab ignores the second of two test cases with the same name.
+    A new violation becomes a JUnit `failure`, a run without a verdict becomes an `error`, and a known violation is
+    marked as `skipped`. Every test case gets a unique name, because GitLab ignores duplicates.
     """
     suite = ET.Element("testsuite")
     suite.extend(_generate_test_cases(report))
@@ -89,8 +89,8 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
     outcome = tally.decide_outcome(cell, known_signatures)
     new_counts = [(name, count) for name, count in tally.violations.most_common() if name not in known_signatures]
     known_counts = [(name, count) for name, count in tally.violations.most_common() if name in known_signatures]
-    # The first line is used as the test case's short message. So new violations and errors, which make the test case
-    # fail, are listed before known failures, which do not.
+    # List new violations and errors before known failures. The first line becomes the test case's short message, so it
+    # should say why the test case failed.
     counts = [*new_counts, *tally.no_result_reasons.most_common(), *known_counts]
     lines = [f"{format_count(count, 'run')}: {description}" for description, count in counts]
     for bucket in report.results.buckets.values():
@@ -103,7 +103,7 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
 
 
 def _make_test_case(report: CampaignReport, cell: Cell, variant: str, seconds: float) -> ET.Element:
-    """Returns a passing test case. `variant`, such as "seed 3", distinguishes the test cases of one configuration."""
+    """Creates a JUnit test case, initially passing. `variant`, such as "seed 3", makes its name unique."""
     plan = cell.plan
     name = f"{'+'.join(plan.workloads)} {'+'.join(plan.faults) or 'none'} {variant}{describe_non_default_fields(plan)}"
     if cell.regression:

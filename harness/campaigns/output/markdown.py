@@ -86,7 +86,7 @@ def _describe_group_counts(groups: Sequence[GroupSummary]) -> str:
 
 
 def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
-    """Returns lines that say what the campaign tested and what it missed, so that users can judge a pass."""
+    """Returns report lines on what the campaign did and did not test, so that users know how much a pass proves."""
     results = report.results
     lines = []
     if not report.ended:
@@ -148,7 +148,7 @@ def format_github_annotations(report: CampaignReport, groups: Sequence[GroupSumm
 
 
 def _escape_github_message(text: str) -> str:
-    """Escapes the message of a workflow command, which may contain untrusted output from a node."""
+    """Escapes a message for a GitHub Actions workflow command. The message may contain untrusted node output."""
     return escape_for_terminal(text).replace("%", "%25").replace("\n", "%0A")
 
 
