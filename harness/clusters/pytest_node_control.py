@@ -23,14 +23,14 @@ from splitbrain.harness.util.text import escape_for_terminal
 
 POLL_INTERVAL_SECONDS = 0.01
 CRASH_POINT_TIMEOUT_SECONDS = 20.0
-# A test can pause a node at these kinds of file system calls. "open" is not among them, because a call of open() is
-# reported by its effect, as "create" or "truncate".
-# Plain writes are not intercepted, because that would slow down every request.
+# The kinds of file system calls at which a test can pause a node. There is no kind "open", because open() is reported
+# by its effect, as "create" or "truncate". Plain writes are not intercepted, because that would slow down every
+# request.
 CALL_KINDS = {signature.kind for signature in SYSCALL_SIGNATURES.values()} - {"open", WRITE_CALL}
-# This breakpoint records a node's file system calls, but never pauses the node. It matches only a call with an empty
-# name, and no such call exists.
+# A breakpoint that is never hit: it waits for a file system call with an empty name, and no such call exists. Setting
+# it turns on the recording of a node's calls without ever pausing the node.
 RECORD_ONLY_TRAP = TrapSpec(TrapMode.BEFORE, only="")
-# A node is allowed to exit after a test has injected an I/O error. This text is recorded as the reason.
+# The reason that is recorded when a node is allowed to exit because a test has injected an I/O error into it.
 FAILED_CALL_EXCUSE = "a call that the test has failed"
 
 
@@ -42,7 +42,10 @@ class ObservedNode:
     """
 
     def __init__(self, cluster: RealCluster, name: str, raise_if_cluster_failed: Callable[[], None]) -> None:
-        """Wraps the node `name`. The given callback raises `ClusterError` if any node has exited unexpectedly."""
+        """Stores the cluster's node with this name.
+
+        `raise_if_cluster_failed` is a callback that raises `ClusterError` if any node has exited unexpectedly.
+        """
         self.name = name
         self.process = cluster.nodes[name]
         self.time_scale = max(1.0, cluster.adapter.capabilities.time_scale)
@@ -51,7 +54,7 @@ class ObservedNode:
         # `_trap` names the file system call at which the node will be paused. Resuming or killing the node clears it.
         self._trap: TrapSpec | None = None
         self._is_in_hold_block = False
-        # The keys of this dict serve as a set that keeps the order of insertion.
+        # The distinct file system calls that the node has made so far. The dict is used as an ordered set.
         self._seen_points: dict[str, None] = {}
 
     @property
@@ -124,7 +127,7 @@ class ObservedNode:
         disks.prepare_power_cut(self.name)
 
     def wait_until(self, condition: Callable[[], bool], seconds: float) -> bool:
-        """Polls until the condition holds, and returns whether it does."""
+        """Polls the condition. Returns True as soon as it holds, or False after the timeout."""
         __tracebackhide__ = True  # pytest omits this frame, so that a failure points to the user's test.
         deadline = time.monotonic() + seconds
         while True:
@@ -156,7 +159,7 @@ class NodeControl:
         return self._node.collect_crash_points()
 
     def kill(self) -> None:
-        """Kills the node with SIGKILL, if it runs. Everything that the node has written stays on disk."""
+        """Kills the node with SIGKILL if it is running. Everything that the node has written stays on disk."""
         self._node.kill()
 
     def cut_power(self, seed: int = 0) -> None:
@@ -289,7 +292,8 @@ class Hold:
 def _build_hold_trap(before: str | None, after: str | None) -> TrapSpec:
     """Returns the breakpoint for a call such as `hold(before="sync wal/*.wal")`.
 
-    Raises `UsageError` unless exactly one of the arguments is given, and names a kind of call and a relative path.
+    Exactly one of `before` and `after` must be given. Its value must be a kind of file system call, followed by a
+    relative path. Raises `UsageError` otherwise.
     """
     point = before or after
     if not isinstance(point, str) or (before and after):

@@ -62,25 +62,25 @@ from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-# The adapter has this much time to return the command line or the environment of a node.
+# The timeout for asking the adapter for a node's command line or environment.
 COMMAND_SECONDS = 10.0
 FIRST_RESPONSE_TIMEOUT_SECONDS = 10.0
 ADAPTER_BEGIN_TIMEOUT_SECONDS = 60.0
 
 # After SIGTERM, nodes have this much time to stop before they are killed.
 STOP_GRACE_SECONDS = 1.0
-# At shutdown, once a majority of the nodes has exited, the remaining nodes get only this much time before they are
-# killed.
+# How long the shutdown waits for the remaining nodes once a majority has exited. They are killed after that.
 STRAGGLER_GRACE_SECONDS = 0.15
 STOP_POLL_SECONDS = 0.01
 
-# These are the usual delays until the harness notices an event such as an election. The first applies if nodes write
-# their events to files, and the second if the harness has to ask them who leads.
+# How long the harness usually takes to notice an event such as an election. The first value applies if the nodes write
+# their events to files. The second applies if the harness has to poll them to find the leader.
 EVENT_FILE_LATENCY_NS = MILLISECOND
 LEADER_POLL_LATENCY_NS = 200 * MILLISECOND
 
-# Some faults need to know whether clients are still active. Clients count as stopped if they have sent no request for
-# this long. The value must exceed a request's timeout, or clients that wait for a response would seem stopped.
+# The clients count as stopped once this much time has passed since their last request. Some faults need to know whether
+# the clients are still active. The value must exceed the request timeout, or clients that are waiting for a response
+# would look stopped.
 LOAD_IDLE_AFTER_NS = 2 * SECOND
 
 
@@ -101,7 +101,10 @@ class RealCluster:
         workers: int,
         first_start: FirstStart | None = None,
     ) -> None:
-        """Starts the cluster and waits until all nodes serve. On failure, cleans up and raises `ClusterError`."""
+        """Starts the cluster, and waits until all nodes are ready for requests.
+
+        If the start fails, cleans up and raises `ClusterError`.
+        """
         self.topology = adapter.capabilities.describe_topology(node_ids)
         self.node_ids = node_ids
         self.adapter = adapter
@@ -123,7 +126,8 @@ class RealCluster:
         self._supervisor: NodeSupervisor | None = None
         self._closed = threading.Event()
         self._node_starting = threading.Event()
-        # These steps stop helper threads and processes at shutdown, last step first. The nodes are stopped separately.
+        # The functions that stop the harness's background threads and processes. At shutdown they are called in reverse
+        # order. The store's nodes are stopped separately.
         self._cleanup_stack: list[CleanupStep] = []
         try:
             backend.set_up_infrastructure(len(node_ids))
@@ -283,7 +287,8 @@ class RealCluster:
     def _request_program_from_adapter(self, node: str, variant: str) -> NodeProgram:
         """Requests a node's command line and environment from the adapter.
 
-        Raises `ClusterError` if the adapter fails, or if the run lacks the requested build.
+        Raises `ClusterError` if the adapter fails, or if `variant` asks for a second build of the store and the user
+        has not given one with --other-build.
         """
         adapter = self.adapter.other_build if variant == OTHER_BUILD else self.adapter
         if adapter is None:
@@ -347,8 +352,8 @@ class RealCluster:
         """
         steps = self.nemesis.preparation_steps(fault_types)
         if steps and self._must_poll_for_leader:
-            # Some faults need the nodes' data files in order to prepare. A node may open its port before it creates
-            # these files, so wait until each node has responded to a request.
+            # The set-up of some faults needs the nodes' data files. A node may open its port before it creates these
+            # files, so wait until each node has responded to a request.
             for role in self.topology.roles_with_leader:
                 timeout_seconds = FIRST_RESPONSE_TIMEOUT_SECONDS * self._timeout_scale
                 self._leader_trackers[role.name].await_responses(role.nodes, timeout_seconds)

@@ -28,10 +28,10 @@ from splitbrain.harness.process.clean_up_orphan_processes import (
 
 
 def reap_all_orphans() -> list[str]:
-    """Removes everything that dead runs have left behind, and returns a description of each removed item.
+    """Removes everything that killed test runs have left behind, and returns a description of each removed item.
 
-    If Docker is unreachable or refuses, the records of the runs that used containers are kept, so that a later run
-    tries again.
+    If Docker is unreachable or returns an error, their containers may remain. The files that record those runs are then
+    kept, so that a later run can try again.
     """
     removed, container_ledgers = kill_orphaned_processes()
     removed += remove_orphaned_temp_folders()
@@ -46,7 +46,10 @@ def reap_all_orphans() -> list[str]:
 
 
 def reap_docker_orphans(engine: Engine) -> list[str]:
-    """Removes the containers, networks and nftables tables of dead runs. Raises `ClusterError` if Docker refuses."""
+    """Removes the containers, networks and nftables tables that killed test runs have left behind.
+
+    Raises `ClusterError` if Docker returns an error.
+    """
     try:
         removed = remove_orphaned_resources(engine)
         return removed + remove_orphaned_tables(NAME_PREFIX, list_runs_with_network(engine))

@@ -17,7 +17,10 @@ class ContainerProcess:
     """
 
     def __init__(self, pid: int, container_id: str) -> None:
-        """Opens the pidfd. Raises `HostError` if the process has exited, is invisible, or is not in the container."""
+        """Opens a pidfd for the process.
+
+        Raises `HostError` if the process has exited, is not visible in this PID namespace, or is not in the container.
+        """
         try:
             self._pidfd = os.pidfd_open(pid)
         except (OSError, AttributeError) as error:
@@ -45,7 +48,10 @@ class ContainerProcess:
 
 
 def _is_in_container(pid: int, container_id: str) -> bool:
-    """Checks the process's cgroup, which Docker and Podman name after the id of the container."""
+    """Returns whether a process belongs to the container.
+
+    Docker and Podman put the container's id in the name of the process's cgroup.
+    """
     try:
         cgroups = Path(f"/proc/{pid}/cgroup").read_text(encoding="utf-8", errors="replace")
     except OSError:

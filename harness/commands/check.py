@@ -172,8 +172,8 @@ def check_recorded_histories(
         )
         validate_check_settings(settings, files)
     except ModelError as error:
-        # The model has rejected a command-line option, such as --init. No history is at fault, so this message does not
-        # name a file, unlike other errors of the model.
+        # The checker's model has rejected a command-line option, such as --init. Other model errors name the history
+        # file, but this one does not, because the mistake is on the command line.
         raise UsageError(str(error)) from error
     raise typer.Exit(_check_all_arguments(files, settings, json=json))
 
@@ -215,7 +215,8 @@ def _check_single_history(file: Path, settings: CheckSettings, *, json: bool) ->
 def _check_several_histories(histories: list[HistoryToCheck], settings: CheckSettings, *, json: bool) -> int:
     """Checks several histories, prints each verdict, and returns the exit status.
 
-    If a file cannot be read, the other files are still checked, and a violation in one of them decides the exit status.
+    An unreadable file does not stop the other files from being checked. If one of those has a violation, the exit
+    status reports the violation instead of the read error.
     """
     rows: list[dict[str, Any]] = []
     verdicts: list[str] = []
@@ -255,9 +256,9 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
     from splitbrain.harness.runner.import_external_history import import_history, write_report_for_imported_history
 
     with _add_file_name_to_errors(file, settings):
-        # The history is converted to the report's format, and the converted copy is checked. But the conversion drops
-        # any input that the parser skips, and the verdict should mention such input. So the original file is also
-        # parsed here, unless it is a pipe, which can be read only once.
+        # The verdict should mention any parts of the file that the parser skipped. But the checker gets a copy in the
+        # report's format, and that copy no longer has those parts. So the original file is also parsed here, unless it
+        # is a pipe, which can be read only once.
         original: History | Verdict = History(())
         if file.is_file() or file.is_dir():
             original = read_history(file, settings.format, settings.budget, allow_torn_tail=settings.allow_torn_tail)

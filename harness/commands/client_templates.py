@@ -14,7 +14,7 @@ TEMPLATES_FOLDER = ADAPTERS_FOLDER / "skeleton" / "clients"
 
 
 class ClientTemplate(msgspec.Struct, frozen=True):
-    """A client for a small HTTP service. It needs only its language's standard library."""
+    """The template of a client program for a small HTTP service. It needs only its language's standard library."""
 
     files: tuple[str, ...]
     """The files of the template. The first one has the operations, which the user adapts."""
@@ -40,7 +40,7 @@ CLIENT_TEMPLATES = {
 
 
 class WrittenClient(msgspec.Struct, frozen=True):
-    """A client that has been written next to an adapter."""
+    """Describes the client program that `splitbrain new system --client` has generated for a new adapter."""
 
     main_file: Path
     """The file with the operations."""

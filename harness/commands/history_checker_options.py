@@ -16,7 +16,7 @@ from splitbrain.checker.user_models import is_model_file_path
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.workloads.catalog import WORKLOADS
 
-# An option with `rich_help_panel` starts a panel in `--help`. The options after it belong to the same panel.
+# `rich_help_panel` starts a new section in `--help`. The options that follow are listed in the same section.
 ModelOption = Annotated[
     str | None,
     typer.Option(
@@ -104,7 +104,7 @@ ReportFolderOption = Annotated[
 
 
 class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The command line's settings for checking one history."""
+    """Holds the command-line options that control how a history is checked."""
 
     model: str | None
     workload: str | None
@@ -156,7 +156,7 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
     def overrides_check_of_run(self) -> bool:
         """Returns whether the user has given an option, such as --model, that changes how a history is checked.
 
-        Without such options, a history from a run is checked in the same way as during that run.
+        By default, a history that `splitbrain run` recorded is checked with the same settings that the run used.
         """
         options = (self.model, self.init, self.explicit_model_options, self.format, self.witness, self.order)
         return any(options) or bool(self.follow_idle_seconds)
@@ -174,7 +174,7 @@ def require_positive_options(**numbers: float | None) -> None:
 
 
 def validate_check_settings(settings: CheckSettings, files: list[Path]) -> None:
-    """Rejects settings with which no history could be checked.
+    """Raises an error if the options of `splitbrain check` are invalid, regardless of the history.
 
     Raises:
         UsageError: A name is unknown, or options contradict each other.

@@ -57,5 +57,8 @@ def keep_failure_as_regression_test(
 
 
 def _is_shrink_output(path: Path) -> bool:
-    """Returns whether the path is a scenario file, or a folder that has a scenario but is not the folder of a run."""
+    """Returns whether the path looks like the output of `splitbrain shrink`.
+
+    That output is either a single file, or a folder that contains a scenario file but no run.json.
+    """
     return path.is_file() or ((path / SCENARIO_FILE).is_file() and not (path / "run.json").is_file())

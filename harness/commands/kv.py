@@ -68,7 +68,8 @@ Examples:
   splitbrain kv get x --endpoints n1=http://127.0.0.1:7600,n2=http://127.0.0.1:7601
 """
 EXIT_UNEXPECTED_VALUE = 1
-# Message templates for --explain, by the name of a step in a request's trace. Other steps are printed by name.
+# The message that --explain prints for each step in a request's trace. If a step is not listed here, only its name is
+# printed.
 TRACE_STEP_TEMPLATES = {
     "appended": "appended to its log at index {0.index}, term {0.term}",
     "sent": "sent it to {0.to}",
@@ -187,7 +188,10 @@ def _parse_endpoints(text: str) -> dict[str, str]:
 def _run_data_subcommand(
     client: Client, subcommand: str, arguments: list[str], *, stale: bool, after: str, limit: int
 ) -> dict[str, object] | None:
-    """Runs a subcommand that reads or writes keys, and returns the fields to print. Returns None for any other."""
+    """Runs a subcommand that reads or writes keys, such as `get` or `put`, and returns the fields to print.
+
+    Returns None if the command line does not match any of these subcommands.
+    """
     match subcommand, arguments:
         case "get", [key]:
             item = client.get(key, stale=stale)
@@ -336,7 +340,10 @@ def _format_node_status(status: Status) -> str:
 
 
 def _print_request_traces(attempts: list[Attempt]) -> None:
-    """Prints the traced steps of each attempt, with the milliseconds since the request arrived, and the node."""
+    """Prints the trace of each attempt to send a request.
+
+    Each step is shown with the node that performed it, and with the milliseconds since the request arrived.
+    """
     for attempt in attempts:
         print_plain(f"{attempt.method} {attempt.path} at {attempt.node}, by its clock (ms):")
         for step in attempt.trace:
@@ -348,7 +355,7 @@ def _print_request_traces(attempts: list[Attempt]) -> None:
 def _describe_trace_step(step: Step) -> str:
     if step.step == "redirected":
         return f"does not lead: redirected to {step.to}" if step.to else "knows no leader"
-    # A step that needed a quorum, such as a commit, lists in `by` the nodes that acknowledged it.
+    # If the step needed a quorum, as a commit does, `step.by` lists the nodes that acknowledged it.
     if step.by:
         return f"{step.step} by {', '.join(step.by)}: {len(step.by)} of {step.members}"
     if step.step in TRACE_STEP_TEMPLATES:

@@ -49,7 +49,7 @@ Examples:
 PAGE_NAME = "lessons.html"
 STALE_READ_BUILD = "bug:read-without-quorum"
 MAX_SEEDS_PER_LESSON = 50
-# With this much latency, several nodes become candidates before any vote arrives, which causes a split vote.
+# A network so slow that it causes split votes: several nodes become candidates before any vote arrives.
 HIGH_LATENCY = Conditions(network=NetworkConditions(floor=40 * MILLISECOND))
 
 
@@ -58,7 +58,8 @@ class Lesson(msgspec.Struct, frozen=True):
 
     title: str
     text: str
-    # A run's step-by-step animation has several chapters. The tutorial shows the one whose title contains this text.
+    # Selects the part of the simulated run to show. The run's animation is divided into chapters, and the lesson uses
+    # the chapter whose title contains this text.
     chapter_title_part: str
     make_scenario: Callable[[int], Scenario]  # Builds the scenario to simulate from a random seed.
     # If a node's name is given here, such as "n1", the lesson uses only simulated runs in which that node was elected.
@@ -186,7 +187,10 @@ def write_raft_lessons_page(out: ResultsOption = "results", json: JsonOption = F
 
 
 def simulate_raft_tutorial_example(lesson: Lesson) -> Chapter:
-    """Simulates seeds until a run illustrates a section of the Raft tutorial, and returns that excerpt of the run."""
+    """Returns an excerpt from a simulated run that illustrates one lesson of the Raft tutorial.
+
+    Tries one seed after another until a run contains the situation that the lesson describes.
+    """
     for seed in range(1, MAX_SEEDS_PER_LESSON):
         with TemporaryDirectory(prefix="splitbrain-") as folder:
             scenario = lesson.make_scenario(seed)

@@ -114,7 +114,10 @@ def _list_workloads() -> list[ListEntry]:
 
 
 def _list_faults() -> list[ListEntry]:
-    """Lists the fault types for --faults, then `chaos` (a random mix), then the types that only `chaos` injects."""
+    """Lists the fault types that the user can pass to --faults, including `chaos`, which is a random mix.
+
+    The list ends with the types that cannot be selected by name and occur only as part of `chaos`.
+    """
     entries: list[ListEntry] = []
     for fault_type in sorted(FAULT_TYPES.values(), key=lambda fault_type: fault_type.schedule_policy is None):
         description = fault_type.description

@@ -41,7 +41,8 @@ Examples:
 
 READY_TIMEOUT_SECONDS = 10.0
 READY_POLL_INTERVAL_SECONDS = 0.05
-# A signal that arrives just before `time.sleep` is handled only after the sleep, so this interval must stay short.
+# How often to check whether a node has exited. Keep this short: a signal that arrives just before `time.sleep` is not
+# handled until the sleep ends.
 EXIT_POLL_INTERVAL_SECONDS = 0.5
 NODE_OPTION_BY_SECRET = {
     "certificate": "--tls-certificate",
@@ -130,9 +131,10 @@ def _build_node_argv(build: NodeBuild, config: DevNodeConfig) -> list[str]:
 
 
 def _wait_for_leader(access: DevClusterAccess, members: list[str]) -> str:
-    """Waits until every member is ready, and returns a line that names the leader.
+    """Waits until every member of the cluster is ready, and returns a message that names the leader.
 
-    A planted bug may keep members from becoming ready. After a timeout, the line gives their reasons instead.
+    If the store runs with a deliberate bug, some members may never become ready. After a timeout, the message says why
+    they are not ready.
     """
     deadline = time.monotonic() + READY_TIMEOUT_SECONDS
     with Client(access.urls, token=access.token, authority=access.authority) as client:

@@ -9,9 +9,9 @@ from splitbrain.harness.util.errors import UsageError
 
 
 def parse_budget_seconds(text: str | None) -> float | None:
-    """Accepts a number of seconds, or a duration such as 10m.
+    """Converts the value of --budget, such as "90" or "10m", to seconds.
 
-    Raises `UsageError` if the text is neither, or is not above zero.
+    Raises `UsageError` unless the text is a positive number or duration.
     """
     if text is None:
         return None

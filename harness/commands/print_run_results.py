@@ -43,7 +43,10 @@ MAX_PRINTED_FINDINGS = 6
 
 
 def exit_status_for_runs(records: Sequence[RunResult]) -> int:
-    """Returns the status of the worst outcome. After Ctrl-C, that is inconclusive unless a violation was found."""
+    """Returns the exit status for the worst outcome among the runs.
+
+    If the user pressed Ctrl-C, the status is "inconclusive" unless a run has found a violation.
+    """
     outcome = worst_outcome(record.outcome for record in records)
     if outcome != Outcome.VIOLATION and any(record.is_interrupted for record in records):
         outcome = Outcome.INCONCLUSIVE
@@ -53,7 +56,7 @@ def exit_status_for_runs(records: Sequence[RunResult]) -> int:
 def print_run_result(
     record: RunResult, *, with_properties: bool = False, with_coverage: bool = True, with_roles: bool = True
 ) -> None:
-    """Prints a run's outcome with its reasons, then its statistics, and then the paths and commands for a follow-up."""
+    """Prints a run's outcome, the reasons for it, its statistics, and the files and commands for investigating it."""
     print_findings(record.outcome, record.findings)
     if record.outcome == Outcome.VIOLATION:
         if record.run and Path(record.run, "run.json").is_file():
@@ -114,8 +117,8 @@ def _print_pages_and_commands(record: RunResult) -> None:
     if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
         print_lines_with_label("visualiser", str(visualiser))
     print_lines_with_label("again", record.command)
-    # `replay` injects exactly the faults that this run recorded. It is suggested after a violation in a simulated run
-    # or in a run with `--faults chaos`. A chaos run on real nodes cannot be repeated with its original command, because
+    # After a violation in a simulated run or in a run with `--faults chaos`, suggest `replay`, which injects exactly
+    # the same faults again. On real nodes, repeating the original chaos command would inject different faults, because
     # chaos prefers faults that earlier runs have not tried.
     if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
         print_lines_with_label("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
@@ -155,9 +158,9 @@ def print_results_of_runs(records: Sequence[RunResult]) -> None:
 
 
 def print_simulator_coverage(coverage: Coverage, *, list_probes: bool) -> None:
-    """Prints how many rare situations of the protocol occurred in the simulated runs, out of all that are tracked.
+    """Prints how many of the Raft corner cases that the simulator tracks were reached in these runs.
 
-    With `list_probes`, also prints a table that shows how often each situation occurred.
+    With `list_probes`, also prints a table that shows how often each case occurred.
     """
     rows = build_coverage_table_rows(coverage)
     hit_rows = [row for row in rows if row.hits]

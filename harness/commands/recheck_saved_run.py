@@ -26,8 +26,8 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.catalog import WORKLOADS
 
 HISTORY_FILE = "history.jsonl"
-# Every event in a history from Splitbrain has these fields. They are required to check the history again in the same
-# way as during its run.
+# The fields that Splitbrain writes for every event in a history. Without them, `check` cannot repeat the check that the
+# original run performed.
 REQUIRED_EVENT_FIELDS = (
     "process",
     "workload",
@@ -75,10 +75,10 @@ def _read_run_of_history(history: Path) -> _StoredRunFields | None:
 
 
 def list_histories_to_check(path: Path, settings: CheckSettings) -> list[HistoryToCheck]:
-    """Returns the histories that one path argument of `check` stands for.
+    """Expands one path argument of `splitbrain check` into the histories to check.
 
-    A run's results folder gives one entry for each known workload in its history. With --model, only the workloads of
-    that model are selected.
+    For a run's results folder, the list has one entry for each known workload in the run's history. With --model, only
+    the workloads that use that model are listed.
     """
     history = path / HISTORY_FILE
     if not history.is_file():
@@ -150,9 +150,9 @@ def describe_violation_not_visible_in_history(history: Path) -> str | None:
 
 
 def find_run_consistency_model(history: Path, settings: CheckSettings) -> str | None:
-    """Returns the consistency model with which the original run checked this history.
+    """Returns the consistency model that the original run checked this history against.
 
-    Returns None if the history is not from a run, or if the user's options request a different check.
+    Returns None if `splitbrain run` did not record the history, or if the user's options request a different check.
     """
     run = _read_run_of_history(history)
     if run is None or run.imported_from or settings.workload is None or settings.overrides_check_of_run:
@@ -171,7 +171,7 @@ def recheck_history_with_run_settings(
     consistency_model = find_run_consistency_model(history, settings)
     if consistency_model is None or settings.workload is None:
         return None
-    # This import is slow, and checks of other histories do not need it.
+    # This import is slow, and is needed only for histories that Splitbrain itself has recorded.
     from splitbrain.harness.driver.recorder import decode_json_lines
 
     # The file is parsed twice. `read_history` comes first, because it reports the line of a syntax error and respects

@@ -80,7 +80,7 @@ class Claim(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     statement: str = msgspec.field(name="says")
     # The options for `splitbrain run`. A relative file name in them is first looked up next to the TOML file.
     run_options: str = msgspec.field(default="", name="run")
-    # The anomaly counts as reproduced if a run violates one of these rules.
+    # The names of correctness rules. The published anomaly counts as reproduced if a run violates any of them.
     confirming_rules: tuple[str, ...] = msgspec.field(default=(), name="shows")
     max_runs: Annotated[int, msgspec.Meta(ge=1)] = msgspec.field(default=10, name="runs")
     # Why Splitbrain cannot test for this anomaly, or "" if it can. The TOML file must give either this reason, or both
@@ -233,7 +233,7 @@ def _build_run_options(claim: Claim, report_folder: Path, user_settings: list[st
 
 
 def _index_settings_by_name(settings: Iterable[str]) -> dict[str, str]:
-    """Maps the NAME of each setting to its whole text, NAME=VALUE."""
+    """Turns settings such as ["a=1", "b=2"] into {"a": "a=1", "b": "b=2"}."""
     return {setting.partition("=")[0]: setting for setting in settings}
 
 
@@ -278,7 +278,7 @@ def _run_in_subprocess(options: list[str]) -> RunResult:
     # `pdeathsig` sets PR_SET_PDEATHSIG, so that the kernel kills the run if this process dies.
     wrapper = [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid())]
     argv = [*wrapper, sys.executable, "-P", "-m", "splitbrain", "run", *options, "--json"]
-    # Ctrl-C reaches the run too. This process waits until the run has shut down its cluster.
+    # The child process receives Ctrl-C too. Delay the interrupt here until the child has shut down its cluster.
     with defer_interrupts():
         process = subprocess.run(argv, stdout=subprocess.PIPE, check=False)
     if not process.stdout:

@@ -1,4 +1,7 @@
-"""Implements `splitbrain replay`, which repeats a run exactly in the simulator, or several times on any cluster."""
+"""Implements `splitbrain replay`, which reruns a saved test.
+
+The simulator can repeat a run exactly. A run can also be repeated several times, on simulated or real nodes.
+"""
 
 from __future__ import annotations
 
@@ -85,8 +88,8 @@ def replay_saved_run(
     plan = source.scenario.plan
     if not cluster:
         # The built-in store is normally replayed in the simulator. But the simulator cannot reproduce some faults
-        # exactly: crashes at a chosen system call, faults with several steps, and maintenance such as a compaction. A
-        # run with such faults is replayed on its original type of cluster.
+        # exactly: crashes at a chosen system call, faults with several steps, and admin commands such as a compaction.
+        # A run with any of these is replayed on its original type of cluster.
         cluster = "sim" if plan.system == BUILTIN and not has_scripted_faults(source.scenario) else plan.cluster
     folder, progress = Path(out).absolute(), make_progress_reporter()
     if cluster != "sim":

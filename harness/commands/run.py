@@ -1,4 +1,4 @@
-"""Implements `splitbrain run`, which makes one run, or runs many seeds until the first violation."""
+"""Implements `splitbrain run`, which runs a single test, or tries many seeds until one finds a violation."""
 
 from __future__ import annotations
 
@@ -281,7 +281,7 @@ def _search_seeds_and_exit(
 
 
 def _rerun_failing_seed(plan: Plan, violation: RunResult) -> RunResult:
-    """Reruns a failing seed to write its results folder. The violation still counts if that write fails."""
+    """Reruns a failing seed to save its results. The violation is reported even if they cannot be saved."""
     progress = make_progress_reporter()
     try:
         return keep_violation_if_rerun_passed(

@@ -16,8 +16,8 @@ from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import make_progress_reporter
 
-# The last run within a time budget must write an HTML report, so the harness has to guess which run will be the last.
-# To be safe, it assumes that the next run takes this many times as long as the average run.
+# A safety factor: the next run is assumed to take the average duration multiplied by this value. The estimate predicts
+# which run will be the last within the time budget, because that run must write an HTML report.
 RUN_DURATION_MARGIN = 1.2
 
 

@@ -13,7 +13,7 @@ DEFAULT_PLAN = Plan()
 DEFAULT_WORKLOADS = ",".join(DEFAULT_PLAN.workloads)
 DEFAULT_FAULTS = ",".join(DEFAULT_PLAN.faults)
 
-# An option with `rich_help_panel` starts a panel in `--help`. The options after it belong to the same panel.
+# `rich_help_panel` starts a new section in `--help`. The options that follow are listed in the same section.
 SystemOption = Annotated[
     str,
     typer.Option(
@@ -168,7 +168,7 @@ def find_settings_given_by_user(context: typer.Context) -> set[str]:
     given_options = list_options_given_on_command_line(context)
     fields = given_options & {*FIELDS_DRAWN_BY_CHAOS, "faults"}
     if "=" in context.params.get("nodes", ""):
-        # `--nodes app=3` sets the count of one role. It does not fix the total number of nodes.
+        # `--nodes app=3` sets only the number of `app` nodes, so the user has not chosen the total number of nodes.
         fields.discard("nodes")
     if "workload" in given_options:
         fields.add("workloads")

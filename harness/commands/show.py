@@ -93,7 +93,7 @@ def print_saved_run_summary(
 
 
 def _print_counterexample(rows: list[CounterexampleRow]) -> None:
-    """Prints the last operations of a counterexample, which include the impossible operation."""
+    """Prints the last few operations of a counterexample, and highlights the one whose result is impossible."""
     if not rows:
         return
     time_column = Column("at, s", justify="right")

@@ -121,8 +121,8 @@ def write_bug_report_and_exit(
     require_writable_results_dir(Path(out) if out else adapter_folder(plan))
     failed_run = find_or_reproduce_failed_run(source, results, make_progress_reporter())
     if only_measure and not source.scenario_path.is_file():
-        # No operations are removed here, so the run's seed can generate the same list of operations again. The scenario
-        # therefore does not need to store that list.
+        # The scenario is only rerun here, not shrunk, so it keeps all of its operations. They can be generated again
+        # from the run's seed, so there is no need to store them.
         periods = (plan.baseline_ns, plan.faults_end_ns, plan.faults_end_ns)
         scenario = replace_scenario_fields(scenario, operations=None, periods=periods)
     scratch_folder = results.absolute() / f"shrink-{os.getpid()}"

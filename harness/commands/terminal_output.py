@@ -51,7 +51,8 @@ def print_json(value: object) -> None:
     try:
         sys.stdout.write(f"{text}\n")
     except BrokenPipeError:
-        # A reader such as `head` has closed the pipe. The command still exits with the status of its outcome.
+        # A reader such as `head` has closed the pipe. Discard the remaining output, so that the exit status still
+        # reports the command's result.
         redirect_to_devnull(1)
 
 

@@ -82,7 +82,8 @@ def list_or_mark_campaign_failures(
     summary = _read_summary_of_ended_campaign(folder)
     known_file = Path(_read_outline_or_fail(folder).known_failures_file)
     if not known_file.parent.is_dir():
-        # The campaign ran on another machine, or its file has moved.
+        # The folder of the known-failures file does not exist: the campaign ran on another machine, or the folder has
+        # moved. Use a file with the same name in the current directory.
         known_file = Path(known_file.name).absolute()
     known = read_known_failures(known_file)
     known_marks = _make_entries_for_groups(summary.groups, known_, TriageStatus.KNOWN, note, known)
@@ -114,7 +115,7 @@ def find_campaign_folder(results: Path, name: str) -> Path:
     """Returns the folder of the campaign with this name or path, or of the latest campaign if `name` is empty.
 
     Raises:
-        UsageError: There is no such campaign, or it comes from a version that did not group failures.
+        UsageError: There is no such campaign, or it was run by an old Splitbrain release that did not group failures.
     """
     all_folders = [path.parent for path in results.glob(f"*/{METADATA_FILE}")]
     if name:
@@ -157,9 +158,9 @@ def _read_summary_of_ended_campaign(folder: Path) -> CampaignSummary:
 def _make_entries_for_groups(
     groups: list[GroupSummary], ids_option: str | None, status: TriageStatus, note: str, known: Sequence[KnownFailure]
 ) -> list[KnownFailure]:
-    """Returns known-failure entries for the failure groups that the user named with --known or --fixed.
+    """Builds an entry of the known-failures file for each group of failures named in --known or --fixed.
 
-    An existing entry keeps its note unless the user gives a new one.
+    If the file already has a note about a group, that note is kept unless the user gives a new one.
     """
     if ids_option is None:
         return []
@@ -193,8 +194,8 @@ def _make_known_failure(group: GroupSummary, status: TriageStatus) -> KnownFailu
 
 def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
     """Marks a group of similar failures as new or known, and adds the user's notes from the list of known failures."""
-    # Older releases did not record which build had which symptom. For their results, assume that every failing build
-    # had every symptom.
+    # Older Splitbrain releases did not record which build of the store failed in which way. For their results, assume
+    # that every failing build had every failure signature in this group.
     build_signatures = group.build_signatures or list(itertools.product(group.builds, group.all_signatures))
     status, note = (
         classify_failure_as_new_or_known(known, build_signatures),

@@ -1,4 +1,7 @@
-"""Implements `splitbrain worker`, which starts a Dask scheduler or worker for the campaigns of other machines."""
+"""Implements `splitbrain worker`, which starts a Dask scheduler or worker.
+
+Campaigns that are started on other machines can then run their tests here.
+"""
 
 from __future__ import annotations
 

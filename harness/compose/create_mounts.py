@@ -22,7 +22,7 @@ from splitbrain.harness.containers.docker_engine import Engine, make_docker_labe
 MAX_COPIED_BYTES = 2_000_000_000
 DEFAULT_FILE_MODE = 0o444
 SECRETS_FOLDER = "/run/secrets"
-# The name of a run's folder starts with its time, as in 20260131T235959.123Z-kill.
+# Matches the timestamp that starts the name of a run's folder, as in 20260131T235959.123Z-kill.
 RUN_FOLDER_NAME = re.compile(r"\d{8}T\d{6}\.\d{3}Z-")
 CHOWN_SCRIPT = """
 import os, sys
@@ -51,7 +51,10 @@ class RunMounts:
         return self._temporary_folder / "volumes" / storage.name
 
     def create_storages(self) -> None:
-        """Creates the empty volumes, and copies the host's paths. Raises `ClusterError` if a path cannot be copied."""
+        """Creates the run's empty volumes, and its private copies of the host paths that services may write to.
+
+        Raises `ClusterError` if a path cannot be copied.
+        """
         originals = {storage.original for storage in self._plan.storages if storage.original}
         for storage in self._plan.storages:
             path = self.locate(storage)
@@ -71,10 +74,10 @@ class RunMounts:
                 ) from error
 
     def remove_unchanged_copies(self) -> None:
-        """Deletes the unchanged copies of the user's files from the run's folder, once all containers are gone.
+        """Deletes the run's copies of the user's mounted files, except for those that changed during the run.
 
-        These copies may contain secrets, such as a `.env` file, and the run's folder may be uploaded or attached to a
-        bug report.
+        Call this after all containers are gone. The copies may contain secrets, such as a `.env` file, and the run's
+        folder may be uploaded or attached to a bug report.
         """
         for storage in self._plan.storages:
             if not storage.owner or storage.original is None:
@@ -115,7 +118,10 @@ class RunMounts:
     def _prepare_file(
         self, instance: Instance, target: PurePosixPath, reference: FileReference, definition: FileDefinition
     ) -> Path:
-        """Returns the file of a config or a secret. As in Compose, a user's file keeps its owner and mode."""
+        """Returns the host file to mount for a Compose config or secret, and writes that file if necessary.
+
+        If the definition points to an existing file, that file keeps its owner and mode, as it does in Compose.
+        """
         if definition.file:
             return Path(definition.file)
         path = self._temporary_folder / "files" / f"{instance.service}-{instance.replica}" / target.relative_to("/")

@@ -1,7 +1,7 @@
-"""Runs Docker Compose to resolve a Compose file and to build its images.
+"""Runs Docker Compose to parse a Compose file and to build its images.
 
-Compose itself expands anchors, variables, `.env`, `env_file`, `extends`, `include` and profiles. Splitbrain never lets
-it create containers, networks or volumes.
+`docker compose config` "resolves" the file: it expands anchors, variables, `.env`, `env_file`, `extends`, `include` and
+profiles. Splitbrain never lets Compose create containers, networks or volumes.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ BUILD_ERROR_LINE_COUNT = 8
 
 
 class ComposeSource(msgspec.Struct, frozen=True):
-    """Everything that decides how Compose resolves a project. Later files override earlier ones."""
+    """The inputs that Docker Compose needs to load a project, such as its files and environment variables.
+
+    If there are several files, later ones override earlier ones.
+    """
 
     files: tuple[Path, ...]
     profiles: tuple[str, ...] = ()
@@ -40,7 +43,7 @@ class ComposeSource(msgspec.Struct, frozen=True):
 
     @property
     def label(self) -> str:
-        """The name under which messages refer to the project."""
+        """The Compose project's name in messages to the user."""
         return self.files[0].name
 
 
@@ -75,7 +78,10 @@ def _find_compose_command_in(search_path: str | None) -> tuple[str, ...]:
 
 
 def resolve_compose_file(source: ComposeSource) -> ResolvedFile:
-    """Returns the project in Compose's canonical form. Raises `UsageError` if Compose rejects it."""
+    """Runs `docker compose config`, which merges the project's files and expands their variables.
+
+    Raises `UsageError` if Compose rejects the files.
+    """
     process = _run_config(source, "--format", "json")
     try:
         document = json.loads(process.stdout)
@@ -83,7 +89,7 @@ def resolve_compose_file(source: ComposeSource) -> ResolvedFile:
         raise ClusterError(f"`docker compose config` printed no JSON for {source.label}: {INSTALL_ADVICE}") from error
     warnings = [_decode_log_message(match) for match in LOG_LINE.finditer(process.stderr)]
     relevant_warnings = [warning for warning in warnings if not OBSOLETE_VERSION_KEY.search(warning)]
-    # The output is itself a Compose file, so it has `$$` for each dollar sign.
+    # `docker compose config` prints a valid Compose file, so it escapes each dollar sign as `$$`. Undo that here.
     return ResolvedFile(_replace_in_strings(document, "$$", "$"), tuple(dict.fromkeys(relevant_warnings)))
 
 
@@ -103,7 +109,10 @@ def read_compose_env_variable(source: ComposeSource, name: str) -> str | None:
 
 
 def build_images(document: Mapping[str, Any], source: ComposeSource) -> None:
-    """Builds the images of a resolved project. Raises `ClusterError` with the end of the build's output."""
+    """Builds the Docker images of a Compose project.
+
+    If the build fails, raises `ClusterError` with the last part of the build's output.
+    """
     command = [*find_compose_command(), "--project-directory", str(source.files[0].parent), "--file", "-"]
     command += ["--project-name", document["name"], "--ansi", "never", "build"]
     variables = dict(source.variables)

@@ -92,7 +92,11 @@ def guess_run_once_services(project: Project) -> list[str]:
 
 
 def guess_roles(project: Project, one_shots: Collection[str], images: Mapping[str, ImageDefaults]) -> list[RoleGuess]:
-    """Returns a role for each long-running service, or for each group such as etcd1, etcd2 and etcd3."""
+    """Groups the long-running Compose services into roles, that is, kinds of node.
+
+    Numbered services that run the same program, such as etcd1, etcd2 and etcd3, share a role. Every other service gets
+    its own.
+    """
     services = {name: service for name, service in project.services.items() if name not in one_shots}
     groups: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
     for name, service in services.items():

@@ -16,7 +16,7 @@ from splitbrain.harness.compose.service_images import ImageDefaults
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error
 from splitbrain.harness.util.units import SECOND
 
-# These are Docker's defaults.
+# Docker's default settings for health checks.
 DEFAULT_TIMEOUT_SECONDS = 30.0
 DEFAULT_INTERVAL_SECONDS = 30.0
 DEFAULT_RETRIES = 3

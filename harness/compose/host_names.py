@@ -57,7 +57,7 @@ def list_hosts_entries(deployment: Deployment, addresses: Mapping[Instance, str]
 def list_service_specific_hosts_entries(
     deployment: Deployment, service: Service, addresses: Mapping[Instance, str]
 ) -> Iterator[tuple[str, str]]:
-    """Yields (name, address) for the names that only this service knows: its `links` and `extra_hosts`."""
+    """Yields (name, address) for the extra host names that a service defines in `links` and `extra_hosts`."""
     for link in service.links:
         linked_service, _, alias = link.partition(":")
         if alias:
@@ -73,8 +73,8 @@ def list_service_specific_hosts_entries(
 def format_hosts_file(entries: Sequence[tuple[str, str]], machine_hosts: str) -> str:
     """Returns the contents of /etc/hosts for client processes: `entries`, followed by this machine's own entries.
 
-    If this machine's file also has one of the project's host names, that name is dropped from it. Developers often map
-    such names to 127.0.0.1, which would send the test's requests to their own containers.
+    The Compose project's host names are left out of this machine's entries. Developers often map those names to
+    127.0.0.1, which would send the test's requests to their development containers.
     """
     project_names = {name.lower() for name, _ in entries} - {"localhost"}
     lines = [f"{address} {name}" for name, address in entries if name.lower() in project_names]

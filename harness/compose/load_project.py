@@ -1,4 +1,4 @@
-"""Loads a Compose project: resolves its files, and selects the services that take part in a test."""
+"""Reads the files of a Compose project, and selects the services that take part in a test."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class LoadedProject(msgspec.Struct, frozen=True):
     errors_by_service: dict[str, list[str]]
 
     def require_supported(self) -> None:
-        """Raises `UsageError` with all reasons why services cannot run as the Compose file describes them."""
+        """Raises `UsageError` if any service uses Compose settings that Splitbrain does not support."""
         if not self.errors_by_service:
             return
         lines = [f"{self.source.label} cannot be tested as it is:"]

@@ -65,9 +65,9 @@ def plan_mounts(deployment: Deployment) -> MountPlan:
     storages: dict[StorageKey, Storage] = {}
     for key, key_uses in uses.items():
         owner = _find_owner(key, key_uses)
-        # Name the volume's host folder after its mount point, and not after the volume. For example, `db1` and `db2`
-        # may both be mounted at /data, on different nodes. Both folders are then called "data". The harness records by
-        # file path where it has crashed nodes, so the same file must have the same path on every node.
+        # Name the volume's host folder after its mount point, not after the volume. For example, if two nodes mount the
+        # volumes `db1` and `db2` at /data, both folders are called "data". The paths must match across nodes, because
+        # the harness identifies the crash points that it has tested by their file paths.
         target = next(mount.target for instance, mount in key_uses if not owner or instance.name == owner)
         name = _choose_storage_name(target, {storage.name for storage in storages.values() if storage.owner == owner})
         storages[key] = Storage(name, owner, key if isinstance(key, Path) else None)
@@ -101,11 +101,10 @@ def _list_declared_mounts(deployment: Deployment, instance: Instance) -> list[Mo
 
 
 def _find_storage_key(mount: Mount, copied_paths: set[Path]) -> StorageKey | None:
-    """Identifies the storage behind a mount: a volume by its name, and a bind mount by a path on the host.
+    """Returns the name of the volume, or the copied host path, that holds a mount's files.
 
-    A run works on copies of the host paths that services may write to, so that the user's files stay unchanged.
-    `copied_paths` lists these paths. For a bind mount, the result is the one that contains the mount's source, or None
-    if none does.
+    To keep the user's files unchanged, a run copies the host paths that services may write to (`copied_paths`). For a
+    bind mount, the result is the copied path that contains the mount's source, or None if the source is not copied.
     """
     if mount.type == "volume":
         return mount.source

@@ -10,8 +10,8 @@ import msgspec
 from splitbrain.harness.compose.project_model import Project, Service
 from splitbrain.harness.compose.service_images import ServiceImage
 
-# Splitbrain detects changes to a Compose project partly from the sizes and mtimes of its mounted files. For speed, it
-# looks at no more than this many files in each mounted folder.
+# The maximum number of files per mounted folder whose sizes and mtimes are hashed to detect changes to a Compose
+# project. The limit keeps the hashing fast.
 MAX_DIGESTED_FILES_PER_MOUNT = 200
 
 
@@ -52,8 +52,8 @@ class Deployment(msgspec.Struct, frozen=True):
 def list_mounted_files(project: Project, service: Service, *, with_data_folders: bool = True) -> list[Path]:
     """Returns the host files that a service mounts. For a mounted folder, only its top-level files are returned.
 
-    Pass `with_data_folders=False` to skip the folders that the service may write to. This helps to detect whether the
-    user has edited the Compose project, because data files also change whenever the user merely runs the project.
+    With `with_data_folders=False`, the folders that the service may write to are skipped. Use this to detect edits to
+    the Compose project: files in those folders change whenever the project runs, even without any edit.
     """
     sources = [
         mount.source

@@ -1,7 +1,7 @@
-"""Defines the part of a resolved Compose file that Splitbrain supports.
+"""Defines data classes for the parts of a Compose file that Splitbrain supports.
 
-The fields are named as in the Compose specification. `unsupported_keys.py` tells the user about any key that has no
-field here. So do not add a field that nothing uses, or its key would be ignored silently.
+The fields are named as in the Compose specification. `unsupported_keys.py` tells the user about any Compose key that
+has no field here. So add a field only if Splitbrain uses it. Otherwise that key would be ignored without a warning.
 """
 
 from __future__ import annotations

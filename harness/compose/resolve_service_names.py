@@ -28,7 +28,7 @@ def try_mount_hosts_file(hosts_file: Path) -> bool:
     libc = ctypes.CDLL(None)
     return bool(
         libc.unshare(CLONE_NEWNS) == 0
-        # The next mount must not propagate to the host's namespace.
+        # Turn off mount propagation to the host, so that the bind mount over /etc/hosts stays in this namespace.
         and libc.mount(None, b"/", None, ctypes.c_ulong(MS_REC | MS_SLAVE), None) == 0
         and libc.mount(os.fsencode(hosts_file), b"/etc/hosts", None, ctypes.c_ulong(MS_BIND), None) == 0
     )

@@ -55,14 +55,13 @@ class ServiceImage(msgspec.Struct, frozen=True):
 def ensure_service_images(
     engine: Engine, source: ComposeSource, project: Project, report_progress: ProgressReporter
 ) -> dict[str, ServiceImage]:
-    """Returns the image of each service, after building those that have a `build`.
+    """Returns the Docker image of each Compose service. Services with a `build` section are built first.
 
     Raises `ClusterError` if an image is missing or cannot be built.
     """
     tags = _build_service_images(source, project, report_progress)
-    # Splitbrain builds images under new tags, and not under the tags in the Compose file. But one service may use the
-    # image that another service builds, and name it by the Compose file's tag. This dict maps each such tag to the new
-    # one.
+    # Maps the tag that the Compose file gives a built image to the new tag that Splitbrain uses instead. This is needed
+    # because one service may refer to an image that another service builds.
     tags_by_user_tag = {_add_default_tag(project.services[name].image): tag for name, tag in tags.items()}
     images = {}
     missing = []
@@ -94,7 +93,7 @@ def find_service_image(engine: Engine, tag: str, display_name: str) -> ServiceIm
 
 
 def _build_service_images(source: ComposeSource, project: Project, report_progress: ProgressReporter) -> dict[str, str]:
-    """Lets Compose build the images, and returns the tag of each service that has a `build`."""
+    """Builds the image of each Compose service that has a `build` section, and returns the tags by service."""
     services: dict[str, dict[str, Any]] = {}
     for name, service in project.services.items():
         if service.build:

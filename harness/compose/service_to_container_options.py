@@ -23,8 +23,8 @@ from splitbrain.harness.compose.project_model import Service, Ulimit
 from splitbrain.harness.compose.service_images import ImageDefaults
 from splitbrain.harness.containers.container_options import ContainerOptions
 
-# Containers get an upstream DNS server at which nothing listens, so they cannot resolve external names. This keeps the
-# test load from reaching, say, a production database whose name is in an environment variable.
+# The upstream DNS server for containers. Nothing listens at this address, so containers cannot resolve external names.
+# This keeps test requests from reaching, say, a production database that is named in an environment variable.
 NO_UPSTREAM_DNS = ("127.0.0.1",)
 NO_SEARCH_DOMAINS = (".",)
 # These resolv.conf(5) options make the lookup of an unknown host name fail quickly. `ndots:1` makes Docker reject an
@@ -54,7 +54,11 @@ class ServiceTranslator:
     def __init__(
         self, deployment: Deployment, addresses: Mapping[Instance, str], other_hosts: Mapping[str, str]
     ) -> None:
-        """`other_hosts` has the clients' names and addresses, so that a server can look up a client without DNS."""
+        """Prepares the host names and addresses of the run's containers.
+
+        `other_hosts` maps the test clients' host names to their addresses, so that a server can look up a client
+        without DNS.
+        """
         self.addresses = addresses
         self.hosts_entries = list_hosts_entries(deployment, addresses)
         self._deployment = deployment
@@ -66,7 +70,7 @@ class ServiceTranslator:
         return tuple(map(self._replace_fixed_addresses, command))
 
     def build_environment(self, instance: Instance) -> dict[str, str]:
-        """Returns the variables that the service adds to those of its image."""
+        """Returns the environment variables to set in a container, in addition to those that its image defines."""
         environment = {}
         if max(Counter(name for name, _ in self.hosts_entries).values()) > 1:
             # A service with replicas has several addresses in /etc/hosts. By default, glibc returns only the first.

@@ -33,8 +33,8 @@ HARMLESS_SERVICE_KEYS = frozenset(
         *("volumes.bind.propagation", "volumes.consistency", "volumes.volume.labels", "userns_mode"),
     }
 )
-# These keys are ignored without a warning. Compose either adds them by itself, or has already applied them while it
-# resolved the file.
+# Keys of a Compose service that are ignored without a warning. `docker compose config` has either added them by itself,
+# or has already applied them.
 SETTLED_SERVICE_KEYS = frozenset({"depends_on.required", "depends_on.restart", "env_file", "extends", "volumes.bind"})
 # These sections are keyed by names that the user chooses. Error messages leave those names out of the dotted path of a
 # setting: `networks.backend.priority` is reported as `networks.priority`.
@@ -77,9 +77,8 @@ def find_unsupported_keys(document: Mapping[str, Any], project: Project) -> Unsu
 
 def _list_unapplied_keys(definition: Mapping[str, Any], service: Service) -> set[str]:
     keys = set(_find_missing_keys(definition, msgspec.to_builtins(service), ""))
-    # A few settings have no effect in a test, but the search above does not list them by name. For example, `ports`
-    # counts as supported because `Service` has a field for it. Add these settings by hand, so that the user is told
-    # that they have no effect.
+    # Add the settings that have no effect in a test but that `_find_missing_keys` misses, so that the user is told
+    # about them too. For example, it misses `ports` because `Service` has a field with that name.
     keys = {key for key in keys if not key.startswith("ports.")}
     if service.ports:
         keys.add("ports")
@@ -96,8 +95,8 @@ def _find_missing_keys(given: Any, supported: Any, path: str) -> Iterator[str]:
             yield from _find_missing_keys(given_item, supported_item, path)
     elif isinstance(given, dict) and path in MAPPINGS_BY_NAME:
         for name, settings in given.items():
-            # A name is missing from `supported` if the service depends on another service that is left out of the test.
-            # That is not an unsupported key, so it is skipped.
+            # Skip `depends_on` entries for services that are left out of the test. They are missing from `supported`,
+            # but they are not unsupported settings.
             if isinstance(settings, dict) and name in supported:
                 yield from (f"{path}.{key}" for key in _find_missing_keys(settings, supported[name], ""))
     elif isinstance(given, dict):

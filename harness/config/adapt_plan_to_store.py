@@ -1,4 +1,4 @@
-"""Chooses a plan's workloads, faults and timeouts to suit the capabilities of the store's adapter."""
+"""Adjusts a run's workloads, faults and timeouts to what the store and its adapter support."""
 
 from __future__ import annotations
 
@@ -56,8 +56,9 @@ DEFAULT_WORKLOAD_GROUPS = (
 )
 WORKLOADS_WITH_DELETES = ("kv", "strings")
 DEFAULT_FAULTS_FOR_VOLATILE_STORES = ("partition", "pause")
-# A store with several kinds of node (roles) gets a lower default load. Each request passes through several programs on
-# this one machine. The usual load could make almost every request time out, and the run would then test nothing.
+# The default requests per second for a system with several kinds of node, such as an application and its database. Each
+# request then passes through several programs on one machine. At the usual, higher rate, almost every request could
+# time out, and the run would test nothing.
 DEFAULT_RATE_WITH_ROLES = 60.0
 MIN_CLIENTS_WITH_ROLES = 12
 CLIENTS_PER_NODE_WITH_ROLES = 3
@@ -66,10 +67,10 @@ CLIENTS_PER_NODE_WITH_ROLES = 3
 def fit_plan_to_adapter(
     plan: Plan, capabilities: AdapterCapabilities, log_message: Callable[[str], None] = lambda _: None
 ) -> Plan:
-    """Returns the plan with the workloads, faults and timeouts that suit an adapter with these capabilities.
+    """Returns the run's settings with the workloads, faults and timeouts adjusted to what the adapter supports.
 
     Raises:
-        UsageError: No workload suits the adapter, or the user has requested a workload or fault that it cannot run.
+        UsageError: The adapter supports no workload, or does not support a workload or fault that the user requested.
     """
     plan = apply_adapter_node_roles_to_plan(plan, capabilities)
     validate_custom_fault_names(plan.system, capabilities.custom_faults, plan.faults)
@@ -143,7 +144,7 @@ def apply_adapter_node_roles_to_plan(plan: Plan, capabilities: AdapterCapabiliti
 def _choose_default_faults(
     plan: Plan, capabilities: AdapterCapabilities, log_message: Callable[[str], None]
 ) -> tuple[str, ...]:
-    """Returns the faults of a run for which the user has named none."""
+    """Returns the fault types to inject if the user has not passed --faults."""
     if capabilities.default_faults is not None:
         names = [name.strip() for name in capabilities.default_faults.split(",")]
         faults = tuple(expand_short_fault_name(name) for name in names if name not in {"", "none"})
@@ -190,7 +191,10 @@ def _require_schedule_fits_nodes(plan: Plan) -> None:
 def _choose_workloads(
     plan: Plan, capabilities: AdapterCapabilities, consistency_model: str, *, use_defaults: bool
 ) -> tuple[str, ...]:
-    """Returns the requested workloads or the adapter's default ones. Raises `UsageError` if one cannot run."""
+    """Returns the workloads that the user requested, or else the adapter's default workloads.
+
+    Raises `UsageError` if the adapter cannot run one of them.
+    """
     unsupported_reasons = {
         name: _describe_missing_methods(workload, capabilities)
         or explain_why_workload_is_unsupported(workload, consistency_model)
@@ -245,8 +249,8 @@ def _exclude_power_cuts_from_chaos(
     # This store does not promise to survive the loss of unsynced writes. Two fault types cause such a loss: power cuts,
     # and I/O errors (`disk`), which end by discarding the node's unsynced writes.
     descriptions = {POWER.name: "power cuts", DISK.name: "failing disks"}
-    # Power cuts are off by default for this store, but the user can turn them on by naming `power`. Naming `power:n2`
-    # cuts the power of n2 only, and must not turn on random power cuts for the other nodes.
+    # The user can turn on random power cuts by adding `power` to --faults. Names with a target do not count: `power:n2`
+    # cuts the power of n2 only, and must not turn on power cuts for the other nodes.
     unaimed_names = [name for name in faults if not has_target_role_or_node(name, topology)]
     named_types = {parse_fault_type_from_name(name.removeprefix("-")) for name in unaimed_names}
     excluded_types = [fault_type for fault_type in descriptions if fault_type not in named_types]
@@ -257,7 +261,7 @@ def _exclude_power_cuts_from_chaos(
 
 
 def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: AdapterCapabilities) -> tuple[str, ...]:
-    """Replaces `compound` in the list of faults with those compound (multi-step) faults that suit the store.
+    """Replaces the name `compound` in the fault list with the multi-step faults that this store can be tested with.
 
     Raises `UsageError` if a requested fault needs a leader and the store has none.
     """
@@ -266,7 +270,7 @@ def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: A
             f"the adapter of {plan.system} has no method `is_leader`, which {join_with_and(names)} faults need"
         )
     if plan.roles:
-        return faults  # If the store has several kinds of node, suitable faults are chosen later for each kind.
+        return faults  # The store has several kinds of node. The faults for each kind are chosen later.
     unsuitable_types = _list_unsuitable_fault_types(plan.cluster, capabilities)
     return expand_compound_fault_name(
         faults, unsuitable_types, node_count=plan.nodes, has_leader=capabilities.has_leader

@@ -46,6 +46,6 @@ def _may_come_from_adapter(name: str) -> bool:
         return False
     if name not in WORKLOADS:
         return True
-    # A workload that an adapter has defined must be loaded again. An earlier run in this process may have used another
-    # adapter, whose workload has the same name.
+    # The workload is already registered. But if an adapter defined it, it must be loaded again: an earlier run in this
+    # process may have used a different adapter that has a workload with the same name.
     return is_workload_defined_in_adapter(name)

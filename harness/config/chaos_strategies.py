@@ -3,9 +3,9 @@
 Users select a strategy with `--strategy`.
 """
 
-# A run without `--strategy` draws its strategy with these probabilities.
+# The probability of each fault generation strategy, if the user does not choose one with `--strategy`.
 STRATEGY_WEIGHTS = {"storm": 0.6, "swarm": 0.35, "uniform": 0.05}
-# The strategy `lying-disk` is a positive control: its runs must end in a violation, which proves that checks work.
-# The seed never chooses this strategy. Users request it with `--strategy lying-disk`.
+# The fault generation strategy that serves as a positive control. It loses data on purpose, so its runs must end in a
+# violation if the checks work. It is never chosen at random, only with `--strategy lying-disk`.
 CONTROL_STRATEGY = "lying-disk"
 STRATEGIES = (*STRATEGY_WEIGHTS, CONTROL_STRATEGY)

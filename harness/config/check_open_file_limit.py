@@ -9,7 +9,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.process.fd_limit import raise_open_file_limit
 from splitbrain.harness.util.text import format_count
 
-# Every process needs some descriptors for libraries, pipes and logs.
+# The number of file descriptors that each process is assumed to need for libraries, pipes and logs.
 RESERVED_FDS_PER_PROCESS = 32
 # A node of the built-in store reserves this many file descriptors for its log and peers. Clients get the rest.
 RESERVED_FDS_PER_NODE = 400
@@ -31,7 +31,7 @@ def require_file_descriptors(plan: Plan) -> None:
 
 
 def _estimate_needed_descriptors(plan: Plan) -> int:
-    """Returns the number of descriptors that the most demanding process of the run needs on this machine."""
+    """Estimates the largest number of file descriptors that any one process of the run needs on this machine."""
     if plan.cluster != "local":
         # Nodes in containers or on other machines have their own descriptor limits, so only the clients are counted.
         return RESERVED_FDS_PER_PROCESS + 8 * plan.nodes + plan.concurrency + plan.concurrency // plan.nodes

@@ -39,9 +39,10 @@ def import_workload_file(path: Path) -> ModuleType:
 
 
 def _forget_previous_file() -> None:
-    """Removes the previously imported file's folder from `sys.path`, and its helper modules from `sys.modules`.
+    """Undoes the previous import of a user's file, by cleaning up `sys.path` and `sys.modules`.
 
-    Otherwise, if two adapters each had their own `helpers.py`, the second adapter would get the module of the first.
+    The file's folder and the modules imported from that folder are removed. Otherwise, if two adapters each had their
+    own `helpers.py`, the second adapter would get the first one's module.
     """
     for name in _neighbour_modules:
         sys.modules.pop(name, None)

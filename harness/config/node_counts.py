@@ -1,4 +1,4 @@
-"""Parses `--nodes`, which is a number of nodes, or a count for some roles such as `app=3,cache=2`."""
+"""Parses `--nodes`, which is either a total such as `5`, or a count per kind of node such as `app=3,cache=2`."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ class NodeCounts(NamedTuple):
 
 
 def parse_node_counts(value: int | str | None, option: str = "--nodes") -> NodeCounts:
-    """Parses a number, or ROLE=COUNT,...
+    """Parses the value of `--nodes`, such as "5" or "app=3,cache=2".
 
-    Raises `UsageError` if the text is neither, names a role twice, or gives a role a count that is out of range.
+    Raises `UsageError` if the text is malformed, names a role twice, or gives a role a count that is out of range.
     """
     if value is None or isinstance(value, int):
         return NodeCounts(value)

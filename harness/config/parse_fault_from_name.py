@@ -1,4 +1,4 @@
-"""Builds one fault from a name as in `--faults`, for pytest tests and hand-written schedules."""
+"""Builds a fault from a name such as `kill:leader`, for use in pytest tests and hand-written fault schedules."""
 
 from __future__ import annotations
 

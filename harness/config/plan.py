@@ -19,13 +19,14 @@ from splitbrain.harness.topology import RoleLayout, Topology, generate_node_name
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.units import SECOND
 
-# Users write `--cluster external`. Plans and stored files keep the older name "elsewhere", which users may also write.
+# The internal name for `--cluster external`. Plans and saved files still use this older name, and the command line
+# accepts it too.
 EXTERNAL_CLUSTER = "elsewhere"
 EXTERNAL_CLUSTER_OPTION = "external"
 CLUSTER_TYPES = ("local", "docker", "sim", EXTERNAL_CLUSTER)
 CLUSTER_OPTION_VALUES = ("local", "docker", "sim", EXTERNAL_CLUSTER_OPTION)
 
-# With `--faults chaos`, the seed chooses among all fault types that the cluster supports.
+# The value of `--faults` that injects a random mix of the fault types that the cluster supports.
 CHAOS = "chaos"
 FIELDS_DRAWN_BY_CHAOS = ("nodes", "seconds", "rate", "concurrency")
 # Maps each short fault name, such as "isolate", to its full names, such as "partition:isolate".
@@ -37,7 +38,7 @@ FAULT_NAMES_BY_KIND = {
 
 MIN_RUN_SECONDS = 10.0
 MAX_CONCURRENCY = 500
-# `len()` of a Python range cannot exceed this number.
+# The maximum number of seeds in a range. Python's `len()` overflows on any longer range.
 MAX_SEEDS = 2**63 - 1
 FOLDER_NAME_PATTERN = re.compile(r"[^/.\x00-\x1f\ud800-\udfff][^/\x00-\x1f\ud800-\udfff]{0,199}")
 
@@ -78,7 +79,8 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     nodes: int = 5
     workloads: tuple[str, ...] = ("register", "append")
     faults: tuple[str, ...] = ("partition", "kill")
-    # The length of the run on the cluster's clock, from the first operation until all faults are healed.
+    # The duration of the run, from the first operation until all faults are healed. In the simulator, this is simulated
+    # time.
     seconds: float = 30.0
     # The operations per second of an open-loop load. With 0, each client sends as fast as it gets responses.
     rate: float = 600.0
@@ -100,12 +102,13 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     attempt_timeout_ms: int = 500
     # How long the healed cluster may take to elect a leader and to respond.
     recovery_seconds: float = 20.0
-    # The checker's time budget. If the run lasts longer than this, the budget is the length of the run.
+    # The time limit for checking the history. A run that lasts longer than this uses its own duration as the limit.
     check_seconds: float = 120.0
     # The number of consecutive seeds that are simulated as one batch. A value above 1 requires the simulator and
     # `--faults chaos`.
     block: int = 1
-    # The fields that the user has set, even if to their defaults. Splitbrain never overrides their values.
+    # The names of the settings that the user gave explicitly, possibly with their default values. Splitbrain never
+    # overrides these settings.
     explicit_fields: tuple[str, ...] = msgspec.field(default=(), name="given")
     # The simulator's strategy for generating random faults, such as "storm" (see `random_sim_run.py`). With "", a
     # strategy is chosen at random.
@@ -127,9 +130,9 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # How slowly the store reacts to faults. For example, 2.0 means that it takes twice as long as the built-in store.
     time_scale: float = msgspec.field(default=1.0, name="tempo")
     has_leader: bool = msgspec.field(default=True, name="led")
-    # The original workloads, if Splitbrain has changed `workloads` to suit the store.
+    # The workloads as they were requested, before Splitbrain adjusted `workloads` to what the store supports.
     requested_workloads: tuple[str, ...] = msgspec.field(default=(), name="asked")
-    # The original faults, if Splitbrain has changed `faults` to suit the store.
+    # The faults as they were requested, before Splitbrain adjusted `faults` to what the store supports.
     requested_faults: tuple[str, ...] = msgspec.field(default=(), name="asked_faults")
     # The Python files that define the user's own workloads.
     workload_files: tuple[str, ...] = msgspec.field(default=(), name="own_workloads")
@@ -145,8 +148,8 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The kinds of node (roles) that the store has, such as "app" and "db", each with the names of its nodes. This is
     # empty unless the adapter declares roles. `nodes` counts the nodes of all roles.
     roles: tuple[RoleLayout, ...] = ()
-    # If a store has several kinds of node, Splitbrain chooses `nodes`, `rate` and `concurrency` to suit it, unless the
-    # user has set them. This lists the fields that were chosen in this way.
+    # Which of the fields `nodes`, `rate` and `concurrency` Splitbrain has chosen automatically. It does so for a store
+    # with several kinds of node, unless the user has set them.
     fields_set_by_roles: tuple[str, ...] = ()
     # The names of the faults that the adapter defines.
     custom_faults: tuple[str, ...] = ()
@@ -212,7 +215,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def baseline_ns(self) -> int:
         """Returns the length of the fault-free period at the start of the run, which is 0 with `--faults chaos`.
 
-        The pass criteria compare the rest of the run with this period.
+        The store's behaviour during the rest of the run is compared with this period to decide whether the run passes.
         """
         if CHAOS in self.faults:
             return 0
@@ -238,14 +241,20 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def parse_cluster_type(name: str) -> str:
-    """Returns the value of `Plan.cluster` for a value of `--cluster`. Raises `UsageError` for an unknown name."""
+    """Converts the argument of `--cluster` to the internal name of that cluster type.
+
+    Raises `UsageError` for an unknown name.
+    """
     if name in {EXTERNAL_CLUSTER, EXTERNAL_CLUSTER_OPTION}:
         return EXTERNAL_CLUSTER
     return require_known_name("cluster", name, CLUSTER_OPTION_VALUES)
 
 
 def parse_seed_range(text: str, option: str = "--seeds") -> range:
-    """Parses one seed or the inclusive range `A..B`. Raises a `UsageError` that names `option` for any other text."""
+    """Parses a single seed, or an inclusive range of seeds such as `1..10`.
+
+    Raises `UsageError` for any other text. `option` is the command-line option that the error message mentions.
+    """
     first, dots, last = text.partition("..")
     if not dots:
         last = first
@@ -265,9 +274,8 @@ def record_settings_given_by_user(plan: Plan, fields_set_by_user: Collection[str
     changeable = list(FIELDS_DRAWN_BY_CHAOS) if CHAOS in plan.faults else []
     if plan.system != BUILTIN and CHAOS not in plan.faults:
         changeable.append("faults")
-        # The adapter may later replace the default number of nodes, rate and concurrency. So if the user passes
-        # `--nodes 5` and 5 is also the default, that choice must be recorded, or the adapter could replace it. Any
-        # other value is safe without a record, because the adapter replaces only default values.
+        # The adapter may later change the number of nodes, the rate and the concurrency, but only if they have their
+        # default values. So a user's value needs protection only if it equals the default, as in `--nodes 5`.
         changeable += [name for name in FIELDS_SET_BY_ROLES if getattr(plan, name) == getattr(Plan(), name)]
     changeable.append("promises")
     if plan.system != BUILTIN or CHAOS in plan.faults:
@@ -293,9 +301,9 @@ def copy_plan_with_workloads(plan: Plan, names: Sequence[str]) -> Plan:
 
 
 def register_user_workloads(plan: Plan) -> Plan:
-    """Adds the workloads of the plan's files to the catalog, and returns the plan unchanged.
+    """Loads the user's workload files, so that their workloads can be looked up by name.
 
-    Raises `UsageError` if a file cannot be loaded.
+    Returns the plan unchanged. Raises `UsageError` if a file cannot be loaded.
     """
     for file in plan.workload_files:
         _load_workload_file(file)

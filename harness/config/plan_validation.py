@@ -115,7 +115,7 @@ def _validate_workload_model(workload: Workload) -> None:
 
 
 def _validate_builtin_store_requests(workload: Workload) -> None:
-    """Checks that the built-in store has a request for each operation of the workload."""
+    """Checks that the built-in store's API supports every operation of the workload."""
     for kind in workload.kinds:
         request_name = workload.asked(kind)
         if request_name == "watch-changes":
@@ -141,8 +141,8 @@ def _validate_named_faults(plan: Plan) -> None:
                 _validate_aimed_fault(plan, name)
             continue
         require_known_name("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
-        # The user may leave out the fault type, and write `isolate-leader` for `partition:isolate-leader`. Such short
-        # names were completed earlier, unless they fit several fault types. So any that remain are ambiguous.
+        # Users may omit the fault type, and write `isolate-leader` for `partition:isolate-leader`. An earlier step has
+        # expanded every short name that belongs to only one fault type, so any short name that is left is ambiguous.
         if name not in SCHEDULABLE_TYPES:
             choices = " or ".join(FAULT_NAMES_BY_KIND[name])
             raise UsageError(f"several fault types have the kind {name!r}; choose {choices}")

@@ -21,20 +21,16 @@ from splitbrain.harness.sim.env.environment_parameters import (
 from splitbrain.harness.util.units import MICROSECOND, MILLISECOND
 from splitbrain.raftnode.messages import Limits
 
-# Chooses whether a run uses lease reads. Each key is a value for `lease_drift`, and maps to its probability. The key 0
-# turns lease reads off. Any other key turns them on, and says how much clock drift the leases must tolerate, in parts
-# per million.
+# The probability of each `lease_drift` setting in a random run. The setting 0 turns lease reads off. Any other setting
+# turns them on, and is the clock drift that the leases must tolerate, in parts per million.
 LEASE_DRIFT_WEIGHTS = {0: 0.8, 110_000: 0.1, 600_000: 0.1}
 COMPACTION_PROBABILITY = 0.5
-# Even without a fault, a simulated disk has an occasional slow sync. This constant caps the average duration of these
-# slow syncs. They continue after all faults are healed, so longer ones could make a correct cluster fail the final
-# liveness check.
+# The upper limit for the mean duration of a slow sync. A simulated disk has occasional slow syncs even when no fault is
+# active. If they took longer, a correct cluster could fail the liveness check at the end of the run.
 MAX_MEAN_LATE_SYNC_NS = 200 * MILLISECOND
-# In some runs, the nodes may have different Raft settings. `SHARED_LIMITS_PROBABILITY` is the chance that a node keeps
-# the cluster's settings anyway.
-#
-# `DISRUPTIVE_NODE_PROBABILITY` is the chance that a node with its own settings runs without pre-vote and leader
-# stickiness. Such a node can cause needless elections.
+# Two probabilities for runs in which the Raft settings may differ between nodes. The first is the chance that a node
+# uses the cluster-wide settings instead of getting its own. The second is the chance that a node with its own settings
+# runs without pre-vote and leader stickiness, and so can cause needless elections.
 SHARED_LIMITS_PROBABILITY = 0.3
 DISRUPTIVE_NODE_PROBABILITY = 0.2
 

@@ -20,8 +20,8 @@ FaultSpec = tuple[str, str | None, tuple[str, ...], dict[str, Any]]
 """A fault spec holds the type, kind, targets and parameters of a fault. The kind is empty if the type has only one."""
 FaultSampler = Callable[[Random, NodeIds], FaultSpec]
 
-# Some faults are triggered by every n-th Raft event of one kind, such as a kill after every second vote. n is chosen at
-# random. This table gives the largest n for each kind of event.
+# The largest gap between triggered faults, counted in Raft events of each kind. For example, `"vote-granted": 2` means
+# that a fault follows either every vote or every second vote. The actual gap is chosen at random.
 TRIGGER_EVENT_STRIDES = {
     "leader-elected": 1,
     "vote-granted": 2,
@@ -44,8 +44,8 @@ FAULTS_PER_SERIES = 10
 FAULT_FREE_END_NS = SECOND
 TRIGGER_DELAYS_NS = (0, 200 * MICROSECOND, MILLISECOND, 5 * MILLISECOND, 40 * MILLISECOND, 300 * MILLISECOND)
 FAULT_DURATIONS_NS = tuple(ms * MILLISECOND for ms in (5, 20, 100, 400, 1_000, 2_000))
-# A fault such as a kill is sometimes followed by a second fault, after one of these delays.
-# The delays are close to the 20 ms that a simulated node needs to start, so the second fault may hit its restart.
+# The possible delays before a follow-up fault, such as a second kill of the same node. They are close to the 20 ms that
+# a simulated node needs to start, so the second fault may hit the node while it restarts.
 FOLLOW_UP_DELAYS_NS = tuple(ms * MILLISECOND for ms in (10, 25, 40, 70, 150))
 BACK_TO_BACK_PROBABILITY = 0.25
 FOLLOW_UP_PROBABILITY = 0.2
@@ -83,7 +83,7 @@ def _draw_fault(
 
 # --- Faults that follow protocol events ---
 
-# The symbolic target "actor" is the node that emitted the triggering event.
+# As the target of a fault, "actor" stands for the node whose event triggered the fault, such as a newly elected leader.
 ACTOR = ("actor",)
 CRASH_TYPES = ("kill", "power")
 OTHER_TARGETS = ("one", "minority", "leader", "majority", "all")

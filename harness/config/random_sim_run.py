@@ -50,8 +50,7 @@ from splitbrain.harness.util.units import MILLISECOND
 TRANSFER_EVENT = "transfer-begun"
 SNAPSHOT_EVENTS = ("snapshot-begun", "snapshot-taken", "snapshot-installed")
 
-# Random runs are generated in several ways, called strategies. Only these two may add optional features to a run, such
-# as membership changes.
+# The strategies for generating random runs that may also turn on optional features, such as membership changes.
 STRATEGIES_WITH_EXTRAS = ("storm", "swarm")
 MEMBERSHIP_CHANGE_PROBABILITY = 0.25
 SMALL_APPLY_BATCH_PROBABILITY = 0.25
@@ -66,9 +65,9 @@ LIMITS_CHANGE_AT_RESTART_PROBABILITY = 0.4
 QUORUM_LOSS_PROBABILITY = 0.4
 # In a run with lease reads, this is the probability that a node's clock runs too fast or too slow throughout.
 CLOCK_RATE_FAULT_PROBABILITY = 0.5
-# Lease reads are safe only if clock drift is bounded. This table maps each drift bound to the clock speeds that faults
-# may use without exceeding that bound. All values are in parts per million: 50_000 is a clock that runs 5 % fast. The
-# speeds leave room for the small drift that every simulated clock has anyway.
+# Maps the clock drift that leases tolerate to the clock speeds that a fault may set. Larger deviations would make even
+# correct lease reads unsafe. All values are in parts per million: 50_000 is a clock that runs 5 % fast. The speeds
+# leave room for the small drift that every simulated clock has anyway.
 CLOCK_RATES_BY_LEASE_DRIFT = {110_000: (-50_000, 50_000), 600_000: (-500_000, -500_000, -50_000, 50_000)}
 
 ChaosOverrides = Mapping[str, Any]
@@ -140,7 +139,8 @@ def _replace_limits(chaos: ChaosConfig, **changes: Any) -> ChaosConfig:
 
 
 # --- Strategies ---
-# An overridden value is still drawn and then discarded, so that an override does not shift the later draws.
+# These functions draw a random value even for a setting that is overridden, and then discard it. That way, overriding
+# one setting does not shift the random numbers for the others.
 
 
 # The "storm" strategy triggers faults right after Raft events, such as elections. It finds the bug from figure 8 of the
@@ -153,8 +153,8 @@ def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     events = [event for event in TRIGGER_EVENT_STRIDES if event not in {"configured", *SNAPSHOT_EVENTS}]
     if rng.random() < STORM_TRANSFER_PROBABILITY and node_count > 1:
         faults += draw_timed_faults(rng, node_ids, seconds, ("transfer",), rng.uniform(0.5, 3.0))
-        # Faults are triggered by an event that is picked at random from `events`. The start of a leadership transfer is
-        # added to that list three more times, so that it is picked more often.
+        # Make leadership transfers a more likely trigger for faults. Triggers are picked at random from `events`, so
+        # repeating an entry gives it more weight.
         events += [TRANSFER_EVENT] * 3
     else:
         events.remove(TRANSFER_EVENT)

@@ -10,7 +10,7 @@ from splitbrain.harness.config.plan import EXTERNAL_CLUSTER, EXTERNAL_CLUSTER_OP
 from splitbrain.harness.config.user_workloads import is_workload_defined_in_adapter, workload_source_file
 from splitbrain.harness.util.program_name import PROGRAM
 
-# The rerun command has an option for each of these fields, in this order.
+# The `Plan` fields that become options in the command that repeats a run, in the order in which they are printed.
 COMMAND_FIELDS = (
     "system",
     "cluster",
@@ -68,12 +68,18 @@ def format_run_command(plan: Plan) -> str:
 
 
 def format_rerun_command_outside_campaign(plan: Plan) -> str:
-    """Returns the command that repeats a run. The new run is saved in the default folder, not in the campaign's."""
+    """Returns the command that repeats one of a campaign's runs on its own.
+
+    The command saves the new run in the default folder, and not in the campaign's folder.
+    """
     return format_run_command(msgspec.structs.replace(plan, out=Plan().out, name=Plan().name))
 
 
 def describe_non_default_fields(plan: Plan) -> str:
-    """Returns a suffix for the name of a run, such as ", nodes 3, seconds 60". It is empty if all are defaults."""
+    """Lists a run's non-default settings as a suffix for its name, such as ", nodes 3, seconds 60".
+
+    Returns "" if there are none.
+    """
     defaults = Plan()
     description = ""
     for field in Plan.__struct_fields__:
@@ -112,4 +118,4 @@ def _format_option_value(value: object) -> str:
         return ",".join(value) or "none"
     if isinstance(value, float) and value.is_integer():
         return str(int(value))
-    return str(value)  # A float keeps all its digits, because the fault schedule depends on the exact value.
+    return str(value)  # Floats are not rounded, because the fault schedule depends on their exact values.

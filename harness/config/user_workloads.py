@@ -24,8 +24,8 @@ from splitbrain.harness.config.import_workload_file import (
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
-# A user's workload normally cannot have the name of a built-in workload. These names are exceptions, and the user's
-# workload wins. This keeps users' files working that were written before the built-in workload was added.
+# The built-in workloads that a user may replace by defining a workload with the same name. Normally such a name clash
+# is an error. These are exempt because users may have chosen the names before the built-in workloads existed.
 REPLACEABLE_BUILT_IN_WORKLOADS = frozenset({"watch"})
 
 _source_files_by_workload: dict[str, str] = {}
@@ -37,7 +37,7 @@ class UserWorkloadError(Exception):
 
 
 def register_workload_file(file: str) -> tuple[str, ...]:
-    """Adds the workloads of a file to the catalog, and returns their names.
+    """Loads a user's Python file, registers the workloads that it defines, and returns their names.
 
     Raises `UserWorkloadError` if the file cannot be loaded or defines no workload.
     """
@@ -56,7 +56,7 @@ def register_workload_file(file: str) -> tuple[str, ...]:
 
 
 def register_adapter_workloads(path: Path) -> None:
-    """Adds the workloads of an adapter's file, and of the files that it lists.
+    """Registers the workloads that are defined in an adapter's file, or in workload files that the adapter lists.
 
     Raises `UserWorkloadError` if a file cannot be loaded.
     """
@@ -140,7 +140,11 @@ def _sample_operation_kinds(workload: Workload) -> set[str]:
 
 
 def _resolve_model_reference(model: str, module: ModuleType, path: Path) -> str:
-    """Converts a workload's `model`, which is relative to the workload's file, to a reference that works anywhere."""
+    """Adds the full file path to the name of a user-defined model, so that the checker can load the model.
+
+    For a workload in /a/w.py, "m.py:Queue" becomes "/a/m.py:Queue". If w.py defines the class itself, "Queue" becomes
+    "/a/w.py:Queue". Other names are returned unchanged.
+    """
     if is_model_file_path(model):
         return str(path.parent / model)
     if isinstance(vars(module).get(model), type):

@@ -18,7 +18,10 @@ RESERVED_NAMES = frozenset({*FAULT_TYPES, *FAULT_NAMES_BY_KIND, CHAOS, "none"})
 
 
 def is_shipped_adapter(system: str) -> bool:
-    """Returns whether the adapter comes with Splitbrain. These have only one kind of node, and no custom faults."""
+    """Returns whether the adapter is bundled with Splitbrain.
+
+    Bundled adapters have only one kind of node, and define no custom faults.
+    """
     return system.partition(":")[0] in SHIPPED_ADAPTERS
 
 

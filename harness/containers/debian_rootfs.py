@@ -95,7 +95,10 @@ def _fetch_deb_files(packages: Sequence[str], work_folder: Path, report_progress
 
 
 def _download_with_dependencies(packages: Sequence[str], apt_options: Sequence[str], work_folder: Path) -> None:
-    """Lets apt simulate the installation on an empty system, and downloads all packages that it would install."""
+    """Downloads Debian packages and all their dependencies.
+
+    To find the dependencies, apt simulates installing the packages on an empty system.
+    """
     status_file = work_folder / "installed"
     apt_options = [*apt_options, f"Dir::State::status={status_file}"]
     simulate_install = ["install", "--simulate", "--no-install-recommends", *packages]
@@ -104,9 +107,9 @@ def _download_with_dependencies(packages: Sequence[str], apt_options: Sequence[s
     try:
         simulation = _run_apt(apt_options, simulate_install, work_folder)
     except ClusterError:
-        # The first try told apt that packages such as perl and debconf are already installed, with a made-up version,
-        # to keep them out of the image. That fails if another package requires an exact version of one of them, as Perl
-        # libraries do. So try again without pretending.
+        # To keep packages such as perl and debconf out of the image, the first attempt told apt that they are already
+        # installed, with made-up versions. That fails if another package depends on an exact version, as Perl libraries
+        # do. So try again without the fake entries.
         status_file.write_text("", encoding="utf-8")
         simulation = _run_apt(apt_options, simulate_install, work_folder)
     # To keep unwanted packages out of the image, the status file may claim that they are installed, with made-up
@@ -129,7 +132,7 @@ def _run_apt(apt_options: Sequence[str], arguments: Sequence[str], cwd: Path) ->
     command = ["apt-get"]
     for option in apt_options:
         command += ["-o", option]
-    # The output is parsed, so it must not be translated.
+    # LC_ALL=C keeps apt's output in English, so that it can be parsed.
     environment = {**os.environ, "LC_ALL": "C"}
     result = subprocess.run(
         [*command, *arguments], cwd=cwd, env=environment, capture_output=True, text=True, check=False
@@ -167,7 +170,10 @@ def _write_rootfs_tar(deb_files: Sequence[Path], package_names: Sequence[str], t
 
 
 def _unpack_deb_file(deb_file: Path, rootfs: ReproducibleTar) -> None:
-    """Streams the files of one package into the archive. dpkg-deb knows all compressions of Debian and Ubuntu."""
+    """Adds the files of one .deb package to the tar archive.
+
+    The package is unpacked with dpkg-deb, which supports every compression format that Debian and Ubuntu use.
+    """
     with (
         subprocess.Popen(["dpkg-deb", "--fsys-tarfile", str(deb_file)], stdout=subprocess.PIPE) as dpkg_deb,
         tarfile.open(fileobj=dpkg_deb.stdout, mode="r|") as package_tar,

@@ -40,7 +40,8 @@ PODMAN_SOCKET = "/run/podman/podman.sock"
 SUBNET_POOL = ipaddress.IPv4Network("10.213.0.0/16")
 """Each run takes a /24 from this range. The engine rejects a subnet that overlaps with another of its networks."""
 
-# Docker and Podman report these errors with different HTTP statuses, some with 500, so only the messages identify them.
+# Error messages which mean that a subnet or a network is still in use. The HTTP status cannot identify these errors: it
+# differs between Docker and Podman, and is sometimes just 500.
 SUBNET_IN_USE_MESSAGES = ("overlap", "already in use", "conflicts", "already used on the host")
 NETWORK_IN_USE_MESSAGES = ("active endpoints", "network is being used")
 
@@ -119,9 +120,10 @@ def format_owner_process_label(pid: int) -> str:
 
 
 def _is_owner_dead(labels: dict[str, str]) -> bool:
-    """Returns whether the process that created a container or network is certainly dead, judging by its labels.
+    """Returns True if the process that created a container or network is known to have exited.
 
-    Returns False for a process in another PID namespace, because its id cannot be looked up here.
+    The resource's labels identify that process. If it ran in another PID namespace, its pid cannot be looked up here,
+    so the result is False.
     """
     if LABEL_RUN not in labels or labels.get(LABEL_MACHINE) != pid_namespace_id():
         return False
@@ -134,9 +136,9 @@ def _is_owner_dead(labels: dict[str, str]) -> bool:
     except ProcessLookupError:
         return True
     except PermissionError:
-        # A process with this pid exists, but belongs to another user. If its start time is visible, the check above has
-        # shown that it differs from the label. The pid was then reused, so the process that created the resource is
-        # dead. If /proc hides the start time, that process may still be alive, so the result is False.
+        # Another user's process has this pid. If /proc shows its start time, the check above has already found that it
+        # is not the process that created the resource. So the creator has exited, and its pid was reused. If /proc
+        # hides the start time, the creator may still be alive, so return False.
         return bool(format_owner_process_label(int(pid)))
     return True
 
@@ -191,9 +193,9 @@ def remove_network(engine: Engine, network_id: str) -> None:
 
 
 def create_network(engine: Engine, run: str) -> DockerNetwork:
-    """Creates a bridge network on a free /24 of `SUBNET_POOL`.
+    """Creates a bridge network on a free /24 subnet of `SUBNET_POOL`.
 
-    Raises `ClusterError` if no subnet is free or the engine refuses.
+    Raises `ClusterError` if no subnet is free, or if Docker returns an error.
     """
     name = f"{NAME_PREFIX}{run}"
     interface = f"{BRIDGE_NAME_PREFIX}{run}"[: IFNAMSIZ - 1]
@@ -246,10 +248,10 @@ def _read_routed_subnets() -> list[ipaddress.IPv4Network]:
 
 
 def start_idle_container_to_keep_bridge(engine: Engine, image: str, run: str, network: DockerNetwork) -> str:
-    """Starts an idle container on the run's network, and returns its id. Raises the errors of the Docker SDK.
+    """Starts an idle container that keeps the network's bridge alive, and returns the container's id.
 
-    Podman creates a bridge for the first container of a network, and removes it with the last one. Without this
-    container, killing all nodes would remove the bridge, and with it the addresses of the clients.
+    Podman removes a bridge when its last container stops. Without the idle container, killing all nodes would remove
+    the bridge, along with the clients' IP addresses on it. Errors from the Docker SDK are not caught.
     """
     container = engine.containers.create(
         image,
@@ -269,5 +271,5 @@ def is_bridge_on_host(network: DockerNetwork) -> bool:
 
 
 def list_runs_with_network(engine: Engine) -> set[str]:
-    """Returns the names of the runs that currently have a network in the engine."""
+    """Returns the names of the test runs that currently have a Docker or Podman network."""
     return {network.name.removeprefix(NAME_PREFIX) for network in engine.networks.list(filters={"label": LABEL_RUN})}

@@ -64,7 +64,10 @@ def resolve_image_id(engine: Engine, name: str) -> str:
 def run_in_image(
     engine: Engine, image: str, arguments: Sequence[str], timeout_seconds: float, entrypoint: str | None = None
 ) -> str:
-    """Runs a temporary container without a network, and returns its standard output. Raises the SDK's errors."""
+    """Runs a temporary container without a network, and returns its standard output.
+
+    Errors from the Docker SDK are not caught.
+    """
     overrides = {"entrypoint": [entrypoint]} if entrypoint else {}
     container = engine.containers.create(
         image,
@@ -83,7 +86,7 @@ def run_in_image(
 
 
 def get_docker_cpu_architecture(engine: Engine) -> str:
-    """Returns Docker's name for the architecture of the engine's machine, such as "amd64"."""
+    """Returns the CPU architecture of the machine that runs Docker, in Docker's notation, such as "amd64"."""
     return str(engine.version()["Arch"])
 
 
@@ -96,9 +99,9 @@ def compute_image_tag_for_debian_packages(repository: str, packages: Sequence[st
 def ensure_image_from_debian_packages(
     engine: Engine, repository: str, packages: Sequence[str], report_progress: ProgressReporter
 ) -> str:
-    """Builds an image from Debian packages unless the engine has it, and returns its tag.
+    """Returns the tag of an image with these Debian packages, and builds the image if it does not exist yet.
 
-    Raises `ClusterError` if the image cannot be built for this engine.
+    Raises `ClusterError` if the image cannot be built.
     """
     tag = compute_image_tag_for_debian_packages(repository, packages)
     if has_image(engine, tag):
@@ -141,7 +144,10 @@ def import_rootfs_as_image(engine: Engine, tar_path: Path, tag: str, dockerfile_
 
 
 def build_image(engine: Engine, tag: str, **build_options: Any) -> None:
-    """Builds an image with options for the SDK's `build`. Raises `ClusterError` with the end of the build's output."""
+    """Builds a Docker image. The keyword arguments are passed on to the Docker SDK.
+
+    If the build fails, raises `ClusterError` with the last part of the build's output.
+    """
     output_lines: list[str] = []
     error_lines: list[str] = []
     try:

@@ -51,9 +51,10 @@ EXIT_INFRASTRUCTURE_ERROR = 4
 
 
 def ensure_node_image(source_root: Path, report_progress: ProgressReporter, engine: Engine) -> str:
-    """Builds the image of `source_root`/raftnode unless the engine has it, and returns its tag.
+    """Returns the tag of the built-in store's Docker image, and builds the image if it does not exist yet.
 
-    Raises `ClusterError` if no base image is available, or if the build fails.
+    The store's code is taken from the folder `raftnode` in `source_root`. Raises `ClusterError` if no base image is
+    available, or if the build fails.
     """
     if not (source_root / "raftnode" / "__main__.py").is_file():
         raise ClusterError(f"{source_root} holds no raftnode package: there is no node to build an image of")
@@ -76,7 +77,10 @@ def ensure_node_image(source_root: Path, report_progress: ProgressReporter, engi
 
 
 def extract_pip_requirements_for_node_image(lock_text: str) -> str:
-    """Returns the entries of a lock file that pin `NODE_LIBRARIES`. Raises `ClusterError` if one is missing."""
+    """Extracts from a pip lock file the pinned versions of the libraries that the built-in store needs.
+
+    Raises `ClusterError` if one of these libraries is not in the file.
+    """
     entries = []
     for entry in re.split(r"\n(?=[A-Za-z0-9])", lock_text):
         name = re.match(r"[A-Za-z0-9_.-]+(?===)", entry)
@@ -139,7 +143,7 @@ def _read_python_version(engine: Engine, base_tag: str) -> str:
 
 
 def _try_pull_image(tag: str) -> str | None:
-    """Pulls an image. Returns None on success, and otherwise an error message. A registry that hangs times out."""
+    """Pulls an image, with a timeout. Returns None on success, or else an error message."""
     client = DockerClient.from_env(timeout=REGISTRY_TIMEOUT_SECONDS)
     try:
         client.images.pull(tag)
@@ -155,7 +159,10 @@ def _try_pull_image(tag: str) -> str | None:
 
 
 def _download_libraries(requirements: str, python_version: str, docker_architecture: str, target_folder: Path) -> None:
-    """Installs the node's libraries into a folder, from wheels for the image's Python and not for the host's."""
+    """Installs the built-in store's Python libraries into a folder.
+
+    The wheels are chosen for the Python version in the container image, which may differ from the host's.
+    """
     machine = MACHINES_BY_DOCKER_ARCHITECTURE.get(docker_architecture)
     if machine is None:
         raise ClusterError(f"no libraries are known for the Docker engine's architecture {docker_architecture}")

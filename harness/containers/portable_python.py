@@ -68,7 +68,8 @@ def copy_host_python_for_containers(modules: Sequence[ModuleType]) -> Path:
             _copy_python(modules, Path(work_folder) / "python", Path(work_folder) / "sources")
             (Path(work_folder) / "python").rename(folder)
     except (OSError, subprocess.TimeoutExpired) as error:
-        # The rename fails if another node or run has built the same folder in the meantime.
+        # Another node or run may have created the same folder in the meantime. The rename then fails, but that folder
+        # can be used.
         if not folder.is_dir():
             raise ClusterError(f"Python could not be copied to {folder} for the containers: {error}") from error
     return folder

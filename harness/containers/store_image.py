@@ -1,8 +1,9 @@
-"""Provides the container image for a store with an adapter.
+"""Finds or builds the container image that a store's adapter asks for.
 
 The adapter may name an existing image, a Dockerfile, or Debian packages. If it names none of these, the containers get
-an empty image, and mount the host's system folders and the adapter's folder read-only under the same paths. An adapter
-that starts a locally installed program or its own Python file then works in containers as it does on the host.
+an empty image. The host's system folders and the adapter's folder are then mounted read-only under the same paths. So
+an adapter that starts a locally installed program, or its own Python file, works in containers just as it does on the
+host.
 """
 
 from __future__ import annotations

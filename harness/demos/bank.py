@@ -32,11 +32,11 @@ SHARED_ACCOUNT = ACCOUNTS[0]
 WITHDRAWALS = {"A": (ACCOUNTS[1], 70), "B": (ACCOUNTS[2], 50)}
 # The nodes to which client A and client B send their withdrawals.
 CLIENT_NODES = ("n1", "n2")
-# The demo shows a race between two clients, which send their withdrawals to n1 and n2. If either node were the leader,
-# its client would always win. So the third node must be the leader.
+# The node that must be the leader in the demo. Two clients race to withdraw money through n1 and n2. If either of those
+# nodes were the leader, its client would always win.
 REQUIRED_LEADER = "n3"
-# The bug shows only if both withdrawals check the balance before either one is committed. Slow disks delay the commits
-# long enough for that.
+# Slow disks for the bank demo. The demo's bug overdraws the account only if both withdrawals check the balance before
+# either one is committed, so the commits must be delayed.
 SLOW_DISKS = Conditions(disk=DiskConditions(floor=50 * MILLISECOND))
 BUGGY_BANK_BUILD = "bug:bank-check-before-log"
 MAX_SESSIONS = 100
@@ -99,7 +99,10 @@ def build_withdrawal_scenario(build: str, seed: int) -> Scenario:
 
 
 def _simulate_with_required_leader(build: str) -> tuple[CommitRecorder, list[HistoryEvent]]:
-    """Tries seeds until `REQUIRED_LEADER` is the only leader of a run. Returns that run's commits and history."""
+    """Simulates the demo with one seed after another, until `REQUIRED_LEADER` is the only node that gets elected.
+
+    Returns the committed entries and the history of that run.
+    """
     seed = 1
     while True:
         recorder = CommitRecorder()

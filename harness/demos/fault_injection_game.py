@@ -30,7 +30,8 @@ WORKLOAD = "register"
 REGISTER_KEY = "X"
 OPERATION_TIMEOUT_NS = 3 * SECOND
 ATTEMPT_TIMEOUT_NS = SECOND
-# Each client has one operation at a time, so this number limits the pending operations at each node.
+# The number of simulated clients per node. A client runs one operation at a time, so this also limits how many
+# operations can be pending at a node.
 CLIENTS_PER_NODE = 8
 POLL_INTERVAL_NS = 10 * MILLISECOND
 # The network is slow enough for the player to see messages in flight.
@@ -57,7 +58,7 @@ class Game:
     """One simulated cluster, together with the operations and faults that the player has applied to it."""
 
     def __init__(self, build: str = "current", node_count: int = 5, seed: int = 1) -> None:
-        """Creates the cluster. Raises `ClusterError` if the simulator cannot run the build."""
+        """Creates the simulated cluster. Raises `ClusterError` if this build of the store cannot be simulated."""
         self.build = build
         self.node_ids = tuple(f"n{number + 1}" for number in range(node_count))
         self.operations: list[PlayerOperation] = []
@@ -98,7 +99,10 @@ class Game:
         return steps
 
     def invoke_operation(self, node: str, f: str, value: Any = None) -> None:
-        """Lets one of the node's clients read or write the register. Raises `ValueError` if all of them are busy."""
+        """Starts a read or write of the register, using an idle client of the given node.
+
+        Raises `ValueError` if all of the node's clients are busy.
+        """
         node_workers = self._workers[self.node_ids.index(node) :: len(self.node_ids)]
         worker = next((worker for worker in node_workers if worker.open_op is None), None)
         if worker is None:

@@ -18,9 +18,9 @@ from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.reports.visualiser_steps import VisualiserStep
 from splitbrain.harness.web.app import LOOPBACK_HOSTS
 
-# One request advances the simulated time by at most this much.
+# The most simulated time that one HTTP request from the game's page may advance.
 MAX_ADVANCE_MS = 2000
-# The action "next" advances the time in increments of this size until something happens.
+# The step size for the game's "next" action, which advances the simulated time until something happens.
 NEXT_EVENT_INCREMENT_MS = 10
 MAX_SESSIONS = 20
 
@@ -103,7 +103,7 @@ def _advance_to_next_event(game: Game) -> list[VisualiserStep]:
 
 
 def create_game_web_app(build: str, nodes: int) -> Starlette:
-    """Returns the web application. Raises `ClusterError` if the simulator cannot run the build."""
+    """Returns the game's web application. Raises `ClusterError` if this build of the store cannot be simulated."""
     sessions = GameSessions(build, nodes)
 
     async def serve_game_page(_request: Request) -> Response:

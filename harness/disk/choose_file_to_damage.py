@@ -29,27 +29,28 @@ from splitbrain.harness.disk.file_damage import (
 from splitbrain.harness.disk.name_crash_points import replace_path_counters_with_wildcards
 
 ANY_FILE = "**"
-# Damage to a store's configuration, keys or program would be an operator's mistake, for which no store is to blame.
+# Files with these suffixes are never damaged. They hold a store's configuration, cryptographic keys or code. Keeping
+# those intact is the operator's job, so a store is not expected to survive damage to them.
 SPARED_SUFFIXES = frozenset(
     {".cfg", ".cnf", ".conf", ".config", ".env", ".ini", ".properties", ".toml", ".yaml", ".yml"}
     | {".cookie", ".crt", ".pem", ".lock", ".pid", ".py", ".sh"}
 )
-# Even a correct store may mistake a flipped bit near the end of a file for an unfinished write, and drop the data. The
-# harness assumes that this cannot happen in the first half of a large file. A file counts as large if it holds at least
-# this many bytes of data.
+# The minimum amount of data for a file to count as large. Even a correct store may mistake a flipped bit near the end
+# of a file for an unfinished write, and drop the data. The first half of a large file is assumed to be far enough from
+# the end to rule that out.
 LARGE_FILE_BYTES = 4096
 MAX_PLACE_BEFORE_TAIL = 0.5
 BITS_PER_BYTE = 8
 
 
 class DamageRequest(msgspec.Struct, frozen=True):
-    """Says how and where a fault wants to damage a node."""
+    """The parameters of a file corruption fault: which of a node's files to damage, where, and how."""
 
     kind: DamageKind
     # `file` says which files may be damaged. It is a glob such as `wal/*.wal`, and must match the end of a file's path.
     file: str
-    # `place` says where to damage the file, from 0 (the start of its data) to 1 (the end). One kind of damage,
-    # `OLD_BLOCK`, undoes the changes to one block. For that kind, 0 means the first changed block and 1 the last.
+    # The position of the damage, from 0 (the start of the file's data) to 1 (the end). If the damage reverts a block to
+    # its old content (`OLD_BLOCK`), only changed blocks count: 0 is the first of them, and 1 the last.
     place: float
     # `seed` determines the random choices, such as which file to damage and which bit to flip.
     seed: int
@@ -57,8 +58,8 @@ class DamageRequest(msgspec.Struct, frozen=True):
 
 class ChosenDamage(msgspec.Struct, frozen=True):
     damage: FileDamage
-    # The parameters with which a replay can repeat this damage. They name the kind of file that was chosen, such as
-    # `wal/*.wal`.
+    # The parameters that a replay needs to repeat this damage. They include the name pattern of the chosen file, such
+    # as `wal/*.wal`.
     request: DamageRequest
     # True if a correct store could mistake the damage for a write that a crash interrupted. A bad checksum at the end
     # of a log, for example, looks the same in both cases.
@@ -72,7 +73,10 @@ def make_glob_pattern_for_file(path: Path, data_folder: Path) -> str:
 
 
 def group_matching_files_by_kind(paths: Iterable[Path], data_folder: Path, pattern: str) -> dict[str, list[Path]]:
-    """Returns the files that match `DamageRequest.file` and may be damaged, grouped by their kind."""
+    """Returns the files that a corruption fault may damage, grouped by name patterns such as `wal/*.wal`.
+
+    Only files that match the glob in `DamageRequest.file` are included.
+    """
     paths_by_kind: dict[str, list[Path]] = defaultdict(list)
     for path in paths:
         if path.suffix not in SPARED_SUFFIXES and path.name not in SPARED_SUFFIXES:
@@ -87,7 +91,7 @@ def group_matching_files_by_kind(paths: Iterable[Path], data_folder: Path, patte
 
 
 class DamageChooser(msgspec.Struct, frozen=True):
-    """Plans damage to the files of a node that is down, without changing them."""
+    """Decides which file of a stopped node to damage, and where. It does not modify any file itself."""
 
     paths_by_kind: Mapping[str, list[Path]]
     # Maps a file name pattern, such as `wal/*.wal`, to how often such files have had this type of damage in all runs.
@@ -97,9 +101,10 @@ class DamageChooser(msgspec.Struct, frozen=True):
     earlier_copy: DataFolderCopy | None
 
     def choose(self, request: DamageRequest) -> ChosenDamage | None:
-        """Chooses a file, and plans the requested damage to it. Returns None if no file is suitable.
+        """Chooses a file, and decides where to damage it. Returns None if there is no file that can be damaged.
 
-        A file is suitable if it has data. To revert a block to its old content, the file must also have changed.
+        Files without data cannot be damaged. A block can be reverted to its old content only in a file that has
+        changed.
         """
         if request.kind is DamageKind.OLD_BLOCK:
             return self._choose_among(request, lambda path: bool(self._list_changed_blocks(path)))

@@ -66,7 +66,7 @@ class ContainerVolumes:
         Returns None if the path is not in a volume. Raises `OSError` if the process that made the system call cannot be
         inspected.
         """
-        # A symbolic link in the image may lead into a volume.
+        # A path that looks as if it is outside all volumes may still lead into one through a symbolic link.
         with suppress(FileNotFoundError):
             path = _read_container_path(resolve_path_through_proc(call, AT_FDCWD, str(path.parent))) / path.name
         return self._translate(path)
@@ -85,7 +85,7 @@ class ContainerVolumes:
             return False
 
     def _translate(self, path: PurePosixPath) -> PurePosixPath | None:
-        # Mounts can be nested, so the innermost one counts.
+        # Mounts can be nested, so look for the innermost mount that contains the path.
         for ancestor in (path, *path.parents):
             if str(ancestor) in self._mounts:
                 source = self._mounts[str(ancestor)]

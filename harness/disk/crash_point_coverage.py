@@ -31,7 +31,7 @@ class NodePhase(enum.StrEnum):
     LEADER = "leader"
     FOLLOWER = "follower"
     SERVING = "serving"  # The node serves clients in a store that has no leader.
-    MAINTENANCE = "maintenance"  # The node runs the adapter's maintenance actions, such as a compaction.
+    MAINTENANCE = "maintenance"  # The node runs an admin command that the adapter defines, such as a compaction.
     RESTART = "restart"  # The node restarts after a kill or a crash.
     CATCH_UP = "catch-up"  # The node restarts after it has missed many updates.
     QUORUM = "quorum"  # The node restarts while the other nodes need it for a majority.
@@ -59,52 +59,53 @@ METHOD_COSTS = {
         "error in": (1, 1, 2, 2, 1, 0, 0),
     }.items()
 }
-# This penalty postpones crashes at system calls that another phase already tests. For example, a node keeps syncing its
-# log during a compaction. Crashes at log syncs are already tested during normal operation, so the compaction's own
-# calls should come first.
+# The penalty for crashing a node at a routine system call during a special activity, such as at a log sync during a
+# compaction. Log syncs are already tested during normal operation, so the compaction's own calls should be tested
+# first.
 INHERITED_POINT_COST = 2
 # Lowers the priority of crashing a node while it creates or removes a short-lived temporary file.
 SCRATCH_FILE_COST = 3
-# A node can be crashed at the same system call in several ways, for example by a kill just before or just after a
-# rename. Once one kill or power cut has been tested at a call, this penalty postpones the other ways, so that untested
-# calls come first.
+# The penalty for crashing a node at a system call where a different kill or power cut has already been tested. For
+# example, once a node has been killed just before a rename, untested calls take priority over a kill just after that
+# rename.
 OTHER_METHOD_TRIED_COST = 5
 # Lowers the priority of a crash each time that it is tried, so that untried crashes come first.
 REPEAT_COST = 12
-# If crashing a node at a system call exposes a bug, this large penalty makes the harness avoid that call. A violation
-# spoils the rest of its run, so hitting the same bug again and again would leave no time to find others.
+# The penalty for crashing a node at a system call where a crash has already exposed a bug. It is large because a
+# violation spoils the rest of its run. Hitting the same bug again and again would leave no time to find others.
 VIOLATION_COST = 4 * REPEAT_COST
 # This penalty makes the harness avoid crashes that would probably expose a known bug again. For example, suppose that
 # crashing the leader at a rename has exposed a bug. The penalty then applies to the system calls just before and after
 # that rename, and to the same rename on a follower.
 RELATED_VIOLATION_COST = REPEAT_COST
-# The harness may wait to crash a node at a system call that never comes. Each such wait lowers the call's priority by
-# this amount. The priority is restored as soon as a node makes the call.
+# The penalty for a system call that the harness waited for in vain: it planned to crash a node at that call, but the
+# node never made it. The penalty is added for each such wait, and is cleared as soon as a node makes the call.
 MISS_COST = 6
-# Possible crashes are ranked by a cost, and a low cost means that a crash is likely to find a bug. While a crash with
-# at most this cost is available, the harness tests it first. Only afterwards does the harness again let a serving node
-# run for longer, to discover rare system calls.
+# Crashes with a cost up to this value are considered likely to find a bug. (Crashes with lower costs are tried first.)
+# From time to time, the harness holds back crashes so that it can discover a node's rarer system calls. It puts that
+# off while one of these promising crashes is available.
 PROMISING_COST = 2
-# The harness sometimes lets a node run in order to learn which system calls it makes. A crash would cut that short, so
-# only the crashes with the lowest cost (the highest priority) are allowed then.
+# The highest cost (that is, the lowest priority) of a crash that is allowed while the harness is discovering which
+# system calls a node makes. A crash hides all later calls, so by default only the top-priority crashes are allowed.
 #
-# During maintenance, such as a compaction, crashes up to the cost given here are allowed too. They do little harm,
-# because the maintenance is repeated after a crash, and the remaining calls are seen then.
+# The limit is higher during an admin command such as a compaction. The command is repeated after a crash, so its
+# remaining calls are still discovered.
 EXPLORATION_COST_LIMITS = {NodePhase.MAINTENANCE: 1}
-# A serving node syncs its log so often that nearly every crash would happen at a log sync. So the harness sometimes
-# lets the log syncs pass, and waits for a rarer system call. It does that about once in this many attempts.
+# How often the harness waits for a rare system call before it crashes a node: 4 means about every fourth attempt. A
+# busy node syncs its log so often that nearly every crash would otherwise happen at a log sync.
 ATTEMPTS_PER_EXPLORATION = 4
-# A system call counts as typical of a phase, such as a restart, if nodes make it often enough. With 1/4, the call must
-# have occurred in a quarter of the restarts that the harness has watched.
+# How common a system call must be to count as typical of an activity, such as restarting. With 1/4, the call must have
+# occurred in at least a quarter of the observed restarts.
 TYPICAL_POINT_FRACTION = 1 / 4
 
 # Controls how often a node is crashed during each activity (phase). A phase with half the weight is chosen twice as
 # often.
 PHASE_WEIGHTS = {
-    # A node is often crashed while it catches up on missed updates, because rarely executed code has the most bugs.
+    # Crashing a node while it catches up on missed updates gets a high priority. That code rarely runs, so it tends to
+    # have the most bugs.
     NodePhase.CATCH_UP: 0.7,
-    # A restart of a node that the majority depends on is chosen most often. The reason is that each such test crashes
-    # the node only once, whereas a catch-up test crashes it several times.
+    # The highest priority goes to crashing a restarting node that the cluster needs for its majority. This test must
+    # run more often because it crashes the node only once, whereas a catch-up test crashes it several times.
     NodePhase.QUORUM: 0.45,
     NodePhase.FOLLOWER: 3.0,
     # A plain restart is chosen rarely, because restarts get tested anyway: after most crashes, the harness crashes the
@@ -115,18 +116,18 @@ DEFAULT_PHASE_WEIGHT = 1.5
 # The situations that take a long time to set up before a node can be crashed in them. For `CATCH_UP`, the node must
 # first miss many updates. For `QUORUM`, other nodes must first be taken down, so that a majority depends on this node.
 SLOW_PHASES = frozenset({NodePhase.CATCH_UP, NodePhase.QUORUM})
-# Some situations take a long time to set up, such as a node that has missed many updates (see `SLOW_PHASES`). That time
-# is mainly spent on kills and power cuts. Other faults use these situations this many times less often: blocked system
-# calls, I/O errors, and crashes at write(2).
+# Makes minor faults rarer, by this factor, in situations that are slow to set up, such as a node that has missed many
+# updates. The set-up time is better spent on kills and power cuts. The minor faults are blocked system calls, I/O
+# errors, and crashes at write(2).
 SLOW_PHASE_WEIGHT_FACTOR = 8
-# Suppose that nodes have been crashed at every system call that they make while restarting. More crashes during a
-# restart will find little, so they become this many times rarer. The same goes for a node's other activities.
+# Reduces the crashes during an activity, such as restarting, once all of its system calls have been tested. More
+# crashes there are unlikely to find anything new. With 2, the activity is chosen half as often.
 EXHAUSTED_PHASE_WEIGHT_FACTOR = 2
-# Suppose that any crash of a restarting node would probably just expose a known bug again. Crashes during a restart
-# then become this many times rarer. The same goes for a node's other activities.
+# Reduces the crashes during an activity, such as restarting, if every crash there would probably just expose a known
+# bug again. With 8, the activity is chosen one eighth as often.
 FAILING_PHASE_WEIGHT_FACTOR = 8
-# The harness takes turns crashing nodes during different activities, such as restarting and leading. If an attempt ends
-# without a crash, the activity is charged this many turns instead of one, so that other activities go first.
+# An attempt that fails to crash a node counts as this number of attempts. The harness prefers to crash nodes during the
+# activities (such as restarting) with the fewest attempts, so a failed attempt makes it move on to other activities.
 SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH = 3
 
 
@@ -157,12 +158,12 @@ class CrashAttempt(msgspec.Struct, frozen=True, omit_defaults=True):
     follow_up: bool = False
     # `failed` is True if the crash was part of the last fault before a violation, and so may have caused the violation.
     failed: bool = False
-    # `role` is the role of the node, if the store has roles.
+    # The kind of node that the attempt targeted, such as "db". It is "" if the store has only one kind.
     role: str = ""
 
 
 class DamagedFile(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Records that a fault has done a kind of damage, such as "truncate", to a kind of file, such as `wal/*.wal`."""
+    """Records how a fault has damaged a file (such as "truncate"), and the file's name pattern (`wal/*.wal`)."""
 
     damage: str
     file: str
@@ -194,8 +195,8 @@ class PhaseRecord(msgspec.Struct):
     """Holds the crash statistics of all file system calls that nodes make in one phase, such as restarting."""
 
     attempt_count: int = msgspec.field(default=0, name="visits")
-    # `exploration_count` counts the attempts in which the node crashed later than planned, or never. These attempts
-    # matter because the node ran for longer, so the harness could learn which system calls the node makes.
+    # The number of crash attempts in which the node crashed later than planned, or not at all. In these attempts, the
+    # node ran long enough for the harness to learn which system calls it makes.
     exploration_count: int = msgspec.field(default=0, name="empty_visits")
     # `selection_counts` says how often each fault type has tried to crash a node in this phase, such as restarting. An
     # example is {"kill": 3, "power": 1}. Crashes at write(2) and similar calls are counted under "write", whatever
@@ -246,7 +247,7 @@ class CoverageRecord(msgspec.Struct):
     # Each role has its own crash statistics, because nodes of different roles run different programs on different
     # files.
     roles: dict[str, CoverageRecord] = {}
-    # For each kind of damage, such as "truncate", this counts how often each kind of file has suffered it.
+    # Counts the corrupted files by type of damage and by file name pattern, as in {"truncate": {"wal/*.wal": 2}}.
     damaged_files: dict[str, dict[str, int]] = {}
 
     def record_of_role(self, role: str) -> CoverageRecord:
@@ -309,11 +310,11 @@ class CoverageRecord(msgspec.Struct):
                 record.violation_count = 0
 
     def violation_costs(self, phase: NodePhase) -> Counter[str]:
-        """Returns a penalty for each system call at which a crash would probably just expose a known bug again.
+        """Returns penalties that steer crashes away from the system calls where a crash has already exposed a bug.
 
-        Suppose that a crash at a rename during a restart has caused a violation. If `phase` is a restart, that rename
-        gets a large penalty, and the calls just before and after it get a small one. In any other phase, only the
-        rename gets a penalty, and it is small.
+        The penalties apply to crashes during `phase`. A call that exposed a bug during this same phase gets a large
+        penalty, and the calls just before and after it get a small one. A call that exposed a bug during another phase
+        gets a small penalty.
         """
         costs: Counter[str] = Counter()
         for failed_phase, phase_record in self.phases.items():
@@ -373,9 +374,9 @@ class CrashCoverage:
         self.attempts: list[CrashAttempt] = []
         self._record_of_all_roles = CoverageRecord()
         self.role = ""
-        # The harness learns from earlier runs at which system calls it can crash a node. Some of those calls may never
-        # occur in this run, for example because the store's settings differ. Waiting for them would waste time, so they
-        # are listed here, for each kind of node and each activity (such as restarting).
+        # The system calls that the harness has given up waiting for, by kind of node and activity (such as restarting).
+        # A call that was seen in an earlier run may never occur in this one, for example because the store's settings
+        # differ. Waiting to crash a node at that call would waste time.
         self._unreachable_points: dict[tuple[str, NodePhase], set[str]] = defaultdict(set)
         self._lock = threading.Lock()
 
@@ -408,7 +409,10 @@ class CrashCoverage:
             self._record_of_all_roles.add_damaged_file(DamagedFile(damage, file, self.role))
 
     def count_damaged_files(self, damage: str) -> dict[str, int]:
-        """Returns how often each kind of file has received `damage`, such as "truncate", in all runs so far."""
+        """Returns how often files have been damaged in the given way, such as "truncate", in all runs so far.
+
+        The counts are keyed by file name pattern, such as `wal/*.wal`.
+        """
         with self._lock:
             return dict(self._record.damaged_files.get(damage, {}))
 
@@ -509,14 +513,14 @@ class CrashCoverage:
             return set()
         typical_points = {point for serving in SERVING_PHASES for point in self._phase_record(serving).typical_points}
         if phase == NodePhase.CATCH_UP:
-            # A node that catches up first restarts, and then stores the updates that it has missed. The system calls of
-            # the restart get a low priority, because plain restarts already test them. The calls of normal operation,
-            # such as log syncs, keep their priority, because here they store the missed updates.
+            # Catching up has two steps: the node restarts, and then stores the updates that it has missed. Plain
+            # restarts already test the first step, so its system calls get a low priority. Routine calls such as log
+            # syncs keep their priority, because they make up the second step.
             typical_points = self._phase_record(NodePhase.RESTART).typical_points - typical_points
         known_points = self._phase_record(phase).points
-        # Frequent system calls, such as log syncs, are already tested elsewhere and normally get a low priority. But
-        # suppose that a sync directly follows a rename that happens only in a compaction. That sync is then part of the
-        # compaction and is worth testing, so it is left out of the result.
+        # A routine system call keeps its normal priority if it directly follows a call that is specific to this phase.
+        # For example, a sync right after a compaction's rename is part of the compaction, so it is worth testing even
+        # though syncs are also tested elsewhere.
         specific_points = known_points.keys() - typical_points
         return {
             point

@@ -20,9 +20,10 @@ class DataFolderCopy:
     """A copy of the regular files in a data folder, which is kept in the folder `location`."""
 
     def __init__(self, data_folder: Path, location: Path) -> None:
-        """Makes the copy. If the node is running, a file that it removes meanwhile is left out."""
+        """Copies the data folder. Files that a running node deletes during the copy are skipped."""
         self._data_folder, self._location = data_folder, location
-        # The node may run as another user, so a file or folder that is put back needs its old owner and mode.
+        # The owner and mode of each copied file and folder. They must be restored too, because the node may run as a
+        # different user than the harness.
         self._metadata: dict[Path, os.stat_result] = {}
         for path in list_regular_files(data_folder):
             with contextlib.suppress(FileNotFoundError), path.open("rb", buffering=0) as file:

@@ -46,7 +46,8 @@ class TrapMode(enum.StrEnum):
 class TrapSpec(msgspec.Struct, frozen=True):
     """Describes a breakpoint (trap) on file system calls: at which calls it stops the node, and in which way."""
 
-    # `mode` says what happens at a system call that has no entry in `modes`. With None, such a call runs normally.
+    # The default action at an intercepted system call, such as stopping the node before the call. `modes` overrides it
+    # for specific calls. If the default is None, all other calls run normally.
     mode: TrapMode | None
     avoid: frozenset[str] = frozenset()
     only: str | None = None
@@ -96,7 +97,10 @@ class TrapState(msgspec.Struct, frozen=True):
 
 
 class Disks(Protocol):
-    """Controls the disks of all nodes of a run. Methods may be called from any thread, and raise `HostError`."""
+    """Controls the disks of all nodes of a run.
+
+    The methods may be called from any thread. They raise `HostError` if they fail.
+    """
 
     def add_sync_fault(self, node: str, fault: SyncFault) -> None:
         """Applies a fault to the node's syncs, in addition to any faults that are active already."""
@@ -112,7 +116,7 @@ class Disks(Protocol):
     def sync_counts(self, node: str) -> SyncCounts: ...
 
     def check_readable(self, node: str) -> None:
-        """Raises `HostError` unless the node's files can be copied, which a power cut requires."""
+        """Raises `HostError` if the node's files cannot be read. A simulated power cut needs copies of them."""
         ...
 
     def start_tracking_syncs(self, node: str) -> None:
@@ -141,7 +145,10 @@ class Disks(Protocol):
         ...
 
     def intercept_writes(self, node: str, *, enabled: bool) -> None:
-        """Sets whether the node can also be crashed at plain write calls, from its next start on. This slows writes."""
+        """Turns the interception of plain write calls on or off, starting with the node's next start.
+
+        Intercepting writes slows them down, but allows the node to be crashed at a write.
+        """
         ...
 
     def arm_trap(self, node: str, trap: TrapSpec) -> None:

@@ -62,7 +62,7 @@ class DurableNames:
         self._update_open_directories(tree)
 
     def record_directory_sync(self, directory: Inode, tree: FileTree) -> None:
-        """Makes the entries of one directory durable, as they are in `tree`."""
+        """Records an fsync of a directory: its current entries, taken from `tree`, will now survive a power cut."""
         current = _entries_by_key(tree)
         keys_by_inode: dict[Inode, set[EntryKey]] = defaultdict(set)
         for key, entry in (*self._entries.items(), *current.items()):
@@ -80,7 +80,7 @@ class DurableNames:
         self._update_open_directories(tree)
 
     def durable_tree(self) -> FileTree:
-        """Returns the entries that can be reached from the root after a power cut."""
+        """Returns the files and directories that would still be reachable from the data folder after a power cut."""
         children: dict[Inode, dict[str, DirectoryEntry]] = defaultdict(dict)
         for (directory, name), entry in self._entries.items():
             children[directory][name] = entry

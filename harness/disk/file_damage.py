@@ -17,8 +17,8 @@ import msgspec
 
 from splitbrain.harness.disk.sparse_files import BLOCK_BYTES, iter_data_block_offsets
 
-# Damage is undone only if the store has not rewritten that part of the file. To tell, the damaged bytes are remembered
-# together with this many bytes on each side.
+# How many bytes on each side of a damaged range are saved along with it. They are compared later to detect whether the
+# store has rewritten that part of the file, in which case the damage is not undone.
 CONTEXT_BYTES = 32
 
 
@@ -68,7 +68,7 @@ class FileDamage(msgspec.Struct):
                 return f"put back an earlier version of the block at byte {self.offset:,} of {file_name}"
 
     def _write(self, content: bytes, size_if_truncation: int) -> None:
-        """Changes the file, but not its modification time, which a failing disk would not change either."""
+        """Writes to the file but preserves its modification time, as real disk corruption would."""
         metadata = self.path.stat()
         with self.path.open("r+b") as file:
             file.seek(self.offset)
@@ -95,14 +95,17 @@ def plan_truncation(path: Path, offset: int) -> FileDamage:
 
 
 def plan_reverting_block_to_old_data(path: Path, earlier_copy: Path, offset: int) -> FileDamage:
-    """Returns damage that reverts one block to its content in `earlier_copy`, as if later writes had been lost."""
+    """Plans to reset one block of a file to its content in `earlier_copy`, as if later writes had been lost."""
     original = _read_range(path, offset, BLOCK_BYTES)
     old_block = _read_old_block(earlier_copy, offset, len(original))
     return FileDamage(DamageKind.OLD_BLOCK, path, offset, original, old_block, path.stat().st_size)
 
 
 def iter_changed_block_offsets(path: Path, earlier_copy: Path) -> Iterator[int]:
-    """Yields the offset of each block with data that differs from `earlier_copy`. Appended blocks are left out."""
+    """Yields the offset of each block of a file that has changed since `earlier_copy` was made.
+
+    Skips blocks that are all zeros, and blocks that have been appended since then.
+    """
     if not earlier_copy.is_file():
         return
     earlier_size = earlier_copy.stat().st_size
@@ -142,8 +145,8 @@ def file_size_without_trailing_zeros(path: Path) -> int:
 def _iter_blocks_with_data(path: Path) -> Iterator[tuple[int, bytes]]:
     """Yields the offset and the content of each block that is not all zeros.
 
-    Holes in a sparse file are skipped. Reading a hole would be slow, and would make it look like data when the file is
-    later copied.
+    Holes in a sparse file are skipped without being read. Reading them would be slow. It would also put them into the
+    page cache, and a later copy of the file would then mistake them for data.
     """
     with path.open("rb", buffering=0) as file:
         # Read-ahead is turned off, because it could load the holes of a sparse file into the page cache. SEEK_DATA

@@ -60,9 +60,10 @@ class CrashPointNamer:
     def __init__(self, data_folder: Path) -> None:
         self._data_folder = data_folder
         self._volumes: ContainerVolumes | None = None
-        # A node may reach its data folder by another path than the harness does, such as through a symbolic link.
+        # The path under which the node sees its data folder. It may differ from the harness's path, for example because
+        # of a symbolic link.
         self._data_folder_of_caller: PurePosixPath | None = None
-        # Each key of the cache consists of the kind of call and the path that its file descriptor refers to.
+        # Caches labels such as `sync wal/*.wal`, keyed by the kind of system call and the path of its file.
         self._cached_points: dict[tuple[str, str], str] = {}
 
     def set_volumes(self, volumes: ContainerVolumes | None) -> None:
@@ -130,7 +131,7 @@ class CrashPointNamer:
 
 
 def replace_path_counters_with_wildcards(path: str) -> str:
-    """Replaces the words of a path that look like counters or random text by `*`."""
+    """Replaces counters and random strings in a path with `*`, so that `wal/0007.wal` becomes `wal/*.wal`."""
 
     def replace_variable_word(match: re.Match[str]) -> str:
         word = match[0]

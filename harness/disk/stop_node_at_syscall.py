@@ -13,7 +13,7 @@ from splitbrain.harness.disk.disk_fault_interface import TrapMode, TrapSpec, Tra
 from splitbrain.harness.disk.name_crash_points import CrashPointNamer
 from splitbrain.harness.process.seccomp import SeccompListener, SystemCall, sigstop_after_syscall
 
-# A failed call of these kinds returns ENOSPC, as on a full disk. All other failed calls return EIO.
+# The system calls for which an injected error is ENOSPC, as on a full disk. For all other calls, it is EIO.
 CALL_KINDS_THAT_NEED_SPACE = ("create", "allocate", "write")
 
 
@@ -30,7 +30,8 @@ class CrashTrap:
         self._spec: TrapSpec | None = None
         self._can_fire = False
         self._ignored_points: frozenset[str] = frozenset()
-        self._seen_points: dict[str, None] = {}  # This dict serves as an ordered set.
+        # The distinct file system calls that the node has made. The dict is used as an ordered set.
+        self._seen_points: dict[str, None] = {}
         self._calls_since_new_point = 0
         self._fired_at: str | None = None
         # Identifies the stopped process by its seccomp listener. If the node is killed and restarted, the new process

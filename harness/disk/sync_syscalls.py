@@ -36,7 +36,7 @@ UIO_MAXIOV = 1024
 
 POINTER = struct.Struct("=Q")
 MAX_AIO_REQUESTS = 1 << 16
-# Arguments are read as unsigned numbers, so a file offset of this size or more is really negative.
+# The smallest unsigned 64-bit value that stands for a negative file offset. System call arguments are read as unsigned.
 FIRST_NEGATIVE_OFFSET = 1 << 63
 
 
@@ -46,7 +46,7 @@ class SyncEffect(msgspec.Struct, frozen=True):
     For a sync, this is a file's current content. For a synchronous write, it is the data being written.
     """
 
-    # `path` leads to the file through /proc. It is None if the call syncs all files.
+    # A path to the synced file under /proc, or None if the call syncs all files.
     path: str | None = None
     is_sync_write: bool = False
     # The byte range that a synchronous write makes durable. An `end_offset` of 0 means that no range is known, for

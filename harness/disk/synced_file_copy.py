@@ -24,18 +24,17 @@ from splitbrain.harness.disk.sparse_files import (
     open_or_create_file,
 )
 
-# To simulate power cuts, a file is backed up when the store syncs it, and the store has to wait meanwhile. The backups
-# of a file are limited to this fraction of the wall-clock time.
+# The largest fraction of wall-clock time that may be spent on backing up one file. Files are backed up when the store
+# syncs them, so that a power cut can be simulated, and the store is blocked during each backup.
 MAX_COPY_TIME_FRACTION = 0.01
-# A file is copied when it is synced, so that a power cut can be simulated later. To limit the slowdown, each file is
-# copied at most once per this many seconds, apart from short bursts.
+# The minimum time between two backups of a file, apart from short bursts. Files are backed up when the store syncs
+# them, so that a power cut can be simulated. Doing that at every sync would slow the store down too much.
 MIN_COPY_INTERVAL_SECONDS = 0.25
-# Copying a file at each sync is slow, so copies are rate limited. A file that has not been copied for a while saves up
-# its unused time, up to this many seconds. Its next few syncs can then each be copied without delay.
+# The burst allowance of the rate limit on file backups. As in a token bucket, an idle file earns up to this many
+# seconds of credit, so each of its next few syncs can get a backup right away.
 COPY_BURST_SECONDS = 2.0
-# A file is copied when it is synced, so that a power cut can be simulated later. During a rapid series of syncs, each
-# copy would be out of date right away. So once a sync has skipped its copy, the following syncs skip theirs too, until
-# there is a gap of this length between two syncs.
+# How long a file must go without a sync before its backups resume, once the rate limit has skipped one. During a rapid
+# series of syncs, a backup is of little use, because the next sync would make it out of date right away.
 MIN_SYNC_PAUSE_SECONDS = 0.1
 CHANGE_SURVIVAL_PROBABILITY = 0.5
 
@@ -62,7 +61,8 @@ class DurableFile:
 
         Raises `OSError` if the copy fails.
         """
-        # The flag is set before copying, so that a failed copy is retried before the next power cut.
+        # Mark the file's backup as out of date before updating it. If the update fails, it is then retried before the
+        # next power cut.
         self.has_deferred_sync = True
         if copy_now or not self.try_defer_sync():
             self.update_copy()
@@ -93,10 +93,10 @@ class DurableFile:
         self._next_copy_time = allowance_start_time + interval_seconds
 
     def apply_power_cut_to_copy(self, rng: Random | None) -> int:
-        """Changes the file's saved copy into what a power cut would leave, and returns the number of lost blocks.
+        """Simulates a power cut on the file's backup, and returns the number of blocks that were lost.
 
-        Synced data and synchronous writes always survive. If `rng` is given, a random part of the unsynced data
-        survives too.
+        Afterwards, the backup holds the data that survives. That always includes synced data and synchronous writes. If
+        `rng` is given, it also includes a random part of the unsynced data.
         """
         if self.has_deferred_sync or self.are_all_writes_synchronous:
             self.update_copy()
@@ -107,9 +107,9 @@ class DurableFile:
             if current_size > synced_size:
                 lost_blocks += self._copy_surviving_appends(copy_fd, synced_size, current_size, rng)
             elif current_size < synced_size:
-                # The file was truncated after its last sync, so a power cut may undo the truncation. But a synchronous
-                # write since that sync may have made the new file size durable. After such a write, the truncation
-                # therefore always survives.
+                # The file was truncated after its last sync, so a power cut may undo the truncation. The exception is a
+                # file that has had a synchronous write since that sync: the write may have made the new size durable,
+                # so the truncation is kept.
                 if self.sync_written_blocks or _does_change_survive(rng):
                     os.ftruncate(copy_fd, current_size)
                 else:

@@ -50,7 +50,7 @@ def resolve_path_through_proc(call: SystemCall, directory_fd: int, path: str) ->
 
 
 def read_path_argument(listener: SeccompListener, call: SystemCall, argument_index: int) -> str:
-    """Returns the path to which an argument of a call points."""
+    """Reads a path argument of an intercepted system call from the calling process's memory."""
     with listener.open_caller_memory(call) as memory_fd:
         return os.fsdecode(os.pread(memory_fd, PATH_MAX, call.arguments[argument_index]).partition(b"\0")[0])
 

@@ -1,4 +1,4 @@
-"""Starts a disk daemon for each node, connects the node's seccomp filter to it, and calls its methods."""
+"""Starts and controls the daemons that intercept the nodes' file system calls with seccomp, one daemon per node."""
 
 from __future__ import annotations
 
@@ -51,10 +51,10 @@ class DiskDaemonClient:
         self._daemons: dict[str, DaemonProcess] = {}
         self._servers_by_launcher_folder: dict[Path, socket.socket] = {}
         self._nodes_with_intercepted_writes: set[str] = set()
-        # Requests to stop a node at a system call, made before the node's first start. They are kept here until the
-        # process that intercepts the node's calls has started.
+        # Breakpoints on system calls that were set before a node's first start. They are kept here until the daemon
+        # that intercepts the node's calls is running.
         self._pending_traps: dict[str, TrapSpec] = {}
-        # These messages say why the processes in a node's container cannot be inspected.
+        # Maps a node to an error message, if the harness cannot inspect the processes in the node's container.
         self._inspection_errors: dict[str, str] = {}
 
     def _attach_launcher(
@@ -149,7 +149,7 @@ class DiskDaemonClient:
         return None
 
     def close(self) -> None:
-        """Stops all daemons and removes the launcher folders. May be called twice."""
+        """Stops all disk daemons, and removes the folders of their Unix sockets. It is safe to call this twice."""
         map_in_threads(DaemonProcess.close, list(self._daemons.values()))
         for folder, server in self._servers_by_launcher_folder.items():
             server.shutdown(socket.SHUT_RDWR)

@@ -91,7 +91,7 @@ class NodeDisk:
         try:
             error_message, listener_fds, _, _ = socket.recv_fds(launcher_socket, MAX_LAUNCHER_MESSAGE_BYTES, 1)
         except ConnectionResetError:
-            # The socket is reset if the process that launches the node was killed early, so no reply will come.
+            # The process that launches the node was killed before it replied, which reset the connection.
             error_message, listener_fds = b"", []
         self._loop.set_reader(launcher_socket.fileno(), None)
         launcher_socket.close()
@@ -122,7 +122,7 @@ class NodeDisk:
         listener.close()
 
     def _handle_untrapped_call(self, listener: SeccompListener, call: SystemCall) -> None:
-        """Handles a system call that does not trigger a crash or a pause. A fault may still delay or fail a sync."""
+        """Handles a system call that has not hit a breakpoint. If it is a sync, a fault may still delay or fail it."""
         if self._try_fsync_fast_path(call):
             listener.continue_call(call)
             return
@@ -182,7 +182,7 @@ class NodeDisk:
         return []
 
     def _concerns_disk(self, effect: SyncEffect) -> bool:
-        """Returns whether a sync matters for disk faults. In a container, syncs of files outside the volumes do not."""
+        """Returns whether disk faults apply to a sync. In a container, they apply only to files in its volumes."""
         return self._volumes is None or effect.path is None or not self._volumes.is_outside(effect.path)
 
     def _delay_sync(self, sync: InterceptedSync, delay_seconds: float) -> None:
@@ -206,8 +206,8 @@ class NodeDisk:
         sync.listener.continue_call(sync.call)
         for effect in effects_on_new_files:
             # The node is creating a file with O_DSYNC, so every write to that file must survive a power cut. If the
-            # file does not appear under the expected name, the node has probably renamed it already. Any new file could
-            # then be the one, so the writes to all new files are made to survive.
+            # file does not appear under the expected name, the node has probably renamed it already. The harness then
+            # cannot tell which of the new files it is, so it treats the writes to all of them as durable.
             if not self._record_effect_after_creation(effect):
                 self._durable_state.assume_sync_writes_for_new_files(continued_at)
 
@@ -224,10 +224,10 @@ class NodeDisk:
         return True
 
     def _try_record_effect(self, effect: SyncEffect) -> bool:
-        """Records the data that a system call makes durable, and returns whether that work is finished.
+        """Records which data a system call makes durable. Returns False if the caller should try again later.
 
-        Returns False if the file for a synchronous write does not exist yet. The caller can then try again, for example
-        after open(O_DSYNC) has created the file.
+        That happens only if the file for a synchronous write does not exist yet, for example because open(O_DSYNC) is
+        about to create it.
         """
         try:
             if effect.path is None:
@@ -237,8 +237,8 @@ class NodeDisk:
             else:
                 self._durable_state.record_sync(effect.path)
         except (FileNotFoundError, ProcessLookupError):
-            # The file does not exist. An fsync then has nothing to record, so the work is finished (True). But an
-            # open() with O_DSYNC may be about to create the file, so its work is not finished yet (False).
+            # The file does not exist. For an fsync, there is nothing to record, so return True. But an open() with
+            # O_DSYNC may be about to create the file, so return False to let the caller try again.
             return not effect.is_sync_write
         except OSError as error:
             self._tracking_error = f"the synced data could not be copied: {error}"
@@ -307,7 +307,7 @@ class NodeDisk:
 
 
 class DiskDaemon(RpcServer):
-    """Serves the calls of `DiskDaemonClient` for one node."""
+    """The server side of `DiskDaemonClient`: handles the harness's requests to control one node's disk."""
 
     def __init__(self, control_socket: socket.socket) -> None:
         super().__init__(control_socket)

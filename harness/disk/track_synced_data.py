@@ -38,7 +38,7 @@ from splitbrain.harness.disk.synced_file_copy import DurableFile
 from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.units import MILLISECOND
 
-# Two changes of a directory within this time may get the same modification time.
+# The assumed resolution of modification times. Two changes that are closer together may get the same mtime.
 MTIME_GRANULARITY_NS = 20 * MILLISECOND
 NAMES_SURVIVAL_PROBABILITY = 0.5
 MAX_LOST_PATHS = 10
@@ -53,12 +53,12 @@ class PowerCutLosses(msgspec.Struct, frozen=True):
     sync_count: int = msgspec.field(name="synced")
     # `reverted_name_count` counts the paths whose creation, rename or removal the power cut has undone.
     reverted_name_count: int = msgspec.field(name="names")
-    # Only the first `MAX_LOST_PATHS` damaged files are listed. Files that still exist come first.
+    # The files that the power cut damaged, up to `MAX_LOST_PATHS` of them. Files that still exist are listed first.
     damaged_paths: list[str] = msgspec.field(name="paths")
 
 
 class DurableState:
-    """Tracks the durable names and contents of all files in one data folder."""
+    """Tracks which files in a node's data folder would survive a power cut, and with what content."""
 
     def __init__(self, data_folder: Path) -> None:
         """Creates an empty folder for the copies of synced files. Nothing is copied before `start_tracking`."""
@@ -120,12 +120,13 @@ class DurableState:
         return True
 
     def record_deferred_names(self) -> None:
-        """Records which files exist now, so that they keep their names after a simulated power cut.
+        """Catches up on a skipped scan of the data folder, so that its file names survive a simulated power cut.
 
-        Every fsync makes earlier creations, renames and removals of files durable. To save time, frequent fsyncs skip
-        listing the data folder, and this method makes up for that. It does nothing if no listing was skipped.
+        Every fsync makes earlier creations, renames and removals durable, so the folder is normally scanned at each
+        fsync. To save time, that scan is skipped when fsyncs are frequent. This method does nothing if no scan was
+        skipped.
 
-        Because the listing is late, a file that was created or renamed after the fsync counts as durable too.
+        Because the scan happens late, files that were created or renamed after the fsync count as durable too.
         """
         if self._has_deferred_names:
             self._update_journaled_names()
@@ -274,7 +275,7 @@ class DurableState:
     def cut_power(self, rng: Random | None, *, strict_names: bool = False) -> PowerCutLosses:
         """Rolls the data folder back as a power cut would. No process may use the folder in the meantime.
 
-        `rng` chooses which of the unsynced changes survive. Without it, none does.
+        `rng` chooses which unsynced changes survive. If it is None, all unsynced changes are lost.
         """
         tree = self._choose_strict_names(rng) if strict_names else self._choose_journaled_names(rng)
         surviving_inodes = {entry.inode for entry in tree.values()}
@@ -368,7 +369,7 @@ class DurableState:
             _restore_mode_and_owner(path, entry.status)
 
     def remove_copies(self) -> None:
-        """Closes all files, and removes the folder of copies."""
+        """Closes all tracked files, and deletes the backups that were kept to simulate power cuts."""
         self._strict_names.close()
         while self._files:
             _, file = self._files.popitem()
@@ -390,8 +391,8 @@ def _with_current_modes_and_owners(tree: FileTree, current_names: dict[Path, os.
     updated_tree = dict(tree)
     for path, entry in tree.items():
         status = statuses.get(entry.inode)
-        # Files are matched by inode number. But a removed symbolic link's number may have been reused for an unrelated
-        # file. So the mode and owner are taken over only if the file type is still the same.
+        # Copy the mode and owner only if the file type is unchanged. Files are matched by inode number, and the number
+        # of a deleted symbolic link may have been reused for an unrelated file.
         if status and stat.S_IFMT(status.st_mode) == stat.S_IFMT(entry.status.st_mode):
             updated_tree[path] = entry._replace(status=status)
     return updated_tree

@@ -48,9 +48,9 @@ def await_watchers(loop: LoopState) -> None:
 
 
 def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
-    """Waits until a watch client has received all changes up to the revision `until`. Returns whether it has.
+    """Waits until a watch client has received all changes up to the revision `until`. Returns True on success.
 
-    If its watch requests keep failing, the node that serves them is recorded as unresponsive.
+    If the client's requests keep failing, the node that serves them is recorded as unresponsive.
     """
     result = _run_watch(loop, worker, op, round(OLD_STREAM_TIMEOUT_NS * loop.log.time_scale))
     is_damaged = loop.home_node_of(worker) in find_corrupted_nodes(loop.log)
@@ -76,11 +76,11 @@ def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
 
 
 def _resume_and_wait(loop: LoopState, worker: Worker, op: Op, *, may_stall: bool) -> dict[str, Any] | None:
-    """Reopens a watch, and waits for it to deliver changes. Returns the result, or None if a step failed.
+    """Reopens a watch, and waits for it to deliver changes. Returns the result, or None if either step failed.
 
-    The checker reports a violation if a single operation both reopens a watch and then waits in vain. But a node with
-    damaged files is allowed to deliver nothing. Pass `may_stall` for such a node: reopening and waiting are then
-    recorded as two operations, so no violation is reported.
+    Normally both steps are recorded as one operation, and the checker reports a violation if that operation delivers
+    nothing. With `may_stall`, they are recorded as two operations, which avoids the violation. Use this for a node with
+    damaged files, which is allowed to stop delivering changes.
     """
     timeout_ns = loop.recovery_timeout_ns
     if not may_stall:
@@ -100,7 +100,7 @@ def _report_unresponsive_node(loop: LoopState, worker: Worker, op: Op) -> None:
 
 
 def _run_watch(loop: LoopState, worker: Worker, op: Op, timeout_ns: int) -> dict[str, Any] | None:
-    """Runs one operation at the worker's node. Returns its result, or None if it failed."""
+    """Sends one watch operation to the node that a client is assigned to. Returns the result, or None on failure."""
     _await_idle(loop, worker)
     if worker.open_op is not None:
         return None

@@ -48,9 +48,9 @@ class ErrorTracker:
                 self._final_read_errors.pop((read, attempt.node), None)
 
     def final_read_error(self, read: Hashable, node: str) -> str | None:
-        """Returns the exception that the adapter's code raised in the latest try of an end-of-run read, or None.
+        """Returns the adapter's exception from the latest attempt of a read at the end of the run, if there was one.
 
-        Only tries on `node` are considered. Pass `ANY_NODE` to consider all nodes.
+        Only attempts on `node` are considered. Pass `ANY_NODE` to consider all nodes.
         """
         for (failed_read, failed_node), error in self._final_read_errors.items():
             if failed_read == read and node in {ANY_NODE, failed_node}:

@@ -1,7 +1,7 @@
 """Starts and ends the faults of a run when they are due, and records their progress.
 
-`FaultScheduler` (`harness/faults/triggers.py`) decides which fault is next. `FaultTiming` may delay or prolong it to
-suit the speed of the store.
+`FaultScheduler` (`harness/faults/triggers.py`) decides which fault is next. If the store reacts slowly, `FaultTiming`
+may delay a fault or make it last longer.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
             loop.cluster.inject(fault)
         loop.kills_awaiting_leader.clear()
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
-        # The cluster is not ready for another fault. Shift the rest of the schedule, so that the next fault is due one
-        # retry interval from now. That fault may be overdue already, so measure the shift from its due time.
+        # The cluster is not ready for another fault, so postpone all remaining faults by one retry interval. If the
+        # next fault is already overdue, postpone them by that much more, so that it is due one retry interval from now.
         scheduler.suspend_schedule(min(now_ns, scheduler.next_due_ns), now_ns + RETRY_INTERVAL_NS)
         loop.log.faults_delayed = True
     for action in scheduler.pop_due_actions(now_ns):
@@ -43,18 +43,18 @@ def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
 
 
 def end_or_cancel_remaining_faults(loop: LoopState) -> None:
-    """Ends the active faults, and gives up those that have not started."""
+    """Ends the active faults, and cancels those that have not started."""
     for action in loop.fault_scheduler.end_all_faults(loop.elapsed_ns()):
         _apply_scheduler_action(loop, action, loop.elapsed_ns())
 
 
 def inject_extra_fault_for_coverage(loop: LoopState, name: str) -> None:
-    """Starts one more fault now, in a run that has been extended because it has tested too little.
+    """Starts an additional fault now. A run gets such faults if too few of its faults or operations have succeeded.
 
-    `name` is either a fault type such as `kill`, or a type with a role such as `kill:cache`. For a plain type, the
-    fault is chosen among the run's `--faults` of that type.
+    `name` is either a fault type such as `kill`, or a type with a kind of node such as `kill:cache`. For a plain type,
+    the fault is one of the variants of that type that `--faults` allows.
 
-    Does nothing if the run would end before half of the fault's duration has passed.
+    Does nothing if the run would end before the fault is half over.
     """
     log, plan, now_ns = loop.log, loop.plan, loop.elapsed_ns()
     fault_type = parse_fault_type_from_name(name)
@@ -125,7 +125,8 @@ def record_fault_phase_change(loop: LoopState, step: FaultProgress) -> None:
     """Records that a fault has reached a new phase, such as installed or healed. That may trigger other faults."""
     step = msgspec.structs.replace(step, at=step.at - loop.start_ns)
     if chosen_parameters := step.resolved.get("parameters"):
-        # A replay must repeat the fault's choices, such as the system call at which it killed a node.
+        # Save what the fault decided at run time, such as the system call at which it killed a node, so that a replay
+        # can do the same.
         loop.log.schedule = update_fault_parameters(loop.log.schedule, step.fault, chosen_parameters)
     _record_fault_step(loop, step)
     if is_file_damage_event(loop.log, step):

@@ -16,22 +16,22 @@ from splitbrain.workloads.arrivals import Invocation
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import DRAIN, Op
 
-CONVERGED_AFTER_NS = SECOND  # Nodes count as converged once they have returned the same results for this long.
+CONVERGED_AFTER_NS = SECOND  # How long read results must stay unchanged before the nodes count as converged.
 REPLICA_POLL_INTERVAL_NS = 500 * MILLISECOND
 
 
 class PendingFinalRead(NamedTuple):
-    """A read at the end of the run that has yet to be sent. With ANY_NODE, the client chooses the node."""
+    """A read that has yet to be sent at the end of the run. If `node` is `ANY_NODE`, the client picks the node."""
 
     op: Op
     node: str
 
 
 def await_convergence(loop: LoopState) -> set[str]:
-    """Gives the nodes of a store with weak consistency time to converge. The final reads show whether they did.
+    """Waits for the nodes of a weakly consistent store to converge after the faults. A later step checks that they did.
 
-    Returns the overdue nodes, which have not served reads although they had the whole recovery timeout to do so. The
-    result includes ANY_NODE if no node has served some key.
+    Returns the nodes that served no reads within the recovery timeout. If some key could not be read from any node, the
+    result also contains the placeholder `ANY_NODE`.
     """
     reads = [op for op in loop.load.final_ops() if _may_return_stale_state(op, loop.plan.promises)]
     if not reads or loop.log.has_node_failure:
@@ -58,12 +58,14 @@ def await_convergence(loop: LoopState) -> set[str]:
 
 
 def _await_recovering_nodes(loop: LoopState, reads: list[Op], deadline_ns: int) -> set[str]:
-    """Waits for the nodes that have not served reads yet, because they may need to catch up once they are back.
+    """Waits until the nodes serve reads again after the faults, and returns those that miss the deadline.
 
-    Returns the nodes that are still unavailable at the deadline.
+    This comes before the wait for convergence, because a node that has just come back may still need time to catch up.
     """
     if loop.introspection is not None:
-        return set()  # The harness can inspect the nodes' state, so `check_recovery` waits for them.
+        # No need to wait here. If the harness can inspect the nodes, as in the simulator, `check_recovery` waits for
+        # them to recover.
+        return set()
     served = loop.served_convergence_reads
     missing = _list_missing_reads(loop, reads, served)
     missing = _read_until_served(loop, missing, reads, served, deadline_ns, overdue_nodes=set())
@@ -145,7 +147,8 @@ def _find_idle_worker_for_node(loop: LoopState, node: str) -> int | None:
 def run_final_reads(loop: LoopState, overdue_nodes: set[str]) -> None:
     """Reads every key from every node at the end of the run. Retries failed reads until the recovery timeout.
 
-    `overdue_nodes` have used up their recovery timeout in `await_convergence`, so they do not get a second one.
+    Does not wait for `overdue_nodes`, which have already been unavailable for a whole recovery timeout in
+    `await_convergence`.
     """
     reads = loop.load.final_ops()
     pending = [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in reads]
@@ -164,9 +167,9 @@ def _read_until_served(
     deadline_ns: int,
     overdue_nodes: set[str],
 ) -> list[PendingFinalRead]:
-    """Sends the `pending` reads, and then retries the missing ones until the deadline. Returns those still missing.
+    """Sends the `pending` reads, and retries until all required reads have succeeded or the deadline passes.
 
-    `served` is the set in which the loop records the successful reads of the current phase.
+    Returns the required reads that have not succeeded. The main loop adds each successful read to `served`.
     """
     started_at_ns = loop.elapsed_ns()
     while loop.can_wait_until(deadline_ns):
@@ -176,7 +179,8 @@ def _read_until_served(
             poll_cluster(loop, deadline_ns)
             continue
         pending = _list_missing_reads(loop, reads, served)
-        # Stop if no read is missing. Also stop if every missing read needs a node that is overdue or keeps crashing.
+        # Stop retrying if all required reads have succeeded. Also stop if the remaining reads are all for nodes that
+        # keep crashing, or that have already missed their recovery deadline.
         if {read.node for read in pending} <= overdue_nodes | loop.log.crash_looping_nodes(started_at_ns):
             break
         # Pause before retrying the reads that failed. `poll_cluster` is no use as a pause, because it returns as soon
@@ -213,7 +217,7 @@ def _record_missing_reads(loop: LoopState, missing: list[PendingFinalRead]) -> N
 
 
 def compare_replicas(loop: LoopState) -> None:
-    """Compares the local copies of the data among the nodes of each role."""
+    """Checks that nodes of the same kind, such as all database nodes, hold the same data."""
     nodes = select_nodes_to_compare(loop.log, loop.unrecovered_faults | loop.unhealed_nodes)
     for role in loop.plan.topology.roles:
         _compare_replicas_until_decided(loop, [node for node in nodes if node in role.nodes])

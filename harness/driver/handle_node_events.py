@@ -44,7 +44,7 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
 
 
 def _update_longest_failover(loop: LoopState) -> None:
-    """Updates the longest time that the cluster has needed to replace a leader that a fault took away."""
+    """Updates the longest failover time: how long the cluster took to replace a leader that was lost to a fault."""
     log = loop.log
     for fault in log.schedule:
         if fault.id not in loop.unrecovered_faults:

@@ -49,7 +49,8 @@ from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.scripted import PlannedOp, ScriptedLoad
 
 FIRST_LEADER_TIMEOUT_SECONDS = 10.0
-# When two builds are compared, few clients are used. With more, latency would mostly measure queueing.
+# The number of clients per node when the performance of two builds is compared. It is small because with more clients,
+# the measured latency would be mostly queueing time.
 COMPARISON_CLIENTS_PER_NODE = 2
 
 
@@ -163,8 +164,8 @@ def _start_run(loop: LoopState) -> bool:
     early_events, is_ready = _await_first_leader(loop)
     loop.before_load()
     loop.start_ns = loop.log.start_ns = loop.cluster.now()
-    # Now record the events from the first election. They had to wait, because event times are stored relative to
-    # `start_ns`, which was not known until now.
+    # Record the events from the first election. This could not be done earlier, because event times are stored relative
+    # to the run's start time, which has only just been set.
     for event in early_events:
         handle_node_event(loop, event)
     if not is_ready:

@@ -21,13 +21,13 @@ from splitbrain.workloads.arrivals import Load
 from splitbrain.workloads.generator import Op
 
 RETRY_INTERVAL_NS = 100 * MILLISECOND
-# The clients stop if a node keeps crashing. To detect that, the harness counts crashes in a sliding window of this
-# length.
+# The sliding window in which a node's crashes are counted to detect a crash loop. If a node keeps crashing, the harness
+# stops the clients.
 CRASH_LOOP_WINDOW_NS = 10 * SECOND
 # After the faults, the harness writes to this key to test that the cluster accepts updates again. No workload uses it.
 RECOVERY_PROBE_KEY = "healed"
 FINAL_ATTEMPT_TIMEOUT_MS = 1000
-# The reads and writes that test the cluster after all faults have ended get this multiple of the usual timeout.
+# The operation timeout is multiplied by this factor for the final reads and writes, after all faults have ended.
 FINAL_TIMEOUT_FACTOR = 4
 
 
@@ -57,10 +57,10 @@ class LoopState:
     progress: ProgressReporter
     client_nodes: tuple[str, ...]  # Clients send their operations to these nodes.
     workers: list[Worker]
-    idle_workers: list[int]  # `idle_workers` holds the numbers of the workers without an operation in flight.
+    idle_workers: list[int]  # The indexes of the workers that have no operation in flight.
     load: Load
     fault_scheduler: FaultScheduler
-    end_ns: int  # The load ends at this time, which moves if the run is extended.
+    end_ns: int  # When the clients stop sending operations. This is postponed if the run is extended.
     latest_end_ns: int  # The run is never extended beyond this time.
     error_tracker: ErrorTracker
     fault_timing: FaultTiming
@@ -79,9 +79,10 @@ class LoopState:
     unrecovered_faults: set[str] = field(default_factory=set)
     # Faults that kill the leader wait here while the cluster has no leader. The keys are fault ids.
     kills_awaiting_leader: dict[str, Fault] = field(default_factory=dict)
-    # These nodes served reads before the first fault. If every node did, then followers can serve reads in this store.
+    # The nodes that served reads before the first fault. If all nodes did, the harness concludes that this store's
+    # followers can serve reads.
     baseline_read_nodes: set[str] = field(default_factory=set)
-    # This maps (workload, key) of each queue to the elements that were enqueued and not dequeued yet.
+    # The elements that each queue should currently hold, keyed by (workload name, queue key).
     queued_elements: dict[tuple[str, str], set[Any]] = field(default_factory=dict)
     # For each workload that tests watches, this holds the highest revision number that any update has returned.
     newest_revisions: dict[str, int] = field(default_factory=dict)
@@ -90,7 +91,7 @@ class LoopState:
     # After the faults, an eventually consistent store is read repeatedly until all nodes agree. During that time, this
     # maps each read to the set of values that the nodes have returned for it. At other times it is None.
     convergence_results: dict[ReadId, set[str]] | None = None
-    # These (read, node) pairs have succeeded while the loop waited for the nodes to agree.
+    # The reads that succeeded while the harness waited for the replicas to converge, each with the node that served it.
     served_convergence_reads: set[tuple[ReadId, str]] = field(default_factory=set)
 
     # This is True in the last part of the run, when all faults have ended and the loop tests whether the store
@@ -138,7 +139,7 @@ class LoopState:
         return len(self.idle_workers) < len(self.workers)
 
     def home_node_of(self, worker: Worker) -> str:
-        """Returns the node that this client worker is assigned to. No partition separates a worker from its node."""
+        """Returns the node that a client is assigned to. A partition always puts the client on that node's side."""
         return self.client_nodes[worker.number % len(self.client_nodes)]
 
     def nodes_expected_to_serve(self) -> list[str]:

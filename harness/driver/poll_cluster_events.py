@@ -21,7 +21,8 @@ def poll_cluster(loop: LoopState, deadline_ns: int) -> None:
                 handle_node_event(loop, report)
                 if report.at >= loop.start_ns:
                     loop.fault_scheduler.record_event(report.kind, report.node, report.at - loop.start_ns)
-    # A poll that returns very late means that the harness was stalled. Timeouts are then not the store's fault.
+    # Record how far the poll overshot its deadline. A long delay means that the harness itself was stalled, so the
+    # store should not be blamed for operations that timed out.
     loop.log.worst_stall_ns = max(loop.log.worst_stall_ns, loop.cluster.now() - deadline_ns)
 
 

@@ -32,7 +32,10 @@ TIMELINE_EVENT_KINDS = frozenset(
 
 
 def read_json_lines(path: Path) -> list[dict[str, Any]]:
-    """Reads a JSON Lines file of a run. The file is missing, and counts as empty, if the cluster never started."""
+    """Reads one of a run's JSON Lines files.
+
+    A missing file is treated as empty, because the file does not exist if the cluster never started.
+    """
     if not path.exists():
         return []
     return decode_json_lines(path.read_bytes())
@@ -47,7 +50,7 @@ def decode_json_lines(lines: bytes) -> list[dict[str, Any]]:
 
 
 def load_history_into_run_log(folder: RunFolder, log: RunLog) -> None:
-    """Adds the inputs of the analysis to the run log: the history, and the locations of the nodes' events and data."""
+    """Prepares a run for analysis: loads its history, and records where the nodes' events and data are stored."""
     log.history = read_json_lines(folder.path / "history.jsonl")
     log.responders = {line["op"]: line["node"] for line in read_json_lines(folder.path / RESPONDERS_FILE)}
     if should_check_resource_growth(log.plan):

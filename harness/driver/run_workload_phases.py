@@ -36,8 +36,8 @@ from splitbrain.harness.faults.triggers import FaultScheduler
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
-# The harness stops extending a run with extra faults once the cluster seems stuck. The cluster seems stuck if no
-# operation has succeeded for this long after the last fault ended.
+# If no operation succeeds within this time after the last fault has ended, the cluster is considered stuck. The harness
+# then stops extending the run with extra faults.
 UNRESPONSIVE_AFTER_NS = 2 * SECOND
 PROGRESS_UPDATES_PER_SECOND = 4
 OPS_PER_PROGRESS_UPDATE = 1_000
@@ -87,10 +87,10 @@ def run_fault_free_baseline(loop: LoopState) -> None:
 
 
 def run_load_until_fault_finishes(loop: LoopState) -> None:
-    """Keeps the clients running past the planned end of the run, while a fault with several steps is unfinished.
+    """Keeps the clients running past the planned end of the run, until any multi-step fault has finished.
 
-    Such a fault needs clients. For example, a sequence of crashes waits for some writes to be acknowledged before each
-    next crash.
+    These faults depend on client traffic. For example, a series of crashes waits for a few acknowledged writes between
+    one crash and the next.
     """
     deadline_ns = loop.end_ns + loop.recovery_timeout_ns
     while (
@@ -121,8 +121,8 @@ def extend_run_if_coverage_too_low(loop: LoopState) -> None:
     _announce_extension(loop, unmet)
     end_or_cancel_remaining_faults(loop)
     loop.end_ns = loop.latest_end_ns
-    # The loop below checks repeatedly whether the run can pass yet. Each check scans the whole history, so long runs
-    # check less often.
+    # How often to check whether the extended run has tested enough to pass. Each check scans the whole history, so long
+    # runs use a longer interval.
     check_interval_ns = max(RETRY_INTERVAL_NS, loop.plan.end_ns // 100)
     while unmet or loop.fault_scheduler.active_faults:
         if loop.elapsed_ns() >= loop.latest_end_ns or loop.should_stop_load():
@@ -161,10 +161,10 @@ def _announce_extension(loop: LoopState, unmet: Collection[PassCriterion]) -> No
 
 
 def update_progress_line(loop: LoopState, now_ns: int) -> None:
-    """Updates the progress line four times per second, and also after every 1,000 operations.
+    """Updates the progress line four times per second of cluster time, and after every 1,000 operations.
 
-    The simulator uses simulated time, and one simulated second can take minutes. There, the operation count keeps the
-    line from freezing.
+    Counting operations keeps the line from freezing in the simulator, where one simulated second can take minutes of
+    real time.
     """
     operation_count = len(loop.log.completions)
     tick = now_ns * PROGRESS_UPDATES_PER_SECOND // SECOND + operation_count // OPS_PER_PROGRESS_UPDATE

@@ -50,14 +50,14 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # If `black_box` is set, the checks use only the history and the nodes' events, and not the nodes' internal state.
     black_box: bool = msgspec.field(default=False, name="by_lines")
     failure: Failure | None = None  # `failure` is the failure that this scenario is known to produce.
-    # `recurrence` says how reliably the scenario fails: (3, 5) means that 3 of 5 reruns failed.
-    # The scenario was picked from several candidates because it failed, which may have been luck. So the runs that led
-    # to picking it are not counted, or the rate would look too high.
+    # How reliably the scenario fails: (3, 5) means that 3 of 5 reruns failed. Only reruns after the scenario was
+    # selected are counted. It was selected from several candidates because it failed, perhaps by luck, so the earlier
+    # runs would inflate the rate.
     recurrence: tuple[int, int] = msgspec.field(default=(0, 0), name="recurs")
     # `summary` explains the failure to a human reader, line by line.
     summary: tuple[str, ...] = msgspec.field(default=(), name="story")
-    # If a run lasted longer than planned, its replay must do so too. For that, `periods` stores three times from the
-    # run: (start of the faults, actual end of the faults, planned end of the faults).
+    # Three times from the original run: when its faults started, when they actually ended, and when they were planned
+    # to end. If that run lasted longer than planned, these let its replay do the same.
     periods: tuple[int, int, int] = (0, 0, 0)
 
 
@@ -123,10 +123,10 @@ def default_simulator_parameters(plan: Plan) -> Conditions:
 
 
 def build_replay_scenario(scenario: Scenario, log: RunLog, failure: Failure | None) -> Scenario:
-    """Returns a scenario that replays a finished run: the same operations, and the failure to expect.
+    """Returns a scenario that replays a finished run, with the same operations and the expected failure.
 
-    A run may have lasted longer than planned, and got extra faults in that time. The scenario describes what actually
-    happened, and not the plan.
+    The scenario describes what actually happened. If the run was extended beyond its planned end, the extra time and
+    the extra faults are included.
     """
     operations = scenario.operations
     if operations is None:

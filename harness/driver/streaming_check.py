@@ -1,8 +1,8 @@
 """Checks the history of a run while it is being written, so that the run can stop at its first violation.
 
-Each workload gets its own checker process, so that a long search never delays the run loop. Invariants need no search,
-and are evaluated in this process. These checks only end the run early. The verdict always comes from the check of the
-whole history after the run.
+Each workload gets its own checker process, so that a long linearizability search never delays the test. A workload's
+invariants need no search, so the harness evaluates them itself. These checks serve only to stop the run early. The
+verdict always comes from checking the whole history after the run.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ NO_IDLE_TIMEOUT_SECONDS = "1e9"
 
 
 class StreamingChecks:
-    """Runs one checker process for each workload. None of them outlives this process."""
+    """Runs one checker process for each workload. The checkers never outlive the harness."""
 
     def __init__(self, history: Path, workloads: Iterable[str]) -> None:
         self._processes: dict[str, subprocess.Popen[bytes]] = {}

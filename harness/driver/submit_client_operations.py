@@ -30,8 +30,8 @@ SESSION_LOST_ERROR = ("session-lost", "the client had to reconnect before it got
 def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: str = ANY_NODE) -> None:
     """Assigns an operation to a worker, records its invocation, and submits it to the cluster."""
     if invocation.op.process not in {ASKED_BY_ANYBODY, loop.workers[invocation.worker].process}:
-        # A replayed operation names the Jepsen process that must send it. If that process has had an `info` result in
-        # this run, it has ended and may send nothing more. So the operation is skipped.
+        # In a replay, each operation belongs to a fixed Jepsen process. If that process has already had an `info`
+        # result in this run, it may not send any more operations, so skip this one.
         return
     if invocation.worker < 0:
         worker = loop.workers[loop.idle_workers.pop(0)]
@@ -43,8 +43,8 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
     if loop.is_final_phase and _is_known_to_be_healed(loop, preferred_node):
         details["final"] = True
     if op.f in WORKLOADS[op.workload].reads:
-        # Mark the operation as a read in the history. The code that builds reports needs this mark, because it does not
-        # load the workload, which defines the read operations.
+        # Mark the operation as a read in the history. Only the workload knows which operations are reads, and the
+        # report generator does not load the workload.
         details["readonly"] = True
     # The start time is recorded before the request is sent. If it were recorded afterwards, the operation might take
     # effect before its recorded start, and the checker could report a violation in a correct store.
@@ -179,9 +179,9 @@ def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str
 
     These are the node that served the read, and any nodes that redirected the client on the way.
     """
-    # Decide whether a node that responded "unavailable" counts as working. In some stores only the leader serves reads,
-    # and a healthy follower gives this response instead of a redirect. We assume such a store unless every node served
-    # reads before the first fault.
+    # In some stores only the leader serves reads, and a healthy follower responds "unavailable" instead of redirecting
+    # the client. That response then shows that the follower is working. Assume that this store behaves like that,
+    # unless every node served reads before the first fault.
     unavailable_means_redirect = len(loop.baseline_read_nodes) < len(loop.client_nodes)
     redirecting_nodes = [
         attempt.node

@@ -28,7 +28,7 @@ from splitbrain.workloads.generator import Op
 
 
 def heal_all_faults(loop: LoopState) -> None:
-    """Ends all faults, and waits until they are over and all operations have completed, or the timeout expires."""
+    """Ends all faults, and then waits, with a timeout, until they are healed and no operation is in flight."""
     end_or_cancel_remaining_faults(loop)
     deadline_ns = loop.new_recovery_deadline()
     while (loop.unrecovered_faults or loop.has_operations_in_flight()) and loop.cluster.now() < deadline_ns:
@@ -56,7 +56,10 @@ def check_recovery(loop: LoopState) -> bool:
 
 
 def _find_failed_recovery_step(loop: LoopState, nodes: Introspection) -> tuple[str, str] | None:
-    """Waits for an election, a commit and convergence. Returns (step, message) for the first timeout, or None."""
+    """Waits for the cluster to recover in three steps: elect a leader, commit an update, and converge.
+
+    If a step times out, returns its name and an error message. Otherwise returns None.
+    """
     timeout = f"{loop.plan.recovery_seconds:g} s"
     if not _wait_for_condition(loop, nodes.current_leader):
         return "election", f"no leader was elected within {timeout}"

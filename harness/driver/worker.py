@@ -22,7 +22,7 @@ from splitbrain.workloads.generator import Op
 
 
 class Worker:
-    """One logical client. It runs one operation at a time, under its current process number."""
+    """One logical client, like a Jepsen worker. It runs one operation at a time."""
 
     def __init__(self, number: int, concurrency: int) -> None:
         self.number = number
@@ -97,7 +97,8 @@ def classify_completion(op: Op, completion: Completion) -> tuple[Op, list[Any] |
     if WORKLOADS[op.workload].is_read(op.f, op.value) or not indeterminate:
         type_, code = "fail", last.error
     elif _certainly_had_no_effect(last):
-        # The last attempt had no effect, but an earlier one might have. So the result is `info`.
+        # The last attempt to send this update had no effect, but an earlier attempt may have taken effect. So the
+        # result is `info`.
         type_, code = "info", indeterminate[0].error
     else:
         type_, code = "info", last.error

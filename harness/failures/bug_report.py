@@ -32,7 +32,8 @@ REPORT_FILE = "report.html"
 ISSUE_FILE = "issue.md"
 MAX_FOLDER_NAME_LENGTH = 60
 MAX_LISTED_FAULTS = 3
-# This pattern matches links to other files of the run. Those files are not copied, so the links are removed.
+# Matches the links from an HTML report to other files in its run's folder. A bug report does not include those files,
+# so these links are removed.
 RELATIVE_LINK_PATTERN = re.compile(r'<a [^>]*href="(?![a-z]+:|#)[^"]*"[^>]*>(.*?)</a>', re.DOTALL)
 TEST_TEMPLATE = """# {title}
 # By hand: {command}
@@ -86,9 +87,9 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
 
 
 def _make_folder_name(store: str, violation: Finding) -> str:
-    """Returns a folder name such as "etcd-lost-update", made of the store's name and the violated rule.
+    """Returns a folder name such as "etcd-lost-update", from the store's name and the type of violation.
 
-    The name is sanitized and shortened, because the rule can be a whole error message from the store.
+    The name is sanitized and shortened, because a violation may be identified by a whole error message from the store.
     """
     name = re.sub(r"[^\w.-]+", "-", f"{store}-{violation.rule or violation.check}")
     return name[:MAX_FOLDER_NAME_LENGTH].rstrip("-.")
@@ -131,7 +132,7 @@ def _write_pytest_file(folder: Path, title: str, scenario: Scenario) -> None:
 
 
 def _build_issue_sections(run: RunFiles, scenario: Scenario, instructions: str) -> Iterator[tuple[str, str]]:
-    """Yields (label, Markdown) for each section of the issue, for a reader who does not know Splitbrain."""
+    """Yields (label, Markdown) for each section of a bug report. The text assumes no knowledge of Splitbrain."""
     plan = scenario.plan
     if rule := find_violated_rule(run.findings):
         yield "Promised", escape_markdown(f"{rule.statement} ({rule.source})")
@@ -148,7 +149,7 @@ def _build_issue_sections(run: RunFiles, scenario: Scenario, instructions: str) 
 
 
 def _describe_setup(scenario: Scenario) -> str:
-    """Returns the scenario's nodes, clients, faults, duration and varied settings as one phrase."""
+    """Describes a test's setup in one phrase: its nodes, clients, faults, duration and randomized store settings."""
     plan = scenario.plan
     if 0 < len(scenario.faults) <= MAX_LISTED_FAULTS:
         faults = join_with_and(

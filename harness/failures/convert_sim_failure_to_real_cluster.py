@@ -1,4 +1,4 @@
-"""Translates the faults and the failure of a simulated run into their counterparts on a real cluster.
+"""Converts a failing simulated run for a real cluster: which faults to inject, and which failure to expect.
 
 A simulated fault may run unchanged on real nodes, be replaced by a similar fault, or be left out. Each fault type
 decides that in its `to_real_fault` function; see `harness/faults/`. Two examples:
@@ -21,11 +21,11 @@ from splitbrain.harness.outcome import Check, Outcome
 
 MAX_LISTED_FAULT_IDS = 3
 
-# Some invariants can be checked only in the simulator, which sees the nodes' memory and disks. This maps each of them
-# to the invariant that reveals the same bug in the event logs of real nodes.
+# Maps invariants that only the simulator can check to invariants that reveal the same bugs on real nodes. The simulator
+# sees the nodes' memory and disks, whereas real nodes provide only their event logs.
 REAL_INVARIANT_BY_SIMULATED = {"match-is-true": "commit-on-quorum", "release-order": "promise-kept"}
-# Breaking one of these invariants can give clients wrong responses. Suppose that a simulated run breaks one, and its
-# replay on real nodes has an invalid history. The replay then counts as showing the same bug.
+# The Raft invariants whose violation can lead to wrong responses for clients. If a simulated run violates one of them,
+# and its replay on real nodes produces an invalid history, the replay counts as reproducing the bug.
 CLIENT_VISIBLE_INVARIANTS = frozenset(
     {
         *("election-safety", "one-vote-a-term", "up-to-date-vote", "vote-quorum"),
@@ -93,14 +93,17 @@ def _find_missing_dependencies(kept_faults: Sequence[Fault], original_faults: Se
 
 
 def _referenced_fault_ids(fault: Fault) -> list[str]:
-    """Returns the ids of the faults that this fault waits for (`ID:healed`) or takes its targets from (`$ID`)."""
+    """Returns the ids of the other faults that this fault depends on.
+
+    A fault can wait for another one to end, as in `f1:healed`, or target the same nodes, as in `$f1`.
+    """
     triggers = [time for time in (fault.at, fault.until) if isinstance(time, Trigger)]
     awaited_ids = [trigger.on.partition(":")[0] for trigger in triggers if ":" in trigger.on]
     return [*awaited_ids, *(target[1:] for target in fault.targets if target.startswith("$"))]
 
 
 def _format_reasons_with_ids(ids_by_reason: dict[str, list[str]]) -> tuple[str, ...]:
-    """Returns one line per reason, such as "f1, f2 and 3 more: <reason>"."""
+    """Groups the ids of changed or omitted faults by reason, in lines such as "f1, f2 and 3 more: <reason>"."""
     lines = []
     for reason, fault_ids in ids_by_reason.items():
         listed_ids = ", ".join(fault_ids[:MAX_LISTED_FAULT_IDS])
@@ -113,7 +116,8 @@ def _format_reasons_with_ids(ids_by_reason: dict[str, list[str]]) -> tuple[str, 
 def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Failure]) -> bool:
     """Returns whether a run has reproduced the expected failure. If `expected` is None, any failure counts.
 
-    A different symptom counts too, if that is how the same bug would look on a real cluster.
+    The symptom may differ. For example, a bug that breaks a Raft invariant in the simulator may appear as an invalid
+    history on a real cluster.
     """
     if expected is None:
         return bool(actual_failures)
@@ -123,19 +127,19 @@ def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Fa
             return True
         invariants = {expected.kind, REAL_INVARIANT_BY_SIMULATED.get(expected.kind, expected.kind)}
         return any(failure.check == Check.INVARIANT and failure.kind in invariants for failure in actual_failures)
-    # For two kinds of failures, the details need not match:
-    # - An invalid history, because chance decides which workload shows the bug.
-    # - A liveness failure, because on a real cluster they all look alike: reads get no response.
+    # Any invalid history counts as reproducing an invalid history, because it is a matter of chance which workload
+    # exposes a bug. Likewise, any liveness failure matches any other, because on a real cluster they all look the same:
+    # reads get no response.
     if expected.check in {Check.HISTORY, Check.LIVENESS}:
         return expected.check in actual_checks
     return expected in actual_failures
 
 
 def node_error_signature(finding: Finding) -> str | None:
-    """Returns the error text if the violation is a node that logged an error or exited, and otherwise None.
+    """Returns the error text if a violation reports that a node logged an error or exited. Otherwise returns None.
 
-    The text is used to recognize the same bug in different runs, whichever way it shows. For example, a panic may make
-    a node exit in one run. In the next run it may only appear in the log, because a fault kills the node first.
+    The text identifies the same bug across runs, even if its symptom differs. For example, a panic may make a node exit
+    in one run. In the next run it may only appear in the log, because a fault kills the node first.
     """
     if finding.outcome != Outcome.VIOLATION:
         return None

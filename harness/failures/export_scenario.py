@@ -1,14 +1,15 @@
-"""Converts a failing simulated run into a scenario for a real cluster.
+"""Converts ("exports") a failing simulated run into a scenario for a real cluster.
 
 Real nodes run at a different speed, so a fault at a fixed time would hit them in a different state. Each fault is
 therefore tied to an event, such as "3 ms after the 2nd election" (see `replace_fault_times_with_triggers.py`).
 
-Several events may fit a fault. To choose one, the simulator imitates a real cluster, with TCP and slow starts. The
-event that reproduces the failure most often is kept.
+There may be several candidate events for a fault. They are tried in a simulation that imitates a real cluster, with TCP
+and slow node starts. The event that reproduces the failure most often is kept.
 
-Export a run before you shrink it. The simulator can see a bug inside a node before any client notices. So shrinking
-first may cut the run off before a real cluster would show the bug. An exported scenario is safe to shrink, because it
-uses only what a real cluster can do and see. Afterwards, export the shrunk scenario again.
+To get a minimal scenario, first export the run, then shrink it, and then export it again. Do not shrink first: the
+simulator detects a bug inside a node before any client notices, so the shrunk run may end before a real cluster would
+show the bug. An exported scenario is safe to shrink, because it uses only faults and checks that work on a real
+cluster.
 """
 
 from __future__ import annotations
@@ -45,11 +46,11 @@ MEASUREMENT_SALTS = range(1, 21)
 # This is how long a restarted node takes to accept connections. The values are medians from a busy 2-core machine,
 # measured over 412 restarts of local processes and 34 restarts in Docker.
 NODE_START_NS = {"local": 600 * MILLISECOND, "docker": 2_700 * MILLISECOND}
-# An exported run lasts this much longer than the simulated one, because real nodes are slower.
+# The time that is added to a simulated run when it is converted for real nodes, which are slower.
 EXTRA_RUN_SECONDS = {"local": 2.0, "docker": 5.0}
-# To find the timing that reproduces a failure most often, several start and end times are simulated for each fault.
-# That takes too long if a scenario has more faults than this. Each fault then gets the timing that looks most
-# promising.
+# The maximum number of faults for which the export searches for the timing that best reproduces a failure. The search
+# simulates several timings per fault, so it is too slow for larger scenarios. In those, each fault just gets its most
+# promising timing.
 MAX_FAULTS_TO_OPTIMIZE = 8
 
 
@@ -145,9 +146,9 @@ def _choose_best_triggers(
 
 
 def _find_failing_salt(scenario: Scenario, failure: Failure) -> Scenario | None:
-    """Searches for a timing seed (salt) with which the scenario reproduces the failure.
+    """Searches for a seed for the simulator's random timing that makes the scenario reproduce its expected failure.
 
-    Returns the scenario with that seed and a summary of the failure, or None if no seed works.
+    Returns the scenario with that seed (`salt`) and a summary of the failure, or None if no seed works.
     """
     for salt in (scenario.salt, *MEASUREMENT_SALTS):
         candidate = replace_scenario_fields(scenario, salt=salt)

@@ -27,15 +27,17 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 MAX_SUMMARY_LINES = 12
 MAX_PHRASES_PER_LINE = 3
-# Verbs that are not listed here form their plural by dropping the final "s", as in "n1 votes" and "n1 and n2 vote".
+# The plural forms of irregular verbs in a failure summary. Other verbs just drop their final "s": "n1 votes" becomes
+# "n1 and n2 vote".
 IRREGULAR_PLURAL_VERBS = {"is": "are", "goes": "go"}
 TRIGGER_KIND_BY_HISTORY_TYPE = {"invoke": "op-invoked", "ok": "op-ok"}
 
-# An event gains this much importance if it mentions a node, term or index that the violation also mentions.
+# A failure summary shows only the events with the highest scores. These bonuses are added to an event's score if it
+# mentions the same node, or the same term or index, as the violation.
 SHARED_NODE_BONUS = 12
 SHARED_NUMBER_BONUS = 10
-# The summary has room only for the most important events. An append by a leader gets this much extra importance,
-# because it creates new entries, while a follower only copies them.
+# A failure summary shows only the events with the highest scores. This bonus favours a leader's appends, which create
+# new entries, over a follower's appends, which only copy them.
 LEADER_APPEND_BONUS = 8
 
 # Events with the same timestamp are listed in this order.
@@ -85,8 +87,8 @@ def simulate_and_record_events(scenario: Scenario) -> TracedSimulation:
     lines: list[bytes] = []
     run = simulate(scenario, save_events=lambda _, text: lines.extend(text.splitlines()))
     events = [msgspec.json.decode(line) for line in lines]
-    # The nodes' timestamps count from their start, but a run's time 0 is the first election. Shift the events so that
-    # they line up with the history and the faults.
+    # The nodes measure time from when they started, but the history and the faults measure it from the first election.
+    # Shift the nodes' timestamps to match.
     start_ns = min((event["t"] for event in events if event["kind"] == "leader-elected"), default=0)
     for event in events:
         event["t"] -= start_ns
@@ -166,7 +168,7 @@ def _merge_events_into_line(events: list[SummaryEvent]) -> str:
     Events that cannot share a phrase are separated by semicolons.
     """
     if events[0].kind == "committed":
-        # A node's last commit implies all of its earlier commits.
+        # Show only the last commit of each node, because it implies all earlier ones.
         events = list({event.subject: event for event in events}.values())
     details_by_actor: dict[tuple[str, str], list[str]] = {}
     for event in events:

@@ -28,7 +28,8 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 LOAD_BEFORE_FAULTS_NS = 1_500 * MILLISECOND
 LOAD_AT_END_NS = SECOND
-# A wrong response may come up to this long after the fault that caused it. The limit is scaled up for slow stores.
+# The longest delay that is expected between a fault and a wrong response that it causes. It is scaled up for slow
+# stores.
 MAX_VIOLATION_DELAY_NS = 4 * SECOND
 
 
@@ -66,9 +67,9 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
             continue
         end_ns = scenario.plan.faults_end_ns if span.end_ns is None else span.end_ns
         if is_scripted_fault(fault):
-            # A fault with several steps waits for the cluster after each step, so it drags on once the cluster is
-            # broken. Copying that long duration would make reruns slow, so cut it off at the violation. A rerun still
-            # performs every step, because it waits for such a fault to finish even when it is overdue.
+            # Make the fault end no later than the violation does. A multi-step fault waits for the cluster after
+            # each step, so it can take very long once the cluster is broken, and reusing that duration would make
+            # reruns slow. No step is lost, because a rerun lets the fault finish even after its planned end.
             end_ns = min(end_ns, max(violation_end_ns, span.start_ns + 1))
         targets = fault.targets
         if any(target == "actor" or target.startswith("$") for target in targets):
@@ -78,9 +79,8 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
             targets = tuple(span.nodes)
         suspects.append(replace(fault, at=span.start_ns, until=end_ns, targets=targets))
 
-    # One kind of fault is sorted ahead of all others: one that took down a backend, such as a database, during the
-    # violation. For example, it struck between a write and the read that missed this write. Such a fault is the most
-    # likely cause.
+    # The most likely cause is a fault that took down a backend, such as a database, during the violation: for example,
+    # between a write and the read that missed it. If there is such a fault, it is ranked first.
     outage = find_fault_that_took_backend_down(run, violation_start_ns, violation_end_ns)
 
     def nearest_then_latest_first(fault: Fault) -> tuple[int, int]:
@@ -93,7 +93,7 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
 
 
 def distance_to_fault_ns(fault: Fault, time_ns: int) -> int:
-    """Returns the distance between `time_ns` and the period in which the fault was active, or 0 if it lies within."""
+    """Returns how long before the fault's start or after its end `time_ns` is, or 0 if the fault was active then."""
     return max(0, scheduled_start_time_ns(fault) - time_ns, time_ns - scheduled_end_time_ns(fault))
 
 
@@ -112,7 +112,8 @@ def build_short_scenario(
     original_start_ns = min(map(scheduled_start_time_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
     original_end_ns = max(map(scheduled_end_time_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
     moved_faults = sorted(postpone_faults(faults, first_fault_ns - original_start_ns), key=scheduled_start_time_ns)
-    # The faults keep their spacing, except that long waits around a fault with several steps, such as `crash`, are cut.
+    # Shorten long idle periods before and after multi-step faults, such as `crash`. The other gaps between faults stay
+    # as they are.
     moved_faults = close_gaps_between_faults(moved_faults, LOAD_BEFORE_FAULTS_NS)
     moved_end_ns = max(map(scheduled_end_time_ns, moved_faults), default=LOAD_BEFORE_FAULTS_NS)
     faults_end_ns = moved_end_ns + extra_run_time_for_slow_faults_ns(moved_faults)
@@ -140,9 +141,10 @@ def build_short_scenario(
 
 
 def _name_fault_in_plan(fault: Fault, plan: Plan) -> str:
-    """Returns the fault's name as in `--faults`: for example `kill`, or `kill:db:one` to kill one `db` node.
+    """Returns the `--faults` name for a fault, such as `kill`, or `kill:db:one` for killing one `db` node.
 
-    If a run is extended, its extra faults are generated from this name. Including `db` makes them hit `db` nodes too.
+    The kind of node is included because a run that is extended generates more faults from this name. Those faults
+    should hit the same kind of node.
     """
     variant = str(fault.parameters.get(VARIANT_PARAMETER, ""))
     return f"{fault.family}:{variant}" if plan.roles and ":" in variant else fault.family

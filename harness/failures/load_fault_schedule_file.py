@@ -24,8 +24,8 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.units import SECOND
 
-# If the faults do not fit into the run, the error message suggests a longer run. That run ends this many seconds after
-# the last fault.
+# If a fault schedule is longer than the run, the error message suggests a duration for the run: the end of the last
+# fault plus this margin.
 SUGGESTED_SECONDS_AFTER_LAST_FAULT = 4
 
 
@@ -36,7 +36,7 @@ class _StoredPlan(msgspec.Struct, frozen=True):
 
 
 class NamedFaultEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The short form of an entry in a schedule file, which names a fault as `--faults` does."""
+    """An entry in a fault schedule file that gives the fault by its `--faults` name, such as `kill:leader`."""
 
     fault: str
     at_seconds: Annotated[float, msgspec.Meta(ge=0, le=DAY_SECONDS)]
@@ -95,7 +95,7 @@ def _read_entries(file: Path, path: str) -> list[Fault | NamedFaultEntry]:
 def _may_depend_on_roles(entry: Fault | NamedFaultEntry) -> bool:
     """Returns whether a schedule entry may refer to a role (a named group of nodes, such as `cache`).
 
-    Roles come from the adapter, which is slow to load. So the caller loads it only if some entry needs it.
+    Roles are defined by the adapter, which is slow to load. This check lets the caller skip loading the adapter.
     """
     if isinstance(entry, NamedFaultEntry) or ROLE_PARAMETER in entry.parameters:
         return True
@@ -131,7 +131,11 @@ def _build_fault(entry: Fault | NamedFaultEntry, number: int, plan: Plan, path: 
 
 
 def _read_varied_options(run_folder: Path, plan: Plan) -> tuple[str, ...]:
-    """Returns the settings that an earlier run of the same store chose at random, unless `--set` overrides them."""
+    """Returns the store settings that an earlier run chose at random, so that this run can reuse them.
+
+    Settings that the user has given with `--set` are left out. The result is empty if the earlier run tested another
+    store.
+    """
     if not (run_folder / "run.json").is_file():
         return ()
     earlier_plan = decode_json_file(run_folder / "run.json", _StoredPlan).plan

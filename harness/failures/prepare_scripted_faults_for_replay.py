@@ -34,7 +34,7 @@ from splitbrain.harness.faults.trigger_store_maintenance import MAINTENANCE
 from splitbrain.harness.faults.triggers import drop_references_to_removed_faults
 from splitbrain.harness.util.units import SECOND
 
-# In a replay, faults with several steps may take this much longer than in the original run. 0.5 means 50 % longer.
+# The extra time that a replay allows for multi-step faults, as a fraction of their original duration.
 SLOWDOWN_ALLOWANCE = 0.5
 LOAD_AFTER_FAULTS_NS = 2 * SECOND
 SINGLE_CRASH_PARAMETERS: dict[str, Any] = {"again": [], "promote": False, "restart_again": False, "survives": 0}
@@ -70,9 +70,9 @@ def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Coll
     # End the replay shortly after its faults. The original run's duration is not reused, because that run may have
     # spent a long time waiting for a node that could not start.
     plan = replace(plan, seconds=round((faults_end_ns + LOAD_AFTER_FAULTS_NS) / SECOND, 1))
-    # Keep the harness from making the replay longer, as it does with runs that have tested too little. The three values
-    # are the start, the actual end and the planned end of the faults. If the third is set, the harness assumes that the
-    # run has had its extra time already.
+    # The harness normally extends a run that has tested too little, but a replay must not be extended. `periods` holds
+    # the start, the actual end and the planned end of the faults. Setting the planned end marks the run as already
+    # extended.
     periods = baseline_end_ns, faults_end_ns, faults_end_ns
     return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
 
@@ -80,7 +80,8 @@ def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Coll
 def extra_run_time_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
     """Returns the time to add to a run, so that its last fault can start even if the earlier faults take longer.
 
-    Scripted faults never overlap, so each slow one delays all faults after it.
+    Multi-step faults, such as a series of crashes, never overlap with other faults. So a slow one delays all later
+    faults.
     """
     all_but_last = sorted(filter(has_fixed_times, faults), key=scheduled_start_time_ns)[:-1]
     exclusive_ns = sum(
@@ -92,11 +93,10 @@ def extra_run_time_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
 
 
 def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[Fault]:
-    """Returns the faults, moved earlier so that less time passes between them.
+    """Returns the faults, moved earlier to remove long idle periods around multi-step faults.
 
-    A gap is shortened, to at most `max_gap_ns`, only if it is directly before or after a scripted fault. A scripted
-    fault runs alone and performs a series of steps. For example, `crash` waits for a system call, crashes the node
-    there, and restarts the node.
+    A multi-step fault runs alone. For example, `crash` waits for a system call, crashes the node there, and restarts
+    it. The gaps directly before and after such a fault are limited to `max_gap_ns`. Other gaps are unchanged.
 
     All faults must have fixed times, and be sorted by their start.
     """
@@ -129,8 +129,8 @@ def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
     if fault.family != CRASH.name:
         return
     first_crash_only = _override_active_parameters(fault, SINGLE_CRASH_PARAMETERS)
-    # Build versions of the fault that keep only its second crash, only its third, and so on. They must not inherit the
-    # details of the first crash, such as its system call. So filter those details out of the parameters.
+    # The fault may crash a node several times. Build one variant for each crash after the first, which performs only
+    # that crash. Leave out the parameters that describe the first crash, such as its system call.
     shared_parameters = {
         name: value for name, value in first_crash_only.parameters.items() if name not in Crash.__struct_fields__
     }
@@ -148,7 +148,7 @@ def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
 
 
 def split_maintenance_fault_by_action(fault: Fault, actions: Sequence[str]) -> Iterator[Fault]:
-    """Splits a `maintenance` fault into simpler faults that each run just one action, such as a compaction."""
+    """Splits a fault that runs admin commands, such as compactions, into faults that each run only one command."""
     if fault.family == MAINTENANCE.name and "action" not in fault.parameters:
         for action in actions:
             yield replace(fault, parameters={**fault.parameters, "action": action})

@@ -24,9 +24,9 @@ from splitbrain.harness.util.units import MILLISECOND
 
 MAX_TRIGGER_DELAY_NS = 50 * MILLISECOND
 PORTABLE_NODE_EVENTS = frozenset({"leader-elected", "vote-granted", "started", "resigned", "cut"})
-# On a real cluster, a fault should not wait for "the 10th commit", or for the n-th append or sync. How many of these
-# events occur depends on batching, and on when clients open their sessions. So the export gives such a fault a
-# different trigger.
+# Events that make unreliable fault triggers on a real cluster. How many commits, appends and syncs occur depends on
+# batching, and on when clients open their sessions. So a simulated fault that waits for one of them gets a different
+# trigger for real nodes.
 #
 # In measurements on local clusters, a fault that waited for the 10th commit never started. A fault that waited for the
 # 2nd leader started in every run.
@@ -52,13 +52,13 @@ class _NodeEventTriggers(NamedTuple):
 
 
 def generate_fault_timing_variants(fault: Fault, simulation: TracedSimulation) -> Iterator[Fault]:
-    """Yields copies of the fault with different timing, such as "start 3 ms after the 2nd election".
+    """Yields copies of a simulated fault with different timing, such as "start 3 ms after the 2nd election".
 
-    The copies that are most likely to reproduce the failure on real nodes come first. Those that start at a fixed time
-    come last.
+    The copies that are most likely to reproduce the run's failure on real nodes come first. Those that start at a fixed
+    time come last.
 
-    Elections and similar events work equally well on real nodes, so a fault that already waits for one keeps it. A
-    fault that never started in the simulation is yielded unchanged.
+    If the fault is already triggered by an event that is reliable on real nodes, such as an election, that trigger is
+    kept. A fault that never started in the simulation is yielded unchanged.
     """
     observed = _observe_fault(fault, simulation)
     if observed is None:
@@ -92,9 +92,9 @@ def _generate_starts_with_targets(
     targets = _replace_actor_target(fault, observed, simulation)
     if triggers := _find_node_event_triggers(observed.start_ns, observed.nodes, simulation):
         if targets and set(targets) <= {triggers.on_that_node.node, "leader"}:
-            # Suppose that n2 won an election and was then killed. In another run, n3 may win, and should then be killed
-            # instead. So offer a version that waits for the event on any node, and hits that same node. The target
-            # "actor" stands for that node.
+            # Suppose that n2 won an election and was then killed. In another run, n3 may win, and should be killed
+            # instead. So yield a variant that waits for the event on any node, and then targets whichever node had the
+            # event (the "actor").
             yield triggers.on_any_node, ("actor",)
         yield triggers.on_that_node, targets
     for trigger in _generate_operation_triggers(observed.start_ns, simulation):
@@ -142,7 +142,8 @@ def _find_node_event_triggers(
     # Leave out the first election. It happens before the run starts, so it is not counted when a fault waits for "the
     # n-th election".
     events = [event for event in simulation.events if 0 < event["t"] <= time_ns]
-    # Tie the fault only to an event on a node that the fault hits, because such an event causally precedes the fault.
+    # Consider only events on the nodes that the fault targets. These events causally precede the fault, whereas events
+    # on other nodes may be unrelated to it.
     usable_indexes = [
         index
         for index, event in enumerate(events)

@@ -82,7 +82,10 @@ class SimulatedReplay(msgspec.Struct, frozen=True):
 
     @property
     def nondeterministic(self) -> bool:
-        """Returns whether the replay took another course although no code has changed, which is a bug in Splitbrain."""
+        """Returns whether the replay diverged from the original run although no code has changed.
+
+        That would be a bug in Splitbrain, because the simulator must be deterministic.
+        """
         return self.same_trace is False and not self.differences
 
 
@@ -195,8 +198,8 @@ def replay_on_real_cluster(
         progress.print_message(f"left out: {message}")
     plan = scenario.plan
     if CHAOS not in plan.faults:
-        # The faults that this cluster cannot run were left out above. Remove their types from the plan too, because the
-        # cluster must support every type that the plan names.
+        # The faults that this cluster does not support have been dropped from the schedule. Drop their types from
+        # `plan.faults` too, because a run requires support for every type that is listed there.
         remaining_types = {fault.family for fault in schedule.faults}
         fault_names = tuple(name for name in plan.faults if parse_fault_type_from_name(name) in remaining_types)
         plan = msgspec.structs.replace(plan, faults=fault_names)
@@ -241,8 +244,8 @@ def _format_replay_command(source: ReplaySource, results_folder: Path, **options
 def format_command_to_repeat_run(plan: Plan, run_folder: Path, original_command: str) -> str:
     """Returns the command that repeats a run.
 
-    This is usually the original command. But if that command chooses its faults by what earlier runs have tried, it
-    would choose other faults the next time, so a `replay` command is returned instead.
+    This is usually the original command. But some commands, such as `--faults chaos` on real nodes, prefer faults that
+    earlier runs have not tried. They would inject different faults the next time, so a `replay` command is returned.
     """
     if should_track_faults_across_runs(plan):
         return shlex.join([PROGRAM, "replay", relative_to_cwd(run_folder), "--cluster", plan.cluster])

@@ -85,9 +85,9 @@ def decode_json_file(path: Path, expected_type: type[Decoded]) -> Decoded:
 
 
 def _read_reached_faults(run_folder: Path) -> set[str]:
-    """Returns the ids of the faults that the run has injected.
+    """Returns the ids of the faults that a run actually injected.
 
-    A fault is left out if it gave up before doing anything, which is logged as "not reached".
+    Faults that were abandoned before they had any effect (logged as "not reached") are left out.
     """
     steps = read_json_lines(run_folder / "faults.jsonl")
     requested_ids = {step["fault"] for step in steps if step["phase"] == FaultPhase.REQUESTED}

@@ -11,7 +11,8 @@ import msgspec
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 
-# This pattern matches the parts of a name that may be paths, as in "store.py:Class" or "maelstrom:python3 node.py".
+# Matches anything that looks like a file path in the name of an adapter or workload, such as "store.py" in
+# "store.py:Class", or "node.py" in "maelstrom:python3 node.py".
 POSSIBLE_PATH_PATTERN = re.compile(r"[^\s:,]*[./][^\s:,]*")
 
 

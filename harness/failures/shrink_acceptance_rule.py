@@ -19,19 +19,19 @@ class AcceptanceRule:
 
     def __init__(self, required_rates: Sequence[FailureRate], salt_order: Sequence[int] = ()) -> None:
         self._required_rates = required_rates
-        # The caller may reorder the random seeds, so that those likely to cause a failure are simulated first. That
-        # saves time, but must not change the result. For example, a scenario may need 7 failures among seeds 1 to 12.
-        # Those twelve seeds may then be shuffled, but must all come before seed 13.
+        # The order in which the random seeds are simulated. To save time, the caller may put the seeds that are likely
+        # to fail first, as long as the decision stays the same. For example, if 7 of the seeds 1 to 12 must fail, those
+        # twelve may be in any order, but must all come before seed 13.
         self._salt_order = salt_order or range(1, max((rate.tried for rate in required_rates), default=0) + 1)
         self._failure_count = 0
         self.run_count = 0
         self.first_failing_salt: int | None = None
 
     def next_salts(self) -> Sequence[int]:
-        """Returns the random seeds to simulate next, or none once the scenario is known to be accepted or rejected.
+        """Returns the random seeds to simulate next. The result is empty once the scenario is accepted or rejected.
 
-        It returns as few seeds as could possibly be enough. For example, if 7 failures are required and 5 have been
-        seen, it returns 2 seeds.
+        To avoid needless simulations, it returns one seed for each failure that is still required. For example, if 7
+        failures are required and 5 have occurred, it returns 2 seeds.
         """
         for rate in self._required_rates:
             missing_failures = rate.failed - self._failure_count
@@ -54,7 +54,8 @@ class AcceptanceRule:
     def is_accepted(self) -> bool:
         """Returns whether the scenario has failed often enough. Call this only after all simulations are done.
 
-        Suppose that the scenario must fail in 7 of the first 12 runs, and in 20 of all 36. It is enough to check for 20
-        failures here. A scenario that misses the 7 is not simulated any further, so it never reaches 20.
+        Only the largest required number of failures has to be checked. Suppose that the scenario must fail in 7 of the
+        first 12 runs, and in 20 of all 36. With fewer than 7 failures in the first 12, the simulations stop early. So
+        reaching 20 failures implies that both requirements were met.
         """
         return self._failure_count >= max((rate.failed for rate in self._required_rates), default=0)

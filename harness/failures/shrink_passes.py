@@ -29,7 +29,8 @@ MAX_NODE_SUBSETS_PER_SIZE = 12
 RUN_LENGTH_FRACTIONS = (0.05, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 0.95)
 SHORTER_DURATIONS_NS = tuple(ms * MILLISECOND for ms in (1, 20, 200, 1_000))
 ROUNDING_STEPS_NS = tuple(ms * MILLISECOND for ms in (500, 100, 10, 1))
-# A fault may wait for the nth event of some kind, such as the 3rd election. These functions each propose a smaller n.
+# Ways to make a fault start earlier, if it waits for the n-th event of some kind, such as the 3rd election. Each
+# function maps n to a smaller number for the shrinker to try.
 EVENT_COUNT_REDUCTIONS: tuple[Callable[[int], int], ...] = (lambda _nth: 1, lambda nth: nth // 2, lambda nth: nth - 1)
 OPTIONAL_FAULT_PARAMETERS = ("effects", "stagger_ns", "hold", "room")
 IMPAIRMENT_PARAMETERS = ("loss", "double", "late", "jitter_ms")
@@ -42,7 +43,8 @@ TRIGGER_EVENT_KINDS = (
     *("leader-elected", "resigned", "started", "cut", "vote-granted"),
     *("committed", "appended", "op-ok", "op-invoked"),
 )
-# An event that happened longer than this before a fault is considered unrelated to the fault.
+# The maximum time between an event and a fault for which the event may serve as the fault's trigger. Older events are
+# considered unrelated.
 MAX_TRIGGER_DELAY_NS = SECOND
 
 
@@ -71,7 +73,10 @@ def replace_scenario_fields(scenario: Scenario, **changes: Any) -> Scenario:
 
 
 def prune_unused_scenario_data(scenario: Scenario) -> Scenario:
-    """Removes operations and faults that start too late to run, and unused parameters, workloads and clients."""
+    """Cleans up a scenario by removing the parts that have no effect.
+
+    These are operations and faults that are scheduled too late to run, and unused parameters, workloads and clients.
+    """
     plan = scenario.plan
     operations = tuple(operation for operation in planned_operations(scenario) if operation.at < plan.end_ns)
     faults = []
@@ -93,10 +98,10 @@ def prune_unused_scenario_data(scenario: Scenario) -> Scenario:
 
 
 def _renumber_workers(scenario: Scenario, node_index_by_worker: dict[int, int]) -> Scenario:
-    """Gives the clients (workers) the lowest possible numbers, while connecting each to its given node.
+    """Renumbers the clients with the smallest numbers that connect them to the nodes in `node_index_by_worker`.
 
-    A client's number decides its node: in a cluster of N nodes, client W connects to node W mod N. For example, with 3
-    nodes, two clients of node 1 get the numbers 1 and 4.
+    In a cluster of N nodes, client W always connects to node W mod N. For example, with 3 nodes, two clients of node 1
+    get the numbers 1 and 4.
     """
     new_numbers: dict[int, int] = {}
     for worker, node_index in node_index_by_worker.items():
@@ -265,8 +270,8 @@ def _replace_in_conditions_section(section: str, changes: dict[str, Any], scenar
 def propose_edits_to_simplify_faults(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns edits that each simplify one aspect of one fault, such as its targets or an optional parameter."""
     fault_edits: list[FaultEdit] = [
-        # A fault may have a deadline for the event that starts it, and is skipped if the event comes later. `within=0`
-        # removes that deadline.
+        # Remove the deadline (`within`) for the event that triggers the fault. With a deadline, the fault is skipped if
+        # the event comes too late.
         partial(_replace_in_start_trigger, within=0),
         _sort_node_order,
         _replace_power_cut_with_kill,
@@ -339,7 +344,10 @@ def _narrow_to_single_target(target: str, fault: Fault) -> Fault:
 
 
 def _replace_in_start_trigger(fault: Fault, **changes: int) -> Fault:
-    """Returns the fault with these changes to the event trigger that starts it. A fixed start time is left as it is."""
+    """Returns a copy of the fault in which the given fields of its start trigger are replaced.
+
+    A fault that starts at a fixed time has no trigger, and is returned unchanged.
+    """
     if not isinstance(fault.at, Trigger):
         return fault
     return replace(fault, at=replace(fault.at, **changes))
@@ -370,9 +378,9 @@ def _limit_fault_duration(max_duration_ns: int, fault: Fault) -> Fault:
 
 
 def propose_rounding_of_times(scenario: Scenario) -> list[list[ScenarioEdit]]:
-    """Returns edits that make the times of operations and faults round numbers.
+    """Returns functions that round the times of a scenario's operations and faults.
 
-    There is one list of edits for each precision, starting with the coarsest.
+    There is one list of functions for each precision, starting with the coarsest.
     """
     rounds: list[list[ScenarioEdit]] = []
     for step_ns in ROUNDING_STEPS_NS:
@@ -422,7 +430,7 @@ def _round_fault_time(field: str, step_ns: int, fault: Fault) -> Fault:
 
 
 def propose_edits_to_reset_timeouts(scenario: Scenario) -> list[ScenarioEdit]:
-    """Returns an edit for each operation with unusual timeouts, which resets them to the defaults."""
+    """Returns one function for each operation with custom timeouts. The function resets them to the defaults."""
     deadline_ms, attempt_ms = DEFAULT_PLAN.operation_timeout_ms, DEFAULT_PLAN.attempt_timeout_ms
     return [
         partial(_replace_in_operation, index, deadline_ms=deadline_ms, attempt_ms=attempt_ms)
