@@ -28,7 +28,7 @@ from splitbrain.harness.util.program_name import PROGRAM
 
 MIB = 2**20
 MIN_FREE_BYTES = 200 * MIB
-MAX_NODE_FILES_BYTES = 50 * MIB  # The files of all nodes of a run are pruned to this total size.
+MAX_NODE_FILES_BYTES = 50 * MIB  # The limit on the total size of the nodes' logs and data files that a run keeps.
 MAX_LOG_BYTES = 4 * MIB
 LEFT_OUT_FILE = "left-out.txt"  # This file in a run's nodes/ folder lists the files that were pruned to save space.
 NODE_EVENTS_FILE = "events.jsonl"  # A node's event file is never pruned, because reports are generated from it.
@@ -89,9 +89,10 @@ class RunFolder:
     def prune_node_files(self, failure_time: Callable[[], float]) -> int:
         """Shrinks the nodes' files to a total of `MAX_NODE_FILES_BYTES`, and returns the number of bytes removed.
 
-        Event files are always kept. Logs are kept in preference to data files, and small files in preference to large
-        files. `failure_time` returns the Unix time of the failure. It is slow, so it is called only if files must
-        shrink.
+        Each node's events.jsonl is always kept. Logs have priority over data files, and small files over large ones.
+
+        The callback `failure_time` returns the Unix time at which the run failed, so that the log lines around that
+        time can be kept. The callback is slow, so it is called only if the files exceed the limit.
         """
         nodes_dir = self.path / "nodes"
         paths = [
@@ -107,7 +108,7 @@ class RunFolder:
         removed_bytes: dict[Path, int] = {}
         for is_data, size, path in files:
             new_size = size
-            # A file that another user owns may be impossible to change, and then stays as it is.
+            # Pruning may fail if another user owns the file. In that case, leave the file as it is.
             with contextlib.suppress(OSError):
                 if not is_data and size > MAX_LOG_BYTES:
                     new_size = _shorten_log(path, failed_at)
@@ -124,7 +125,7 @@ class RunFolder:
 
 
 def _is_text_log(path: Path) -> bool:
-    """Returns whether a file is named like a log and contains text, unlike a binary write-ahead log."""
+    """Returns whether a file has a log-like name and contains text. This excludes binary write-ahead logs."""
     has_log_name = "log" in path.name.lower() or path.suffix in {".err", ".out", ".txt"}
     if not has_log_name or not os.access(path, os.R_OK):
         return False
@@ -133,7 +134,7 @@ def _is_text_log(path: Path) -> bool:
 
 
 def _shorten_log(log: Path, failed_at: float) -> int:
-    """Shortens a log to its first lines, the lines around the failure, and its last lines. Returns the new size."""
+    """Cuts a log down to its start, its end, and the lines written when the run failed. Returns the new size."""
     section_bytes = MAX_LOG_BYTES // 3
     with log.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as text:
         shortened, copied_until = b"", 0
@@ -161,7 +162,7 @@ def _find_line_near_time(text: mmap.mmap, unix_time: float) -> int:
 
 
 def create_unique_folder(path: Path) -> Path:
-    """Creates a folder, and appends a number to its name if it exists: several runs may start at the same time."""
+    """Creates a new folder. If a concurrent or earlier run has taken the name, a number is appended to it."""
     path.parent.mkdir(parents=True, exist_ok=True)
     folder, number = path, 1
     while True:

@@ -73,7 +73,7 @@ class Installer(NamedTuple):
     environment: dict[str, str]
 
     def install(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Runs the installer's `install` command. The result has both stdout and stderr in its field `stdout`."""
+        """Runs `pip install` or its uv equivalent. Its stderr is merged into the `stdout` of the result."""
         return _run_tool([*self.command, "install", *arguments], self.environment)
 
 
@@ -157,7 +157,7 @@ def _set_up_venv(root: Path, venv: Path, lock_file: Path, expected_stamp: StampF
         _write_stderr(f"splitbrain: first use: setting up {venv}\n")
         _create_empty_venv(root, venv)
 
-    # pip uses only one CPU, so another CPU compiles Splitbrain's source in the meantime.
+    # Installing with pip keeps only one CPU busy, so compile Splitbrain's source in parallel.
     with ThreadPoolExecutor() as executor:
         sources = [str(path) for path in (root / "packaging").glob("*/*")]
         executor.submit(_run_tool, [str(python), "-m", "compileall", "-qq", *sources])
@@ -235,7 +235,7 @@ def _remove_or_rename_old_venv(root: Path, venv: Path) -> None:
 
 
 def _find_bundled_pip_wheel() -> Path | None:
-    """Returns the pip wheel that comes with this Python. Unpacking it is much faster than letting `venv` install it."""
+    """Returns the pip wheel that ships with this Python. Unpacking it is much faster than having `venv` install pip."""
     folders = (sysconfig.get_config_var("WHEEL_PKG_DIR"), Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled"))
     return max((wheel for folder in filter(None, folders) for wheel in Path(folder).glob("pip-*.whl")), default=None)
 
@@ -301,14 +301,17 @@ def _install_locked_packages(root: Path, venv: Path, lock_file: Path, uv: Path |
 
 
 def _precompile_run_imports(venv: Path) -> None:
-    """Compiles the modules that every run imports. Errors are ignored, because Python compiles modules on import."""
+    """Compiles the modules that every run imports to bytecode.
+
+    Errors are ignored, because Python will compile any remaining modules when they are first imported.
+    """
     commands = [[str(_venv_python(venv)), "-P", "-c", f"import {modules}"] for modules in PRECOMPILED_IMPORTS]
     with _print_timed_step("compiling the modules that a run imports"), ThreadPoolExecutor() as executor:
         executor.map(_run_tool, commands)
 
 
 def _precompile_checker_search(venv: Path) -> None:
-    """Compiles the linearizability checker's search code once, so that parallel test processes do not all do so."""
+    """Compiles the linearizability checker in advance, so that parallel test processes do not each compile it."""
     with _print_timed_step("compiling the checker's search"):
         process = _run_tool([str(_venv_python(venv)), "-P", "-m", "splitbrain.checker.search.precompile"])
     if process.returncode != 0:
@@ -349,8 +352,8 @@ def _run_tool(command: list[str], environment: dict[str, str] | None = None) -> 
         text=True,
         errors="replace",
         check=False,
-        # The child inherits the lock that keeps two setups from running at once, so the lock stays held even if this
-        # process is killed. No other file descriptor is marked as inheritable.
+        # Let the child inherit the lock that keeps two setups from running at once. The lock then stays held even if
+        # this process is killed. No other file descriptor leaks, because no other is marked as inheritable.
         close_fds=False,
     )
 

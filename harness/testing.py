@@ -48,14 +48,14 @@ from splitbrain.workloads.generator import Op
 DEFAULT_NODE_COUNT = 3
 CLIENTS_PER_NODE = 8
 POLL_INTERVAL_NS = 20 * MILLISECOND
-# A test waits this long for a fault to take effect, and again for the cluster to recover after the fault ends.
+# The timeout for a fault to take effect, and also for the cluster to recover after the fault ends.
 FAULT_PHASE_TIMEOUT_SECONDS = 60.0
 # Reads during a fault get a short timeout, because a partitioned node may never respond.
 READ_DURING_FAULT_TIMEOUT_SECONDS = 1.0
-# After a test has restarted a node, it waits at most this long for a read at that node to succeed.
+# How long to wait for a restarted node to serve its first successful read.
 RECOVERY_TIMEOUT_SECONDS = 30.0
 RETRY_INTERVAL_SECONDS = 0.1
-# The test decides when its fault ends, so the fault's planned end is a time that is never reached.
+# A far-future time that is used as a fault's planned end, so that the fault lasts until the test ends it.
 OPEN_END_NS = 1 << 62
 # If a fault reaches one of these states, its injection or removal has failed, and the test stops waiting for it.
 FAULT_FAILURE_PHASES = frozenset(
@@ -212,7 +212,8 @@ class ClusterUnderTest:
             client_node = require_known_name("node", node, self.client_nodes)
         else:
             client_node = self.client_nodes[next(self._sequence_numbers) % len(self.client_nodes)]
-        # After a failure, the polling thread has ended, so the operation would never complete.
+        # If the cluster has failed, the background thread that collects responses has exited, so this operation would
+        # never complete.
         self._raise_if_cluster_failed()
         value = self._restore_original_value(value)
         worker = self._idle_workers[client_node].get()
@@ -242,8 +243,8 @@ class ClusterUnderTest:
     def _submit_and_wait(self, worker: Worker, preferred_node: str, timeout_ns: int) -> Completion:
         future: Future[Completion] = Future()
         self._pending_operations[worker.op_id] = future
-        # Only the thread that polls the cluster completes futures. If it died just before this future was registered,
-        # the wait below would never end, so check for that now.
+        # The background thread that polls the cluster is the only one that can complete this future. Check that it did
+        # not die just before the future was registered, or the wait below would never end.
         self._raise_if_cluster_failed()
         self._cluster.submit(build_request(worker, preferred_node, timeout_ns, timeout_ns))
         return future.result()
@@ -274,9 +275,10 @@ class ClusterUnderTest:
 
     @contextmanager
     def fault(self, name: str) -> Iterator[None]:
-        """Keeps a fault from `splitbrain list faults` active during a block: `with cluster.fault("isolate-leader"):`.
+        """Keeps a fault active during a `with` block, as in `with cluster.fault("isolate-leader"):`.
 
-        The block starts once the fault has taken effect, and ends once the cluster has recovered.
+        `splitbrain list faults` prints the names. Entering the block waits until the fault has taken effect. Leaving
+        the block heals the fault, and waits until the cluster has recovered.
 
         Just before the fault is healed, every key that the test has used is read at every node. This catches wrong
         responses from nodes that the test does not contact itself, such as an isolated old leader.
@@ -292,8 +294,8 @@ class ClusterUnderTest:
             self._cluster.heal(fault.id)
             self._active_faults.discard(fault.id)
             self._await_fault_phase(fault.id, FaultPhase.HEAL_CONFIRMED, f"the cluster did not recover from {fault.id}")
-        # A test can pause a node at a file system call, which it picks from a recording of the node's calls. A crash or
-        # power cut may have stopped that recording, so start recording again.
+        # Resume recording the nodes' file system calls, because a crash or a power cut may have stopped the recording.
+        # Tests need it to choose a call at which to pause a node.
         self.record_crash_points()
 
     def _build_fault(self, name: str) -> Fault:
@@ -315,7 +317,7 @@ class ClusterUnderTest:
         return fault
 
     def _await_fault_phase(self, fault_id: str, phase: FaultPhase, failure_message: str) -> None:
-        """Waits until the fault reaches the phase. Raises `ClusterError` if it fails or times out first."""
+        """Waits until a fault reaches a stage, such as "took effect". Raises `ClusterError` on failure or timeout."""
         final_phases = FAULT_FAILURE_PHASES | {phase}
         with self._state_changed:
             phases = self._phases_by_fault.setdefault(fault_id, set())
@@ -442,7 +444,7 @@ def _needs_disk_interception(fault_type: str, variant: str) -> bool:
 
 
 def _escape_error_message(error: ClusterError) -> None:
-    """Escapes control characters in the error's message, which may quote a node's output and which pytest prints."""
+    """Escapes control characters in an error's message before pytest prints it, since it may quote a node's output."""
     error.args = (escape_for_terminal(str(error)),)
 
 

@@ -1,7 +1,7 @@
 """A minimal single-threaded epoll loop for daemons that mostly forward data between sockets.
 
-A message costs a third less CPU time here than with asyncio's default loop. uvloop is as fast, but it stops polling a
-socket that was reset, so the data that arrived just before the reset would be lost.
+This loop uses one third less CPU time per message than asyncio's default loop. uvloop is just as fast as this loop, but
+it stops polling a socket that was reset, so it would lose the data that arrived just before the reset.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from collections.abc import Callable
 
 Callback = Callable[[], object]
 
-# epoll_wait(2) rounds timeouts to milliseconds. For a timer that is due within this time, select(2) is used.
+# If the next timer is due in less than this many seconds, the loop waits with select(2). That is more precise than
+# epoll_wait(2), which rounds its timeout to milliseconds.
 PRECISE_WAIT_SECONDS = 0.02
 
 
@@ -39,11 +40,11 @@ class EventLoop:
         self._timer_ids = itertools.count()
 
     def set_reader(self, fd: int, callback: Callback | None) -> None:
-        """Runs `callback` in every iteration in which `fd` is readable or hung up. None removes the callback."""
+        """Makes the loop call `callback` whenever `fd` is readable or its peer has hung up. Pass None to stop."""
         self._set_callback(self._readers, fd, callback)
 
     def set_writer(self, fd: int, callback: Callback | None) -> None:
-        """Runs `callback` in every iteration in which `fd` is writable or hung up. None removes the callback."""
+        """Makes the loop call `callback` whenever `fd` is writable or its peer has hung up. Pass None to stop."""
         self._set_callback(self._writers, fd, callback)
 
     def _set_callback(self, callbacks: dict[int, Callback], fd: int, callback: Callback | None) -> None:

@@ -8,7 +8,7 @@ Limits:
 
 - The monotonic clock must stay close to the true time, because the kernel's timers are not skewed. If the clock is one
   second ahead, a timer with an absolute deadline fires one second late.
-- A restarted program has the true time again.
+- The skew is lost when the program restarts.
 - CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW are never skewed. The built-in store uses CLOCK_BOOTTIME for its events.
 """
 
@@ -43,11 +43,11 @@ CLOCK_CODE = bytes.fromhex(
 SKEWS_OFFSET = 256
 REPLACEMENT_OFFSETS = {"__vdso_clock_gettime": 0, "__vdso_gettimeofday": 0x82, "__vdso_time": 0xC5}
 SYSCALL_INSTRUCTION = b"\x0f\x05"
-# The patched clock code first gets the true time with a system call, and then adds the skew. This offset is the
-# position right after the system call. It is used to recognize paused threads that have not added the skew yet.
+# The offset of the instruction that follows the system call in `CLOCK_CODE`. That code first asks the kernel for the
+# true time, and then adds the skew. So a thread that is paused at this offset has not added the skew yet.
 AFTER_SYSCALL_OFFSET = CLOCK_CODE.index(SYSCALL_INSTRUCTION) + len(SYSCALL_INSTRUCTION)
 
-NR_CLOCK_GETTIME = "228"  # /proc/PID/syscall shows the system call's number in this form.
+NR_CLOCK_GETTIME = "228"  # The system call number of clock_gettime(2), as text to match /proc/PID/syscall.
 TIMESPEC_STRUCT = struct.Struct("=qq")
 CLOCK_REALTIME_COARSE = 5
 CLOCK_MONOTONIC_COARSE = 6
@@ -177,9 +177,9 @@ class ProcessClocks:
             self._write_memory(vdso_start + symbol_offsets[symbol], JMP_REL32_OPCODE + struct.pack("<i", distance))
 
     def _set_aside_readers_in_syscall(self) -> None:
-        """Allows a clock change although some threads are paused inside the system call clock_gettime(2).
+        """Keeps threads that are paused inside the system call clock_gettime(2) from blocking a clock change.
 
-        Normally, a thread that is reading the clock blocks any change. But a process that polls the clock in a loop
+        Normally, a clock cannot be changed while a thread is reading it. But a process that polls the clock in a loop
         nearly always has a thread in this call, so its clock could hardly ever be changed. Ignoring such a thread is
         safe, because `_write_skew` overwrites the result of its call with the current time.
         """
@@ -239,7 +239,7 @@ class ProcessClocks:
         return self.read_skew(clock_id).fake_time_ns(now_ns) - now_ns
 
     def skew_clock(self, clock_id: int, rate_ppm: int = 0, jump_ns: int = 0) -> None:
-        """Makes a clock jump, and then run `rate_ppm` faster than the true time.
+        """Makes a clock jump by `jump_ns`, and then run `rate_ppm` parts per million faster than the true time.
 
         Raises `ClockBusyError` if the process is reading a clock or has exited.
         """
@@ -257,12 +257,12 @@ class ProcessClocks:
 
         Raises `ClockBusyError` if the process is reading a clock or has exited.
         """
-        # Normally, the clock is changed only while no thread is reading it. That may hardly ever happen if the fake
-        # clock is behind. The kernel then sees the process's deadlines as already past, so threads wake up at once and
-        # read the clock nonstop.
+        # Normally, a clock is changed only while no thread is reading it. But if the fake clock is behind, some thread
+        # may be reading it nearly all the time. This is because the process computes deadlines that the kernel sees as
+        # already past, so its threads wake up at once and read the clock again.
         #
-        # So also allow the reset while a thread has fetched the true time, but has not added the skew yet. Do this only
-        # if the fake clock was never ahead, because otherwise that thread could see time go backwards.
+        # So make an exception for a thread that has fetched the true time, but has not added the skew yet. This is safe
+        # only if the fake clock was never ahead. Otherwise, that thread could see time go backwards.
         allowed_address = None
         if self.read_skew(CLOCK_MONOTONIC).is_never_ahead:
             allowed_address = self._code_address + AFTER_SYSCALL_OFFSET

@@ -1,8 +1,8 @@
-"""Starts each cluster's network daemon and disk daemons by forking, which is cheaper than starting Python.
+"""A server that forks each cluster's network daemon and disk daemons, to avoid starting a new Python for each one.
 
-Starting Python and importing a daemon costs as much CPU time as several seconds of the daemon's work. With this server,
-a series of runs pays that cost only once. The server has a single thread and holds no state of any cluster. Its client
-is `fork_server_client.py`.
+Starting Python and importing a daemon's modules costs as much CPU time as running that daemon for several seconds. With
+this server, a series of runs pays that cost only once. The server has a single thread and keeps no state about any
+cluster. Its client is `fork_server_client.py`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from splitbrain.harness.process.run_in_forked_child import run_module_main, star
 
 
 def _handle_fork_or_wait(call: RpcCall, fds: list[int]) -> int:
-    """Returns the process id of a new child for a "fork" call, and the exit status of a child for a "wait" call."""
+    """Handles one RPC. "fork" starts a child and returns its pid. "wait" waits for a child and returns its status."""
     if call.method == "wait":
         (pid,) = call.arguments
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])

@@ -16,7 +16,9 @@ from splitbrain.harness.process.rpc_server import RpcCall, RpcReply
 from splitbrain.harness.util.errors import HostError
 
 FORK_SERVER_MODULE = "splitbrain.harness.process.fork_server"
-REPLY_TIMEOUT_SECONDS = 30.0  # The first reply also waits for the server to start, which is slow on a busy machine.
+# How long to wait for a reply from the fork server. The timeout is long because the first call must also wait for the
+# server to start, which is slow on a busy machine.
+REPLY_TIMEOUT_SECONDS = 30.0
 MAX_REPLY_BYTES = 4096
 
 
@@ -53,8 +55,8 @@ class ForkServer:
                 socket.send_fds(self._socket, [msgspec.msgpack.encode(RpcCall(1, method, [argument]))], fds)
                 reply = msgspec.msgpack.decode(self._socket.recv(MAX_REPLY_BYTES), type=RpcReply)
             except BaseException as error:
-                # The call was cut short, so the server is killed. Otherwise its reply might still arrive, and be
-                # mistaken for the reply to the next call.
+                # The call ended before its reply arrived, so kill the server. Otherwise, the reply might arrive late
+                # and be mistaken for the reply to the next call.
                 self.close()
                 if isinstance(error, OSError | msgspec.DecodeError):
                     raise HostError(f"the fork server does not respond; see {self._log_path}") from error

@@ -10,7 +10,7 @@ Local nodes usually run this code in a forked child instead of a new interpreter
 """
 
 # This file also runs in containers, so it may import only the standard library. It avoids `contextlib`, `signal` and
-# `enum`, because they would double the import time at every start of a node.
+# `enum`, because they would double the time spent on imports whenever a node starts.
 import _signal as signal  # type: ignore[import-not-found]
 import ctypes
 import os
@@ -27,8 +27,8 @@ PR_SET_CHILD_SUBREAPER = 36
 
 PROGRAM_ENDED_NAME = "program-ended"
 EXIT_NOT_STARTED = 127
-# The fields `arg_start` and `arg_end` of /proc/PID/stat locate argv in memory. These indexes count from the first field
-# after the command name.
+# The positions of the fields `arg_start` and `arg_end` in /proc/PID/stat, counted from the first field after the
+# command name. These two fields give the address range of the process's argv.
 STAT_ARGV_RANGE_FIELDS = slice(45, 47)
 
 ExecFunction = Callable[[Sequence[str]], None]
@@ -57,7 +57,7 @@ def become_subreaper() -> None:
 def read_original_env_vars() -> dict[str, str]:
     """Returns the environment that this process was started with.
 
-    `os.environ` would not do, because Python may add variables to it during start-up.
+    This can differ from `os.environ`, because Python may add variables during start-up.
     """
     with open("/proc/self/environ", "rb") as file:
         assignments = [os.fsdecode(entry).partition("=") for entry in file.read().split(b"\0") if entry]
@@ -73,7 +73,7 @@ def exec_with_original_env_vars(command: Sequence[str]) -> None:
 
 
 def exec_node_program(command: Sequence[str], parent_pid: int, exec_command: ExecFunction) -> None:
-    """Replaces this process with the node's program, which leads a new session and dies with its parent."""
+    """Replaces this process with the node's program. The program gets a new session, and dies if its parent dies."""
     os.setsid()
     _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     # If the parent died before the call of prctl(2), the kernel will never send the parent-death signal.
@@ -125,7 +125,7 @@ def forward_signal_to_descendants(signal_number: int, _frame: object) -> None:
 
 
 def stop_waiting_for_children(_signal_number: int, _frame: object) -> None:
-    """Handles SIGHUP, with which the harness tells this process to stop waiting for a node's leftover processes.
+    """Handles SIGHUP. The harness sends it to make this process stop waiting for a node's leftover processes.
 
     The handler raises `ChildProcessError`, so that the loop around `os.wait` ends as if no child were left.
     """
@@ -146,9 +146,10 @@ def await_node_exit(program_pid: int) -> int:
     is_terminating = signal.getsignal(signal.SIGTERM) == signal.SIG_IGN
     if not wait_status or is_terminating:
         with Suppress(ChildProcessError):
-            # The main program has ended, but the server may still be running as a daemon, so wait for all other
-            # processes. Rename this process first, which tells the harness to check the node's port. If the port stays
-            # closed, the server is dead, and the harness ends this wait with SIGHUP.
+            # The main program has ended, but it may have left the server running as a daemon, so wait for all other
+            # processes. Before waiting, this process renames itself. The harness notices the new name, and starts to
+            # check the node's port. If the port stays closed, the server is dead, and the harness sends SIGHUP to end
+            # the wait.
             signal.signal(signal.SIGHUP, stop_waiting_for_children)
             _libc.prctl(PR_SET_NAME, PROGRAM_ENDED_NAME.encode())
             while True:
@@ -176,7 +177,7 @@ def set_process_title(text: str) -> None:
 
 
 def exit_with_node_status(exit_status: int) -> None:
-    """Exits with the given status. For a negative status, dies of that signal, but without a core dump."""
+    """Exits with the given status. If the status is -N, kills this process with signal N, without a core dump."""
     if exit_status >= 0:
         os._exit(exit_status)
     signal_number = -exit_status
@@ -197,8 +198,8 @@ def main(command: Sequence[str], exec_command: ExecFunction = exec_with_original
     program_pid = os.fork()
     if not program_pid:
         exec_node_program(command, init_pid, exec_command)
-    # The command line of this process includes the store's command, so a search such as `pgrep -f STORE` would find
-    # this process too. It is erased to prevent that.
+    # Erase this process's command line. It includes the store's command, so a search such as `pgrep -f STORE` would
+    # otherwise find this process too.
     set_process_title("")
     exit_status = await_node_exit(program_pid)
     kill_remaining_children()

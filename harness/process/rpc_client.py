@@ -118,7 +118,7 @@ class DaemonProcess:
     def __init__(self, name: str, module: str, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
         """Starts a daemon that runs the `main` function of `module`. `name` identifies it in error messages.
 
-        `on_error` is called if the daemon exits before `close`, or reports an error that is not the reply to a call.
+        `on_error` is called if the daemon exits unexpectedly, or if it reports an error that belongs to no call.
         """
         self._name = name
         self._log_path = error_log.name
@@ -168,8 +168,8 @@ class DaemonProcess:
         _, _, credentials = ancillary[0]
         translated_pid, _, _ = UCRED.unpack(credentials)
         if reply.call_id == STATUS_REPLY_ID:
-            # The daemon may have forked since it was started. So take its pid from the credentials that the kernel
-            # attached to this message.
+            # The daemon's pid may have changed, because the daemon may have forked since it was started. The
+            # credentials that the kernel attached to this message hold the current pid.
             self.pid = translated_pid
         if reply.result_pid is not None:
             reply.result = translated_pid

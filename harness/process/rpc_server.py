@@ -28,7 +28,8 @@ from splitbrain.harness.process.event_loop import EventLoop
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
 
-# This must fit the largest message: a call that starts a program, with its whole environment.
+# The size limit of an RPC message. The largest messages are calls that start a program, because they include all of the
+# program's environment variables.
 MAX_MESSAGE_BYTES = 1 << 20
 MAX_FDS_PER_CALL = 3
 UCRED = struct.Struct("3i")  # struct ucred holds the pid, uid and gid of an SCM_CREDENTIALS message.
@@ -43,7 +44,7 @@ Message = TypeVar("Message")
 
 
 class RpcCall(msgspec.Struct):
-    """Names a method and holds its arguments as plain data."""
+    """A request to a daemon: the name of the method to call, and its serializable arguments."""
 
     call_id: int
     method: str
@@ -84,7 +85,7 @@ def serve_rpc_call(call_id: int, handler: Callable[[], Any], send_reply: Callabl
 
 
 def serve_rpc_call_in_thread(call_id: int, handler: Callable[[], Any], send_reply: Callable[[RpcReply], object]) -> Any:
-    """Calls `serve_rpc_call` in a new thread, so that a slow call such as a probe does not delay a partition."""
+    """Handles a slow RPC in a new thread, so that it does not delay other RPCs, such as one to start a partition."""
     threading.Thread(target=serve_rpc_call, args=(call_id, handler, send_reply), daemon=True).start()
     return DEFERRED_REPLY
 
@@ -99,7 +100,10 @@ def format_os_error(error: BaseException) -> str:
 
 
 class MessageReceiver:
-    """Receives messages into one reused buffer. `socket.recvmsg` would map and unmap a megabyte for each message."""
+    """Receives messages from a socket, always into the same buffer.
+
+    This is faster than `socket.recvmsg`, which would allocate and free a 1 MiB buffer for each message.
+    """
 
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel
@@ -157,9 +161,10 @@ class RpcServer:
 
 
 class ReapingRpcServer(RpcServer):
-    """Reaps the children of a daemon that starts programs, and reports their exit statuses to the harness.
+    """An RPC server for daemons that start programs. It reaps their processes and reports each exit to the harness.
 
-    An exit status is sent as an RPC reply. The harness reserves an id for that reply when it asks to start the program.
+    The exit status is sent as an extra RPC reply. The harness chooses the id of that reply in advance, in its request
+    to start the program.
     """
 
     def __init__(self, control_socket: socket.socket) -> None:

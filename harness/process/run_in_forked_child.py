@@ -30,7 +30,7 @@ from splitbrain.harness.process.setns import check_libc_result, enter_netns
 from splitbrain.harness.util.errors import HostError
 
 _LINUX_CAPABILITY_VERSION_3 = 0x20080522
-# These bytes are two zeroed `struct __user_cap_data_struct`, so capset(2) drops all capabilities.
+# The argument that makes capset(2) drop all capabilities: two `struct __user_cap_data_struct` filled with zeros.
 NO_CAPABILITIES = bytes(24)
 
 MainFunction = Callable[[], int | None]
@@ -72,12 +72,14 @@ def _exec_node_command(command: Sequence[str]) -> None:
 
 
 def enter_netns_and_chdir(netns_path: str, environment: Mapping[bytes, bytes], folder: bytes) -> None:
-    """Moves a forked child to a network namespace and a folder, drops its capabilities and sets its environment.
+    """Prepares a forked child to run a program.
 
-    Raises `OSError` if one of these steps fails.
+    The child enters a network namespace, changes its working directory, drops its capabilities and sets its environment
+    variables. Raises `OSError` if one of these steps fails.
     """
     enter_netns(netns_path)
-    # Drop all capabilities, unless the process runs as root. This imitates execve(2), which a forked child skips.
+    # Drop all capabilities, unless the process runs as root. Normally execve(2) does this, but this child runs its
+    # program without calling execve.
     if os.geteuid():
         header = ctypes.create_string_buffer(struct.pack("=Ii", _LINUX_CAPABILITY_VERSION_3, 0))
         check_libc_result(_libc.capset(header, NO_CAPABILITIES))
@@ -126,7 +128,10 @@ def _detach_from_parent(stdio_fds: Sequence[int]) -> None:
 
 
 def _run_main_and_exit(main: MainFunction) -> NoReturn:
-    """Runs `main` and exits as the interpreter would, so that the child never returns to the parent's code."""
+    """Runs `main` in a forked child, and then exits as the interpreter would.
+
+    The child must never return from this function, or it would go on to run the parent's code.
+    """
     exit_status = 1
     try:
         exit_status = main() or 0

@@ -61,7 +61,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class FlagCondition(NamedTuple):
-    """Intercepts a system call only if one of its arguments has at least one of the given flags."""
+    """A condition for intercepting a system call: the argument at `argument_index` must have any of `flags` set."""
 
     argument_index: int
     flags: int
@@ -70,7 +70,7 @@ class FlagCondition(NamedTuple):
 InterceptedSyscalls = Mapping[str, FlagCondition | None]
 """Maps the name of each system call to intercept to its condition. None intercepts every call."""
 
-# `harness/disk/sync_syscalls.py` works out which data each of these calls makes durable.
+# The system calls that can flush data to disk. `harness/disk/sync_syscalls.py` works out which data each call flushes.
 SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
     **dict.fromkeys(("fsync", "fdatasync", "sync", "syncfs", "io_submit", "openat2")),
     "msync": FlagCondition(2, MS_SYNC),
@@ -78,13 +78,15 @@ SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
     "open": FlagCondition(1, O_DSYNC),
     "openat": FlagCondition(2, O_DSYNC),
 }
-# These system calls create, rename, delete or resize files. A fault can crash a node at any of them. write(2) is left
-# out because intercepting it would be slow: seccomp cannot tell writes to files from writes to sockets.
+# The system calls that create, rename, delete or resize files. The harness can crash a node when it makes one of these
+# calls. write(2) is left out for speed: seccomp cannot tell files from sockets, so it would also intercept every write
+# to the network.
 FILE_CHANGE_SYSCALLS: dict[str, FlagCondition | None] = {
     **dict.fromkeys(("creat", "mkdir", "mkdirat", "link", "linkat", "rename", "renameat", "renameat2")),
     **dict.fromkeys(("unlink", "unlinkat", "rmdir", "truncate", "ftruncate", "fallocate")),
-    # These two entries must also include O_DSYNC. This dict is merged over `SYNC_SYSCALLS`, which has the same two
-    # keys. Without the flag here, opening a file with O_DSYNC would no longer be intercepted.
+    # The entries for open and openat must repeat the flag O_DSYNC from `SYNC_SYSCALLS`. When the two dicts are merged,
+    # these entries replace the ones there. Without the flag, opening a file with O_DSYNC would no longer be
+    # intercepted.
     "open": FlagCondition(1, os.O_CREAT | os.O_TRUNC | O_DSYNC),
     "openat": FlagCondition(2, os.O_CREAT | os.O_TRUNC | O_DSYNC),
 }
@@ -145,10 +147,12 @@ def serialize_seccomp_filter(syscalls: InterceptedSyscalls) -> bytes:
 
 
 def intercept_syscalls(syscalls: InterceptedSyscalls) -> int:
-    """Makes the given system calls of this process and its future descendants wait for a supervising process.
+    """Installs a seccomp filter that blocks each of the given system calls until a supervising process responds.
 
-    Returns the seccomp file descriptor on which the supervisor receives the calls. This process must have a single
-    thread. Raises `OSError` if the kernel rejects the filter.
+    The filter applies to this process and its future descendants. This process must have a single thread.
+
+    Returns the file descriptor on which the supervisor receives the calls. Raises `OSError` if the kernel rejects the
+    filter.
     """
     return install_filter(serialize_seccomp_filter(syscalls))
 
@@ -200,7 +204,10 @@ class SeccompListener:
         return SystemCall(notification_id, thread_id, self._syscall_names.get(number, ""), fields[6:])
 
     def is_call_pending(self, call: SystemCall) -> bool:
-        """Returns whether a call still waits for a response. If not, its thread id may have been reused."""
+        """Returns whether an intercepted system call is still waiting for a response.
+
+        If it is not, the calling thread may have exited, and its id may now belong to another thread.
+        """
         try:
             fcntl.ioctl(self.fd, SECCOMP_IOCTL_NOTIF_ID_VALID, struct.pack("=Q", call.notification_id))
         except FileNotFoundError:

@@ -10,8 +10,8 @@ SOCKET is the path of a Unix socket, or `-` for standard input. The steps are:
 4. The launcher executes the program, even after such an error.
 """
 
-# This file runs at every start of a node, also in containers, so it imports only fast modules of the standard library.
-# Importing `socket`, `signal` and `typing` would make the launcher take twice as long.
+# This file runs whenever a node starts, even in a container. So it imports only standard library modules that load
+# quickly. Importing `socket`, `signal` and `typing` would make the launcher take twice as long.
 import _signal as signal  # type: ignore[import-not-found]
 import _socket as socket
 import ctypes
@@ -68,7 +68,7 @@ def _check_libc_result(result: int) -> int:
 
 
 def restore_default_signal_handlers() -> None:
-    """Resets the signals that Python ignores, because an executed program would inherit that setting."""
+    """Restores the default action of the signals that Python ignores, so that they do not stay ignored after exec."""
     for ignored_signal in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(ignored_signal, signal.SIG_DFL)
 

@@ -1,9 +1,9 @@
-"""Gives a node's data folder to another user, and executes the node's program as that user.
+"""Runs a node's program as another user, after making that user the owner of the node's data folder.
 
     python setuid.py USER PROGRAM ARGUMENTS...
 
-The working directory must be the node's data folder. This file also runs at every start of a container, so it imports
-only those modules of the standard library that load fast.
+The working directory must be the node's data folder. This file also runs whenever a container starts, so it imports
+only standard library modules that load quickly.
 """
 
 import _signal as signal  # type: ignore[import-not-found]
@@ -19,7 +19,7 @@ STDERR_FILENO = 2
 
 
 class Account:
-    """Describes the user who runs a node."""
+    """The Unix user account under which a node runs."""
 
     def __init__(self, name: str, uid: int, gid: int, group_ids: list[int], home: str) -> None:
         self.name = name
@@ -30,13 +30,14 @@ class Account:
 
 
 def chown_data_and_output_files(account: Account, data_folders: Sequence[str]) -> None:
-    """Makes a user the owner of the folders, their content, and the files of standard output and error."""
+    """Makes a user the owner of the data folders (recursively), and of the files that stdout and stderr go to."""
     for data_folder in data_folders:
         for folder, _, file_names in os.walk(data_folder):
             file_paths = [os.path.join(folder, name) for name in file_names]  # noqa: PTH118 - pathlib loads slowly.
             for path in (folder, *file_paths):
                 os.chown(path, account.uid, account.gid, follow_symlinks=False)
-    # Some programs reopen their output through /dev/stdout and /dev/stderr, which needs permission on the files.
+    # Some programs reopen their output as /dev/stdout and /dev/stderr. That works only if the user may write to the
+    # underlying files.
     for fd in (STDOUT_FILENO, STDERR_FILENO):
         try:
             os.fchown(fd, account.uid, account.gid)
@@ -55,8 +56,8 @@ def switch_user(account: Account, data_folders: Sequence[str], environment: Muta
     if environment.get("HOME") == "/root":
         environment["HOME"] = account.home
     environment.update({"USER": account.name, "LOGNAME": account.name})
-    # The new user may be unable to read Python's library, but `os.execvp` imports a module from it on first use. This
-    # call triggers that import before the user is switched.
+    # `os.execvp` imports a module the first time that it is called, but the new user may have no permission to read
+    # Python's library. So trigger that import now, before switching users.
     os.get_exec_path()
     os.setgroups(account.group_ids)
     os.setresgid(account.gid, account.gid, account.gid)

@@ -20,7 +20,7 @@ from splitbrain.harness.process.node_init_process import PROGRAM_ENDED_NAME, lis
 # forward them itself.
 SIGNALS_FOR_WHOLE_TREE = {signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL}
 
-# The letters are the thread states of proc_pid_stat(5). None means that the thread no longer exists.
+# The states of a thread that has exited; see proc_pid_stat(5). None means that the thread no longer exists.
 EXITED_STATES = frozenset({"Z", "X", None})
 # A thread in uninterruptible sleep (D) counts as stopped, because it handles SIGSTOP before it runs any more code.
 STOPPED_OR_EXITED_STATES = EXITED_STATES | {"T", "t", "D"}

@@ -87,7 +87,7 @@ def _build_time_series_layer(mark: alt.MarkDef, rows: ChartRows, run_seconds: fl
 
 
 def _build_fault_layer(run: RunFiles, run_seconds: float) -> alt.Chart:
-    """Draws one rectangle per fault, from its installation to its heal."""
+    """Draws one rectangle per fault, which spans the time during which the fault was active."""
     rows = [
         {
             "t": fault.start_ns / SECOND,
@@ -120,7 +120,7 @@ def _encode_completion_colour() -> alt.Color:
 
 
 def _build_rate_layer(completed: list[RecordedOperation], run_seconds: float) -> alt.Chart:
-    """Draws the completions per second, with one line for each completion type that occurred."""
+    """Draws the operations completed per second, with one line for each outcome (ok, fail, info) that occurred."""
     bucket_seconds = max(MIN_RATE_BUCKET_SECONDS, round(run_seconds / MAX_RATE_BUCKETS, 2))
     bucket_count = int(run_seconds / bucket_seconds) + 1
     counts_by_type = {completion_type: [0] * bucket_count for completion_type in COMPLETION_LABELS}
@@ -163,12 +163,12 @@ def _build_latency_layer(completed: list[RecordedOperation], run_seconds: float)
 
 
 def _plottable_latency_ms(operation: RecordedOperation) -> float:
-    """Returns a latency of at least one microsecond, because a logarithmic axis cannot show zero."""
+    """Returns an operation's latency, raised to at least 1 microsecond because a logarithmic axis cannot show zero."""
     return max(0.001, (operation.latency_ns or 0) / MILLISECOND)
 
 
 def _sample_latency_points(operations: list[RecordedOperation]) -> list[RecordedOperation]:
-    """Thins out a long history to the slowest operations and a reproducible random sample of the others."""
+    """Chooses the operations to plot. If there are too many, keeps the slowest and a seeded sample of the rest."""
     if len(operations) <= MAX_LATENCY_POINTS:
         return operations
     slowest_first = sorted(operations, key=lambda operation: -_plottable_latency_ms(operation))

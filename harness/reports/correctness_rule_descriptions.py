@@ -196,8 +196,8 @@ RULE_BY_CHECK: dict[str, str] = {
     Check.LOG: "clean-log",
     Check.REPLICAS: "replicas-agree",
 }
-# A report normally says that the store broke its consistency model. For these anomalies, it quotes a simpler rule
-# instead, such as "a failed write must never take effect".
+# Maps an anomaly to the rule that a report quotes for it, such as "a failed write must never take effect". For other
+# anomalies, the report just says that the store broke its consistency model.
 RULE_BY_ANOMALY = {
     history_rules.REFUSED: "failed-stays-failed",
     history_rules.LOST: "done-stays-done",
@@ -210,8 +210,8 @@ SESSION_GUARANTEES = frozenset({"sequential", "sessions", "stale reads"})
 def find_violated_rule(findings: Sequence[Finding]) -> RuleDescription | None:
     """Returns the description of the rule that a run violated, or None.
 
-    If both a Raft invariant and the client history were violated, the invariant is chosen, because the wrong responses
-    are only its consequence.
+    If the run broke a Raft invariant and also gave clients wrong responses, the invariant is chosen, because the wrong
+    responses are only a consequence.
     """
     for finding in sort_root_causes_first(findings):
         if finding.outcome == Outcome.VIOLATION and finding.check != Check.CONTROL:

@@ -70,7 +70,10 @@ def find_nonlinearizable_operation(run: RunFiles) -> RecordedOperation | None:
 
 
 def list_counterexample_operations(run: RunFiles) -> list[RecordedOperation]:
-    """Returns the operations that contradict each other, including the first impossible one, in invocation order."""
+    """Returns the operations of the checker's counterexample, in invocation order.
+
+    These are the operations that contradict each other, plus the first one that the checker could not linearize.
+    """
     indices = {*_list_core_indices(run.invalid_verdict or {}), find_first_nonlinearizable_index(run)}
     return [operation for operation in run.operations if operation.invocation.i in indices]
 

@@ -30,7 +30,7 @@ CHECK_COLUMNS = {"workload": "str", "verdict": "str", "explanation": "str", "sec
 
 
 class Run:
-    """One run of a results folder. Each data frame is built when it is first accessed."""
+    """Gives access to the results of one run as pandas data frames. Each frame is built on first access."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -41,7 +41,7 @@ class Run:
 
     @property
     def outcome(self) -> str:
-        """Returns pass, violation, inconclusive or infrastructure, or "" if the run was never analyzed."""
+        """Returns "pass", "violation", "inconclusive" or "infrastructure", or "" if the run was never analyzed."""
         return str(self.facts.get("outcome") or "")
 
     @property
@@ -56,7 +56,7 @@ class Run:
 
     @cached_property
     def faults(self) -> pd.DataFrame:
-        """Returns one row per installed fault."""
+        """Returns a data frame with one row for each fault that was injected."""
         rows = [
             (
                 fault.id,

@@ -12,7 +12,10 @@ MAX_LISTED_STEPS = 8
 
 
 def explain_compound_fault(run: RunFiles, at_ns: int) -> list[str]:
-    """Describes the last fault before `at_ns` if it is a `compound` fault (a script of steps). Otherwise returns []."""
+    """Returns sentences that describe the compound fault (a script of several steps) that preceded a violation.
+
+    Only the last fault that started by `at_ns` is considered. If that is not a compound fault, the result is [].
+    """
     started_faults = [fault for fault in run.faults if fault.took_effect and fault.start_ns <= at_ns]
     fault = max(started_faults, key=lambda fault: fault.start_ns, default=None)
     if fault is None or fault.family != COMPOUND.name or fault.kind not in COMPOUND_FAULTS:

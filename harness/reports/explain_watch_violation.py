@@ -1,7 +1,7 @@
-"""Explains a violation in a watch (a stream of changes, as in etcd) by listing the faults while it was open.
+"""Explains a violation in a watch (a stream of changes, as in etcd) by listing the faults during that watch.
 
-The explanations for stale reads do not fit here. A report blames a stale read on a node that responded although it was
-partitioned. But a watch is allowed to lag behind, so a partitioned node does nothing wrong by serving it.
+Watches need a different explanation than stale reads. For a stale read, a report blames the node that responded while
+it was partitioned. But a watch is allowed to lag behind, so a partitioned node may keep serving it.
 """
 
 from __future__ import annotations

@@ -173,7 +173,7 @@ def _select_rows_unless_all(table: pd.DataFrame, column: str, value: str) -> pd.
 
 
 def _label_fault_phases(times_ns: pd.Series[int], faults: list[RecordedFault]) -> pd.Series[str]:
-    """Labels each timestamp as `before`, `during` or `after` the faults. Pauses between faults count as `during`."""
+    """Labels each timestamp as `before`, `during` or `after` the faults. A gap between two faults is `during`."""
     labels = pd.Series("before", index=times_ns.index, dtype="str")
     if faults:
         first_start_ns = min(fault.start_ns for fault in faults)
@@ -185,10 +185,10 @@ def _label_fault_phases(times_ns: pd.Series[int], faults: list[RecordedFault]) -
 
 
 def _build_availability_table(operations: pd.DataFrame) -> pd.DataFrame:
-    """Returns a table of how many operations completed in each second, and which share of them succeeded.
+    """Returns a table of how many operations completed in each second, and what fraction of them succeeded.
 
     Each second has one row per type of operation (`f`), such as read, and a row `all` with the totals. A second in
-    which nothing completed still gets its rows, with no value for the share. Without these rows, an unresponsive store
+    which nothing completed still gets its rows, with the fraction left empty. Without these rows, an unresponsive store
     would look as if it had received no requests.
     """
     columns = ["second", "f", *COMPLETION_TYPES, "share_ok"]
@@ -210,7 +210,7 @@ def _build_availability_table(operations: pd.DataFrame) -> pd.DataFrame:
 
 
 def build_unavailability_table(run: RunFiles) -> pd.DataFrame:
-    """Returns a table of write outages: the longest one of the run, and the one after each kill of a leader."""
+    """Returns a table of periods without a successful write: the longest one, and one after each leader kill."""
     updates = [operation for operation in run.operations if operation.invocation.f in UPDATES]
     rows = []
     for gap in (*_find_longest_write_gap(updates), *_find_gaps_after_leader_kills(run, updates)):

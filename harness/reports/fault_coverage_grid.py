@@ -36,7 +36,9 @@ class TileState(StrEnum):
 class SearchDepth(StrEnum):
     """A rough rating of how many of the possible faults have been tried on a store."""
 
-    BEGUN = "begun"  # Less than half of the faults, or of the places to crash a node, have been tried.
+    # Less than half of the fault variants have been tried, or crashes have been tried at less than half of the file
+    # system calls.
+    BEGUN = "begun"
     PARTIAL = "partial"
     COMPLETE = "complete"
 
@@ -63,7 +65,7 @@ class TileRow(msgspec.Struct, frozen=True):
 
     name: str
     tiles: list[Tile]
-    role: str = ""  # If the tiles are file system calls, this is the kind of node that makes them, such as "db".
+    role: str = ""  # In a row of file system calls, the kind of node that makes these calls, such as "db".
 
     @property
     def tried_count(self) -> int:
@@ -114,10 +116,10 @@ class CoverageMap(msgspec.Struct, frozen=True):
 
     @property
     def points_by_role(self) -> dict[str, CoverageMap]:
-        """Splits this coverage data by node role, such as "app" or "db".
+        """Returns a separate `CoverageMap` for each kind of node (role), such as "app" or "db".
 
-        Each role gets a copy that lists only the file system calls at which nodes of that role can be crashed. If the
-        store has no roles, the only key is "".
+        Each map lists only the file system calls at which nodes of that kind can be crashed. If the store has no roles,
+        the only key is "".
         """
         return {
             role: msgspec.structs.replace(self, phases=[phase for phase in self.phases if phase.role == role])

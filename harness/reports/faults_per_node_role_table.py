@@ -1,4 +1,4 @@
-"""Builds a report's table of the kinds of node in a store (its roles), and of the faults that hit each kind."""
+"""Builds the table in a report that shows how many faults hit each kind of node (role), such as "app" or "db"."""
 
 from __future__ import annotations
 

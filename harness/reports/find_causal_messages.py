@@ -19,8 +19,8 @@ TRACE_FILE = "trace.jsonl.gz"
 MAX_CAUSAL_MESSAGES = 6
 MAX_VISITED_RECORDS = 40
 MAX_NORMAL_DELAY_NS = 200 * MILLISECOND
-# Descriptions of Raft messages. {0}, {1} and so on are the numbers that the trace records for a message, such as its
-# term.
+# Templates that describe each type of Raft message in plain words. {0}, {1} and so on stand for the message's numeric
+# fields in the simulator's trace, such as its term.
 MESSAGE_TEMPLATES = {
     "appended": "I have your log up to entry {1} (term {0})",
     "refused": "that does not fit my log, which may agree with yours up to entry {1} (term {0})",
@@ -68,8 +68,8 @@ def find_causal_messages(run_folder: Path, node: str, clock_offset_ns: int) -> l
 def _to_message_event(record: Mapping[str, Any], arrival_ns: int, clock_offset_ns: int) -> VisualiserEvent:
     """Converts a message from the simulator's trace into an event for the sequence diagram.
 
-    A message is normally drawn at the time when it was sent. A message that the network delayed for long is drawn just
-    before its arrival instead, so that it appears next to the events that it caused.
+    A message is normally drawn at the time when it was sent. If the network delayed it for a long time, it is drawn
+    just before its arrival instead, so that it appears next to the events that it caused.
     """
     shown_at_ns, delay_seconds = record["t"], 0.0
     if arrival_ns - record["t"] > MAX_NORMAL_DELAY_NS:

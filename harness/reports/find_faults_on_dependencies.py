@@ -21,7 +21,7 @@ from splitbrain.harness.topology import NO_PORT, RoleLayout
 
 
 class BackendOutage(NamedTuple):
-    """A fault, and the backend nodes that it took down."""
+    """A fault, and the backend nodes (such as databases or caches) that it took down."""
 
     fault: RecordedFault
     nodes: list[str]

@@ -1,4 +1,4 @@
-"""Formats the targets and the evidence of recorded faults, and assigns a colour to each fault type."""
+"""Formats faults for reports: which nodes each fault hit, what effects were observed, and the colour of its type."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def format_fault_targets(fault: RecordedFault) -> str:
 
 
 def _find_partition_sides(nodes: list[str], links: set[tuple[str, str]]) -> tuple[list[str], list[str]] | None:
-    """Returns two groups of nodes if `links` are exactly the links between these groups, in both directions."""
+    """Returns the two sides of a partition, if `links` are exactly the links between two sides, in both directions."""
     for node in nodes:
         far_side = [other for other in nodes if (other, node) in links and (node, other) in links]
         near_side = [other for other in nodes if other not in far_side]

@@ -23,7 +23,8 @@ from splitbrain.harness.reports.sentence_splitting import (
 )
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
-# Verdict lines are split at this length, so that they fit into 120 columns after a label such as "violation".
+# The length above which a line of a verdict is split. It leaves room for a label such as "violation" on a terminal with
+# 120 columns.
 MAX_VERDICT_LINE_LENGTH = 108
 CLAUSE_GAP = r"[:;] "
 
@@ -80,9 +81,9 @@ UNORDERED_WORKLOADS = frozenset({"echo", "kafka", "set", "unique-ids", "unordere
 
 
 def describe_failure_signature(signature: str) -> str:
-    """Returns a failure signature such as `stale-read/follower` in plain words.
+    """Translates a failure signature (a short label such as `stale-read/follower`) into plain words.
 
-    The signature of a store other than the built-in one starts with `STORE: `, and that prefix is kept.
+    A signature starts with the store's name and a colon, unless the store is the built-in one. That prefix is kept.
     """
     store, colon, failure = signature.partition(": ")
     if colon and "/" not in store:
@@ -103,7 +104,7 @@ def _describe_rule_and_role(failure: str) -> str:
 
 
 def format_finding_as_line(finding: Finding) -> str:
-    """Formats a finding, such as a violation, as one line for the list of reasons why a run got its outcome."""
+    """Formats a finding, such as a violation, as a single line. These lines are listed to explain a run's outcome."""
     summary, *details = finding.lines
     return "; ".join([_prefix_with_check(finding, summary), *details])
 
@@ -155,8 +156,8 @@ def split_explanation_into_short_lines(explanation: str) -> list[str]:
 
 def _summarize_invalid_history(finding: Finding) -> str:
     if finding.promise == WATCH_GUARANTEES:
-        # Name the specific watch guarantee that was broken. One run often breaks several, and the reader can look up
-        # each name in the manual.
+        # A watch (a stream of changes, as in etcd) has several guarantees, and one run often breaks more than one. Name
+        # the one that this finding is about, so that the reader can look it up in the manual.
         return f"safety: {finding.subject} is not as promised ({finding.rule})"
     if finding.promise not in {LINEARIZABLE, EVENTUAL}:
         return f"safety: {finding.subject} is not as promised ({finding.promise})"

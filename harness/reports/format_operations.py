@@ -86,7 +86,7 @@ def format_result(operation: RecordedOperation, max_value_length: int = LABEL_VA
 
 
 def list_attempt_results(operation: RecordedOperation) -> list[tuple[str, str]]:
-    """Returns the node and the result of each attempt. The result is an error code or `ok`."""
+    """Returns (node, result) for each time that the client sent an operation. The result is an error code or `ok`."""
     if operation.completion is None:
         return []
     return [(str(attempt.get("node")), str(attempt.get("error") or "ok")) for attempt in operation.completion.attempts]
@@ -102,7 +102,7 @@ def _parse_micro_operations(value: Any) -> list[tuple[str, str, Any]]:
 
 
 def _format_read_value(value: Any, max_length: int) -> str:
-    """Formats a missing value as `nil`, as the checker's explanations do."""
+    """Formats the value that a read returned. None becomes `nil`, to match the checker's explanations."""
     if value is None:
         return "nil"
     return abbreviate_value(value, max_length)

@@ -33,7 +33,8 @@ class RecordedEvent(msgspec.Struct):
     error: Any = None
     attempts: list[dict[str, Any]] = []
     backoff_ns: int = msgspec.field(name="waited", default=0)
-    # True for a read in a user-defined workload. The flag is needed because users can give their reads any name.
+    # True if this operation is a read in a user-defined workload. The name in `f` does not show this, because users can
+    # give their reads any name.
     readonly: bool = False
 
 
@@ -120,9 +121,9 @@ class FaultPhaseRecord(msgspec.Struct, frozen=True):
 
 
 class RecordedFault(msgspec.Struct):
-    """A fault with the stages that it reached, such as installed and healed.
+    """A fault of a recorded run, with the stages that it reached, such as installed and healed.
 
-    `resolved` has its concrete targets and parameters.
+    The field `resolved` holds the targets and parameters that were actually chosen for the fault.
     """
 
     id: str
@@ -133,9 +134,9 @@ class RecordedFault(msgspec.Struct):
     resolved: dict[str, Any] = {}
 
     def phase_time_ns(self, *phases: str) -> int | None:
-        """Returns the time at which the fault reached a stage, such as healed.
+        """Returns the time at which the fault reached a stage, such as healed, or None if it never did.
 
-        The given stages are tried in order. Returns None if the fault reached none of them.
+        If several stages are given, the later arguments are fallbacks for a fault that never reached the earlier ones.
         """
         return next((record.at_ns for phase in phases for record in self.phases if record.phase == phase), None)
 

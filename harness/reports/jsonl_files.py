@@ -1,4 +1,4 @@
-"""Reads JSON Lines files that a report can do without, so missing files and corrupt lines are ignored silently."""
+"""Reads JSON Lines files that are optional for a report. Missing files and corrupt lines are silently ignored."""
 
 from __future__ import annotations
 

@@ -70,7 +70,7 @@ def find_latest_election(run: RunFiles, at_ns: int, role: str) -> NodeInterval |
 
 
 def find_latest_election_of_each_role(run: RunFiles, at_ns: int) -> dict[str, NodeInterval]:
-    """Returns the latest election up to the time `at_ns` for each group of nodes, such as each shard.
+    """Returns the latest election up to the time `at_ns` in each group of nodes with its own leader, such as a shard.
 
     The keys are the names of the groups (roles). If the store has no such groups, the only key is "".
     """

@@ -26,21 +26,24 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 CONTEXT_BEFORE_VIOLATION_NS = 4 * SECOND
 CONTEXT_AFTER_VIOLATION_NS = SECOND
 
-# The most log lines in a report. Each node gets an equal share, so that a noisy node cannot crowd out the others.
+# The maximum number of log lines that a report shows. Each node gets an equal share, so that a noisy node cannot crowd
+# out the others.
 MAX_EXCERPT_LINES = 24
 MIN_LINES_PER_NODE = 4
 MAX_LINE_LENGTH = 260
 LOG_TAIL_LINES = 15
 
-# These weights say how informative each kind of log line is. A report prefers lines that are close in time to the
-# violation. The time difference is divided by the weight, so a line with a higher weight may be further away.
+# Weights for choosing which log lines a report shows. Lines are ranked by their distance in time from the violation,
+# divided by their weight. So an error line (weight 3) that is 3 s away ranks about the same as an ordinary line that is
+# 1 s away.
 WRITTEN_VALUE_WEIGHT = 1000.0
 STATE_CHANGE_WEIGHT = 6.0
 ERROR_WEIGHT = 3.0
 ORDINARY_WEIGHT = 1.0
 MAX_ORDINARY_LINE_DISTANCE_NS = 300 * MILLISECOND
-# Log lines are ranked by their distance in time from the violation, divided by a weight for how informative they are.
-# This constant is added to every distance. Without it, a line at distance zero would rank first whatever its weight.
+# A small offset that is added to each log line's distance in time from the violation. Lines are ranked by that distance
+# divided by their weight, which is higher for informative lines. Without the offset, any line at distance zero would
+# rank first, however low its weight.
 BASE_DISTANCE_NS = 20 * MILLISECOND
 
 STATE_CHANGE_KEYWORDS = re.compile(
@@ -71,7 +74,7 @@ class LogLine(msgspec.Struct, frozen=True):
 
 
 class PointOfInterest(NamedTuple):
-    """The time and the node of an event in a violation. Log lines near this event are likely to be relevant."""
+    """When and on which node something related to a violation happened. Reports prefer log lines near such events."""
 
     at_ns: int
     node: str
@@ -93,8 +96,8 @@ def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
     core = list_counterexample_operations(run)
     first_ns = min([violation.at_ns, *(operation.start_ns for operation in core)])
     points = [violation, *(PointOfInterest(operation.last_event_ns, operation.node) for operation in core)]
-    # Log lines around an election are relevant too. Use only the elections in the violating node's own group, such as
-    # its shard. If that group had no elections, use all of them.
+    # Log lines around an election are relevant too. If the store has several groups of nodes, such as shards, use only
+    # the elections in the group where the violation happened. If that group had no elections, use those of all groups.
     for election in list_elections(run, run.role_of(violation.node)) or list_elections(run):
         if first_ns <= election.start_ns <= violation.at_ns:
             points.append(PointOfInterest(election.start_ns, election.node))
@@ -180,8 +183,11 @@ def _weigh_by_keywords(file: str, text: str) -> float:
 def _rank_line_groups(groups: list[list[LogLine]], points: Collection[PointOfInterest]) -> list[LogLine]:
     """Returns one line from each group of similar log lines, with the most relevant line first.
 
-    Two kinds of line are always kept: lines that show a value that a client wrote, and rarely repeated lines about an
-    error or a change of state. Any other line is kept only if it was logged close to the time of the violation.
+    A line is kept only if at least one of the following is true:
+
+    - It shows a value that a client wrote.
+    - It reports an error or a change of state, and the node does not repeat it often.
+    - It was logged close to the time of the violation.
     """
     lines = [_pick_representative_line(group, points) for group in groups]
     relevant_lines = [
@@ -211,7 +217,7 @@ def _mentions_value(text: str, written: _WrittenValue) -> bool:
 def _shorten_log_line(text: str, written_values: Collection[_WrittenValue]) -> str:
     """Shortens a log line for display.
 
-    A long line keeps its beginning. If it later mentions a value that a client wrote, the text around that value is
+    The beginning of the line is kept. If the rest mentions a value that a client wrote, the text around that value is
     kept too.
     """
     text = _flatten_json_log_line(text)

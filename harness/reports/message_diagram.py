@@ -32,10 +32,11 @@ NODE_MESSAGE_LOG = "stdout.log"
 CLIENTS_LANE = "clients"
 MAX_DIAGRAM_MESSAGES = 100
 MAX_DIAGRAM_LANES = 9
-# The diagram of one operation continues for this long after the response, to show replication that happens afterwards.
+# How much time after an operation's response the sequence diagram still covers. This lets the diagram show asynchronous
+# replication.
 REPLICATION_WINDOW_NS = 500 * MILLISECOND
-# The diagram finds the messages that belong to a write by searching them for the written value. A common value would
-# match unrelated messages. So a value is searched for only if at most this many operations wrote it.
+# How many operations may write the same value before that value is too common to identify a write. The sequence diagram
+# finds a write's messages by searching them for the written value, and a common value would match unrelated messages.
 MAX_USES_OF_DISTINCTIVE_VALUE = 10
 # These fields of a message body belong to the protocol, and never contain a value that a client wrote.
 PROTOCOL_FIELDS = frozenset({"type", "msg_id", "in_reply_to", "key"})
@@ -56,9 +57,9 @@ class RecordedMessage(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class _MessageLogLine(msgspec.Struct, frozen=True):
-    """A line that records the sending or the arrival of a message.
+    """One line in a message log, which records that a message was either sent or received.
 
-    An arrival has neither `dest` nor `body`. It identifies its message by `src` and `sent_ns`.
+    The line for a received message has no `dest` or `body`. It is matched to the sender's line by `src` and `sent_ns`.
     """
 
     at_ns: int = msgspec.field(name="at")
@@ -70,7 +71,7 @@ class _MessageLogLine(msgspec.Struct, frozen=True):
 
 
 class MessageExtract(msgspec.Struct, frozen=True):
-    """The messages of one diagram in the order of sending, and statistics about all messages of the run."""
+    """The messages to draw in a sequence diagram, sorted by send time, and statistics about all of a run's messages."""
 
     title: str
     messages: list[RecordedMessage]
@@ -116,8 +117,9 @@ def _pair_sends_with_arrivals(logs: Iterable[Path]) -> Iterator[tuple[_MessageLo
 def _estimate_run_start_ns(run: RunFiles, client_logs: Iterable[Path]) -> int:
     """Estimates when the run started, on the clock that the message logs use.
 
-    The history gives each request's time since the start of the run, and the message log gives its send time. The
-    difference is the run's start time plus a small sending delay. So the smallest difference is the best estimate.
+    Each request has two timestamps. The one in the history counts from the start of the run. The one in the message log
+    uses the log's clock, and is taken slightly later. Subtracting the first from the second gives the run's start time
+    plus that small delay, so the smallest result is the best estimate.
 
     If the run has no operations, the time of the first message is used.
     """
@@ -204,7 +206,7 @@ def _limit_diagram_lanes(messages: list[RecordedMessage]) -> list[RecordedMessag
 
 
 def _format_message_statistics(run: RunFiles) -> str:
-    """Returns a sentence with the number of messages per operation and the time that values took to reach all nodes.
+    """Returns a sentence that says how many messages each operation needed, and how fast values reached all nodes.
 
     Maelstrom users compare their programs by these numbers.
     """
@@ -227,7 +229,7 @@ def _format_message_statistics(run: RunFiles) -> str:
 
 
 def _measure_propagation_delays_ns(operations: Iterable[RecordedOperation]) -> list[int]:
-    """Returns, for each element that was added to a set, how long reads could still miss it.
+    """Returns how long each element that was added to a set took to become visible to all reads.
 
     This is the time from the acknowledgement of the add to the start of the last read that did not return the element.
     """
@@ -244,7 +246,7 @@ def _measure_propagation_delays_ns(operations: Iterable[RecordedOperation]) -> l
         observed = set(result) if isinstance(result, list) else set()
         for element in acknowledged_ns.keys() - observed:
             delays_ns.append(max(0, read.start_ns - acknowledged_ns.pop(element)))
-    # The remaining elements were returned by every read. So they took no time to become visible, and count as zero.
+    # No read missed the remaining elements of the set, so their propagation delay is zero.
     return delays_ns + [0] * len(acknowledged_ns)
 
 

@@ -65,8 +65,8 @@ def _list_scripted_intervals(run: RunFiles, start_action: str, end_action: str) 
 def _end_pause_at_downtime(pause: NodeInterval, downtimes: Iterable[NodeInterval]) -> NodeInterval:
     """Shortens a node's pause so that it ends when the node goes down, because a dead process is no longer paused.
 
-    If the node was already down when the pause began, the result has a negative length, which means that there was no
-    pause.
+    If the node was already down when the pause began, it was never really paused. The returned interval then ends
+    before it starts.
     """
     end_times_ns = [
         downtime.start_ns

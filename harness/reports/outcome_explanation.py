@@ -28,7 +28,7 @@ TRANSACTION_EXPLANATION = re.compile(r"(?P<level>Not [^\n]+)\n[\w-]+: (?P<exampl
 
 
 def get_recorded_run_outcome(run: RunFiles) -> Outcome:
-    """Returns the outcome in run.json. A run that was never analyzed has proved nothing, so it is inconclusive."""
+    """Returns the outcome that run.json records, or "inconclusive" if the run was never analyzed."""
     outcome = str(run.metadata.get("outcome"))
     if outcome in OUTCOME_LABELS:
         return Outcome(outcome)
@@ -99,7 +99,7 @@ def _split_into_sentences(text: str, nodes: Sequence[str] = ()) -> list[str]:
 
 
 def _split_long_headline(sentence: str) -> list[str]:
-    """Splits a long sentence at a colon, which separates what happened from why that is impossible."""
+    """Splits a long sentence of the form "<what happened>: <why that is impossible>" at the colon."""
     if len(sentence) <= MAX_HEADLINE_LENGTH:
         return [sentence]
     splits = [split for split in iter_split_points(sentence, ": ") if len(split[0]) > MIN_SPLIT_HEADLINE_LENGTH]

@@ -25,9 +25,8 @@ PHASE_LABELS = {
     "during": "during the faults",
     "after": "after the faults",
 }
-# The report names the fault behind the longest write outage. An outage is measured from the last successful write, so
-# the fault that caused it often starts slightly later. A fault may start up to this many seconds into the outage and
-# still be named.
+# How long after the start of a write outage a fault may begin and still be reported as its cause. Some slack is needed
+# because an outage is measured from the last successful write, which often comes slightly before the fault.
 MAX_FAULT_DELAY_SECONDS = 0.5
 
 

@@ -34,7 +34,8 @@ from splitbrain.harness.util.files import (
 from splitbrain.harness.util.program_name import PROGRAM
 
 CACHE_FILE = ".runs"  # This file caches the rows of the index, and can be deleted at any time.
-CACHE_VERSION = 3  # Increase this number whenever the same run.json would produce a different row.
+# The version of the cached rows. Increase it whenever you change how a row is computed from run.json.
+CACHE_VERSION = 3
 UNFINISHED = "unfinished"
 """The index shows this outcome for a run that is still in progress, or that was killed before its analysis."""
 OUTCOME_ORDER = (Outcome.VIOLATION, Outcome.INFRASTRUCTURE, Outcome.INCONCLUSIVE, UNFINISHED, Outcome.PASS)
@@ -87,9 +88,9 @@ class FilterDropdown(NamedTuple):
 
 
 class _CachedRow(msgspec.Struct, frozen=True, array_like=True):
-    """A cached row of the run list, with the modification times of run.json and of the run's folder.
+    """A cached row of the run list. It is valid while the mtimes of run.json and of the run's folder stay the same.
 
-    The folder's time matters too, because the report is written after run.json and changes the row's `link`.
+    The folder's mtime is needed to notice a new report. The report is written after run.json, and the row links to it.
     """
 
     metadata_mtime_ns: int
@@ -98,7 +99,7 @@ class _CachedRow(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RunIndex:
-    """Lists the runs in a results folder. A cache file lets all processes skip the runs that have not changed."""
+    """Lists the runs in a results folder. A shared cache file avoids rereading the runs that have not changed."""
 
     def __init__(self, results: Path) -> None:
         self.results = results.absolute()
@@ -119,7 +120,7 @@ class RunIndex:
         return sorted(rows, key=lambda row: OUTCOME_ORDER.index(row.outcome))
 
     def _refresh_cached_row(self, run_folder: str) -> _CachedRow | None:
-        # This method uses strings and `os`, because `Path` would double the time for ten thousand runs.
+        # This method uses strings and `os` for speed. With `Path`, listing ten thousand runs would take twice as long.
         metadata_path = f"{run_folder}/run.json"
         try:
             mtimes_ns = os.stat(metadata_path).st_mtime_ns, os.stat(run_folder).st_mtime_ns  # noqa: PTH116
@@ -190,7 +191,7 @@ def format_start_time(folder_name: str) -> str:
 
 
 def _list_real_subfolders(folder: str) -> list[str]:
-    """Skips symbolic links, because links such as `latest` would list a run twice."""
+    """Lists the subfolders of a folder. Symbolic links such as `latest` are skipped, so that no run appears twice."""
     try:
         with os.scandir(folder) as entries:
             return [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
@@ -223,7 +224,8 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
     except OSError:
         return None
     except JSON_DECODE_ERRORS as error:
-        # Splitbrain writes run.json atomically, so another program has corrupted the file.
+        # Splitbrain writes run.json atomically, so the file cannot be half written. Another program must have corrupted
+        # it.
         metadata = {"reasons": [f"its run.json is damaged: {error}"]}
     folder = metadata_path.parent
     outcome = metadata.get("outcome")
@@ -256,9 +258,9 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
 
 
 def _read_build_name(metadata: dict[str, Any]) -> str:
-    """Returns the name of the build that a run tested.
+    """Returns the name of the store build that a run tested.
 
-    A run that ended early may not have recorded its build. The build named in its settings is returned then.
+    A run that ended early may not have recorded this name. In that case, it is taken from the run's settings.
     """
     build = metadata.get("build")
     tested_name = build.get("name") if isinstance(build, dict) else build

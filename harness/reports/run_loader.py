@@ -36,14 +36,14 @@ from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
 T = TypeVar("T")
 
-# A run's checks/ folder has one verdict file per workload, plus two files with these names. The first holds the result
-# of checking Raft's safety properties, and the second the result of comparing the nodes' disks.
+# The names of two special files in a run's checks/ folder, which otherwise has one verdict file per workload. The first
+# holds the result of checking Raft's safety properties, and the second the result of comparing the nodes' disks.
 RAFT_PROPERTIES_CHECK = "promises"
 DISK_COMPARISON_CHECK = "disks"
 
 
 class _PlanSchema(msgspec.Struct):
-    """The expected types of those run settings in run.json that reports use."""
+    """The expected types of the run's settings in run.json. Only the settings that reports need are listed."""
 
     build: str | None = None
     nodes: Annotated[int, msgspec.Meta(ge=0, le=1000)] = 0
@@ -83,9 +83,10 @@ class RunFiles(msgspec.Struct):
     cluster_events: list[dict[str, Any]]
     checks: list[dict[str, Any]]
     warnings: list[str]
-    # The results of checking Raft's safety properties. Runs of early releases did not record them.
+    # The results of checking Raft's safety properties. Early releases of Splitbrain did not record them.
     raft_properties: list[dict[str, Any]] = []
-    unreached_faults: list[RecordedFault] = []  # These faults never started, because their trigger did not occur.
+    # Planned faults that never started, because the event that they were waiting for did not occur.
+    unreached_faults: list[RecordedFault] = []
 
     @property
     def findings(self) -> list[Finding]:
@@ -98,7 +99,7 @@ class RunFiles(msgspec.Struct):
 
     @property
     def coverage(self) -> CoverageMap | None:
-        """Returns which faults this and earlier runs have tried on the store, or None if that was not recorded."""
+        """Returns which faults have been tried on the store, in this run or earlier, or None if not recorded."""
         metadata = msgspec.convert(self.metadata, _MetadataSchema)
         if metadata.coverage:
             return build_fault_coverage_grid(metadata.coverage, metadata.crash_points)
@@ -110,7 +111,7 @@ class RunFiles(msgspec.Struct):
 
     @property
     def end_ns(self) -> int:
-        """Returns the time of the last record. It is at least 1, so that callers can divide by it."""
+        """Returns the time of the run's last recorded event. The result is at least 1, to avoid division by zero."""
         times_ns = [1, *(record.at_ns for fault in self.faults for record in fault.phases)]
         if self.events:
             times_ns.append(self.events[-1].t)
@@ -133,7 +134,7 @@ class RunFiles(msgspec.Struct):
 
     @property
     def nodes(self) -> list[str]:
-        """Returns the ids of all nodes, in the order of their roles and numbers."""
+        """Returns the ids of all nodes, sorted first by kind of node (role) and then by node number."""
         if role_by_node := self.role_by_node:
             return list(role_by_node)
         node_ids = {f"n{index + 1}" for index in range(self.stored_plan.get("nodes") or 0)}
@@ -155,7 +156,7 @@ class RunFiles(msgspec.Struct):
 
     @property
     def log_clock_start_ns(self) -> int | None:
-        """Returns the run's start time on the clock that is used for log lines, or None if they have no timestamps."""
+        """Returns the run's start time on the clock that timestamps the nodes' logs, or None if logs have no times."""
         return next((event["clock"] - event["t"] for event in self.events_of_kind(LOG_TIMES_START_EVENT)), None)
 
     @property
@@ -202,8 +203,8 @@ def read_run(folder: Path) -> RunFiles:
         msgspec.DecodeError: run.json is corrupt. Splitbrain writes that file atomically, so another program changed it.
     """
     content = (folder / "run.json").read_bytes()
-    # run.json is decoded twice. Decoding with the schema checks the types, but drops the fields that the schema lacks.
-    # So the result comes from decoding it as a plain dict.
+    # Decode run.json twice. The first pass uses the schema, and only checks the types. Its result is discarded, because
+    # it lacks all fields that are not in the schema. The second pass returns everything as a plain dict.
     msgspec.json.decode(content, type=_MetadataSchema)
     metadata = msgspec.json.decode(content, type=dict[str, Any])
     warnings: list[str] = []
@@ -228,10 +229,10 @@ def read_run(folder: Path) -> RunFiles:
 
 
 def list_elections(run: RunFiles, role: str | None = None) -> list[NodeInterval]:
-    """Returns the elections of a run in chronological order, each as the period from that win until the next win.
+    """Returns a run's elections in order. Each is an interval that lasts from that election until the next one.
 
-    Some stores have several groups of nodes that each elect their own leader, such as shards. A period then ends only
-    at the next win in the same group. `role` is the name of the group whose elections to return, or None for all
+    Some stores have several groups of nodes that each elect their own leader, such as shards. An interval then ends
+    only at the next election in the same group. `role` names the group whose elections to return, or is None for all
     groups.
     """
     wins = sorted(run.events_of_kind("leader-elected"), key=lambda event: (event["t"], event.get("term", 0)))
@@ -268,8 +269,7 @@ def _parse_violation_event(event: dict[str, Any], crashed_nodes: Collection[str]
         if "evidence" in event:
             return BrokenInvariantAt(event["t"], node, str(event["evidence"]), str(event.get("rule") or ""))
         if event.get("sentence"):
-            # Earlier releases stored the name of the broken rule and what was observed in one string, which is split
-            # here.
+            # Earlier releases stored the name of the broken rule and the evidence together in one string. Split them.
             (finding,) = parse_legacy_failure_messages([f"safety: {event['sentence']}"])
             return BrokenInvariantAt(event["t"], node, finding.evidence, finding.rule)
     elif event.get("kind") == "process-exited":

@@ -247,9 +247,9 @@ def _compress_vega_bundle() -> Markup:
 def _format_rerun_command(run: RunFiles) -> str:
     """Returns the command that repeats a run. This is normally the run's original command.
 
-    A failed `--faults chaos` run on real nodes is an exception. Splitbrain remembers which faults it has tried and
-    prefers new ones, so the original command would now inject other faults. Such a run gets a `splitbrain replay`
-    command, which injects the recorded faults.
+    The exception is a failed run on real nodes with `--faults chaos`. In that mode, Splitbrain prefers faults that it
+    has not tried before, so the same command would now inject different faults. For such a run, the result is a
+    `splitbrain replay` command, which injects the recorded faults.
     """
     if run.coverage is not None and get_recorded_run_outcome(run) == Outcome.VIOLATION:
         return shlex.join([PROGRAM, "replay", format_path_as_valid_unicode(os.path.relpath(run.folder))])
@@ -263,7 +263,7 @@ def _read_build_name(run: RunFiles) -> str:
 
 
 def _summarize_cluster(run: RunFiles) -> str:
-    """Returns text such as `5 local nodes`."""
+    """Describes the size and the kind of a run's cluster, such as `5 local nodes`."""
     cluster = str(run.metadata.get("cluster", "?"))
     label = CLUSTER_LABELS.get(cluster, cluster)
     if "nodes" in run.stored_plan:
@@ -284,7 +284,8 @@ def _summarize_duration(run: RunFiles) -> str:
     text = f"{round(planned_seconds, 2):g} s"
     if extended_seconds := run.metadata.get("extended_seconds"):
         text += f", extended by {extended_seconds:.3g} s"
-    # A simulation stops at the first broken invariant, so it ended earlier than planned. A real cluster keeps running.
+    # A simulation stops at the first broken invariant, so this run ended earlier than planned. This does not apply to a
+    # real cluster, which keeps running.
     if run.metadata.get("cluster") == "sim" and (broken := run.broken_invariant):
         text += f", ended at {broken.at_ns / SECOND:.2f} s"
     return text

@@ -45,7 +45,10 @@ def render_html_page(
     scripts: Sequence[str] = (),
     **variables: Any,
 ) -> str:
-    """Renders a page in the colour of `outcome`, with base.css, `styles` and `scripts` embedded in this order."""
+    """Renders an HTML template. The run's `outcome` determines the page's accent colour.
+
+    The page embeds base.css, then the style sheets in `styles`, and then the `scripts`.
+    """
     return (
         _html_environment()
         .get_template(template)
@@ -142,7 +145,7 @@ def _format_elapsed_time(end_ns: int | None, start_ns: int | None) -> str:
 
 
 def _format_setting_value(value: Any) -> str:
-    """Formats a value of run.json for display. Strings and lists of strings are shown without quotes."""
+    """Formats one of a run's settings for display. Strings and lists of strings are shown without quotes."""
     if isinstance(value, list) and all(isinstance(item, str) for item in value):
         return ", ".join(value)
     if isinstance(value, str):

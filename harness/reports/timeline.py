@@ -64,7 +64,7 @@ class OperationColumns(msgspec.Struct):
 
 
 class CompletionHistogram(msgspec.Struct, rename="camel"):
-    """The number of operations of each type that completed in each time bucket of the run."""
+    """Counts how many operations ended as ok, fail and info in each time bucket of the run."""
 
     bucket_width: int
     ok: list[int]
@@ -108,7 +108,8 @@ class TimelineData(msgspec.Struct, rename="camel"):
 
     end: int
     has_all_ops: bool
-    # The timeline includes every operation that starts in this time range. Outside it, a long run may omit some.
+    # The time range in which the timeline shows every operation that started. For a long run, some operations outside
+    # this range are left out.
     complete_window: tuple[int, int]
     initial_view: tuple[int, int]
     broken_invariant: TimelineInvariantMarker | None
@@ -124,7 +125,7 @@ class TimelineData(msgspec.Struct, rename="camel"):
     operations: OperationColumns
     histogram: CompletionHistogram
     nodes: list[str]
-    role_by_node: dict[str, str]  # This is empty for a store without roles.
+    role_by_node: dict[str, str]  # The kind of each node, such as "db". Empty if the store declares no kinds.
     has_terms: bool
     faults: list[TimelineFault]
     outages: list[TimelineOutage]
@@ -194,10 +195,10 @@ def select_operations_near_time(
     on_violated_key: list[RecordedOperation],
     limit: int,
 ) -> tuple[list[RecordedOperation], tuple[int, int]]:
-    """Selects the operations to draw in the timeline of a run that has too many to draw them all.
+    """Selects which operations to draw in the timeline, because a long run has too many.
 
     The counterexample's operations (`core`) are always selected, plus up to `limit` others near the time `focus_ns`.
-    Also returns the time window in which no operation was left out.
+    Returns the selected operations, and the time window in which none was left out.
     """
     if len(operations) <= limit:
         return operations, (0, END_OF_TIME_US)
@@ -205,9 +206,9 @@ def select_operations_near_time(
     def distance_from_focus_ns(operation: RecordedOperation) -> int:
         return abs(operation.start_ns - focus_ns)
 
-    # Only `limit` operations can be drawn, and those on the key with the violation come first. If that key alone would
-    # use up the limit, give half of the limit to operations on any key. The timeline then still shows what the other
-    # clients were doing.
+    # The timeline has room for only `limit` operations. Operations on the key with the violation have priority. But if
+    # they would fill all of the room, reserve half of it for operations on any key, so that the timeline still shows
+    # what the other clients were doing.
     nearest_count = max(0, limit - len(on_violated_key)) or limit // 2
     nearest = sorted(operations, key=distance_from_focus_ns)[:nearest_count]
     nearest_on_key = sorted(on_violated_key, key=distance_from_focus_ns)[: limit - len(nearest)]

@@ -56,7 +56,8 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 MAX_CAUSES = 3
 MAX_EXPLAINED_CYCLE_LENGTH = 3
 MAX_VALUE_LENGTH = 40
-# A log line is probably unrelated to an operation if more than this much time lies between them.
+# The maximum time between an operation and a log line that a report quotes to explain it. A line that is further away
+# is probably unrelated.
 MAX_LOG_LINE_DISTANCE_NS = 2 * SECOND
 NODE_DOWN_PHRASES = {"kill": "was killed", "stop": "was stopped with SIGTERM", "power": "lost power"}
 RESTART_PHRASES = {"kill": "after it had been killed", "stop": "after SIGTERM", "power": "after a power cut"}
@@ -134,7 +135,7 @@ def describe_node_that_gave_wrong_response(run: RunFiles) -> str | None:
 
 
 def _find_missing_updates(run: RunFiles, impossible: RecordedOperation | None) -> list[RecordedOperation]:
-    """Returns the writes of the counterexample that completed, but that the wrong response does not reflect.
+    """Returns the completed writes in the counterexample whose effect is missing from the wrong response.
 
     `impossible` is the operation that got the wrong response.
     """
@@ -193,8 +194,8 @@ def _collect_node_causes(
         *_explain_deposed_leader(run, impossible),
         *_explain_disruptions_during(run, impossible),
     ]
-    # No cause was found, so at least report the last acknowledged write that the wrong result does not reflect. Skip
-    # this if the violation is of a user-defined invariant, which can break without any write being missed.
+    # If no cause was found, at least name the last acknowledged write that is missing from the wrong result. Do not do
+    # this for a user-defined invariant, which can be violated even if no write is missing.
     if not sentences and not update_causes and not is_user_invariant_violation(run):
         sentences = _explain_last_unobserved_update(impossible, missing_updates)
     if conflicting_read:
@@ -222,7 +223,7 @@ def _list_crashes_at_points(run: RunFiles) -> list[_CrashAtPoint]:
 
 
 def _explain_crash_before_liveness_failure(run: RunFiles) -> list[str]:
-    """If the cluster stopped making progress, names the injected crash after which no update succeeded any more."""
+    """Explains a liveness failure by naming the first injected crash that followed the last successful update."""
     if not any(finding.check == Check.LIVENESS for finding in run.findings):
         return []
     updates = [operation for operation in run.operations if operation.type == "ok" and not operation.is_read]
@@ -262,7 +263,7 @@ def _filter_acknowledged_before(
 
 
 def _explain_disruptions_during(run: RunFiles, operation: RecordedOperation) -> Iterator[str]:
-    """Yields the reasons why a node should not have completed an operation: it was partitioned, paused or deposed."""
+    """Yields sentences saying that a node completed an operation even though it was partitioned, paused or deposed."""
     node, start_ns, end_ns = operation.node, operation.start_ns, operation.last_event_ns
     verb = _choose_response_verb(operation)
     if unreachable_peers := list_unreachable_required_peers(
@@ -474,8 +475,8 @@ def _may_explain_operation(line: LogLine, operation: RecordedOperation) -> bool:
         return True
     # Ignore log lines from before the start of the run (time 0), because they are only startup messages.
     earliest_ns = max(0, operation.start_ns - MAX_LOG_LINE_DISTANCE_NS)
-    # A read's result is fixed once it has responded, so later log lines cannot explain it. An update can still be lost
-    # after its response, so for an update, the lines shortly afterwards are relevant too.
+    # Log lines written after a read has returned cannot explain its result. But an update can still be lost after it
+    # has returned, so for an update, also consider the lines written shortly afterwards.
     latest_ns = operation.last_event_ns
     if not operation.is_read:
         latest_ns += MAX_LOG_LINE_DISTANCE_NS
@@ -495,5 +496,5 @@ def _format_delay(delay_ns: int) -> str:
 
 
 def _read_time_scale(run: RunFiles) -> float:
-    """Returns how many times longer than normal the run's timeouts were. This is above 1 for a slow store."""
+    """Returns the factor by which the run's timeouts were multiplied. It is greater than 1 for a slow store."""
     return float(max(1.0, run.stored_plan.get("tempo") or 1.0))

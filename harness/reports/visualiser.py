@@ -14,7 +14,10 @@ from splitbrain.harness.util.files import write_atomically
 
 
 def write_visualiser(folder: Path) -> Path:
-    """Writes the page into a run's folder, and returns its path. Raises OSError and the errors of `read_run`."""
+    """Writes visualiser.html into a run's folder, and returns its path.
+
+    Raises `OSError` if the page cannot be written. Errors from loading the run (`read_run`) propagate too.
+    """
     run = read_run(folder)
     outcome = get_recorded_run_outcome(run)
     headline = explain_outcome(run)[0] if outcome == Outcome.VIOLATION else ""

@@ -25,13 +25,13 @@ from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, Vis
 from splitbrain.harness.util.units import SECOND
 
 MAX_STEPS_PER_CHAPTER = 40
-# Events of log replication are so numerous that they are loaded only for the periods that the animation shows. Loading
-# starts this long before each period, so that the nodes' logs are already up to date in its first picture.
+# How far before each animated period the loading of log replication events begins. These events are too numerous to
+# load for the whole run. Starting a little early brings the nodes' Raft logs up to date for the period's first frame.
 REPLICATION_LOOKBACK_NS = SECOND
 
 
 class Chapter(msgspec.Struct):
-    """A sequence of steps about one topic, such as an election."""
+    """One chapter of a run's animation: a sequence of steps about one topic, such as an election."""
 
     title: str
     description: str

@@ -34,15 +34,15 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 VIOLATION_CHAPTER_TITLE = "Where it broke"
 MAX_ELECTION_CHAPTERS = 4
-# When the animation shows an election, it also shows up to this many failed elections that came directly before.
+# The maximum number of failed elections that the animation shows before a successful one.
 MAX_FAILED_ELECTIONS = 3
-# The animation shows every update of a run only if the run has at most this many updates.
+# If a run has at most this many updates, its animation gets a chapter that shows all of them.
 MAX_UPDATES_IN_OVERVIEW = 10
 MAX_VALUE_LENGTH = 60
-# All nodes are expected to follow a new leader within this time after its election.
+# How long after an election all nodes are assumed to know the new leader.
 ELECTION_SETTLE_NS = 500 * MILLISECOND
-# The animation of a snapshot transfer starts this long before the snapshot is installed. That way it can include the
-# fault that made the node fall behind.
+# How much time before a snapshot's installation the animation covers. This lets it include the fault that made the node
+# fall behind.
 SNAPSHOT_LOOKBACK_NS = 3 * SECOND
 # These events do not change who the leader is or who may vote, so the animation of a violation usually omits them.
 ROUTINE_EVENT_KINDS = frozenset({"appended", "committed", "compacted", "snapshot-taken", "request"})
@@ -78,7 +78,8 @@ class _LogEntryFilter:
     def matches_event(self, event: VisualiserEvent) -> bool:
         """Returns whether an event appends, truncates or commits the log entry at this filter's index.
 
-        Only the first commit event of each node matches. Later commits also include the entry, but show nothing new.
+        For each node, only the first event that commits the entry matches. Later advances of the commit index say
+        nothing new about this entry.
         """
         if event.kind == "appended":
             return bool(event.fields["first"] <= self._index <= event.fields["last"])
@@ -143,8 +144,8 @@ def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
     entry_filter = _LogEntryFilter(focus_index)
 
     def is_relevant_to_violation(event: VisualiserEvent, _tracker: ClusterStateTracker) -> bool:
-        # Always show lines from the nodes' log files, because they were already selected as relevant. Hide any other
-        # event that happened after the violation.
+        # Events of kind "log" are lines from the nodes' log files. They were already selected as relevant, so always
+        # show them. Other events are hidden if they happened after the violation.
         if event.kind == "log":
             return True
         if event.at_ns > violation_ns:
@@ -217,7 +218,8 @@ def _query_election(win: VisualiserEvent, previous_term: int, events: Iterable[V
     first_term = min(max(previous_term + 1, term - MAX_FAILED_ELECTIONS), term)
 
     def is_part_of_election(event: VisualiserEvent) -> bool:
-        # A node's change of role belongs to this election only if it happened in the last second before the win.
+        # Count a change of Raft role, such as follower to candidate, as part of this election only if it happened at
+        # most one second before the leader was elected.
         if event.kind == "role" and not win.at_ns - SECOND <= event.at_ns <= win.at_ns:
             return False
         return any(_belongs_to_election_term(event, number) for number in range(first_term, term + 1))
@@ -254,7 +256,7 @@ def _belongs_to_election_term(event: VisualiserEvent, term: int) -> bool:
 def _query_entry_replication(
     run: RunFiles, elections: Iterable[VisualiserEvent], labels: EntryLabels
 ) -> ChapterQuery | None:
-    """Follows one write from the client's request until every node knows that its entry is committed."""
+    """Selects the events that show one write, from the client's request until all nodes know that it is committed."""
     example = _find_write_with_known_index(run, elections, labels)
     if example is None:
         return None

@@ -46,9 +46,9 @@ RawEvent = dict[str, Any]
 
 
 def read_non_replication_events(run: RunFiles) -> tuple[list[VisualiserEvent], int]:
-    """Returns a run's infrequent events, such as elections and faults, without the many events of log replication.
+    """Returns (events, clock offset). The events include elections and faults, but not log replication.
 
-    The second result is the offset that converts a node's timestamp into the time since the start of the run.
+    Subtracting the offset from a node's timestamp gives the time since the start of the run.
     """
     events_by_node = {
         node: list(_iter_node_events(run.folder, node, lambda line: not REPLICATION_EVENT_PATTERN.search(line)))
@@ -132,7 +132,7 @@ def _to_visualiser_event(event: RawEvent, node: str, clock_offset_ns: int = 0) -
 
 
 def _iter_black_box_events(run: RunFiles) -> Iterator[VisualiserEvent]:
-    """Yields the leader changes and restarts that the harness observed in a store whose nodes write no events."""
+    """Yields the leader changes and restarts that the harness saw from outside, for a store that reports no events."""
     for election in list_elections(run):
         role = run.role_of(election.node)
         text = f"{election.node} is the leader of {role} now." if role else f"{election.node} is the leader now."

@@ -20,7 +20,7 @@ VISIBLE_LOG_ENTRIES = 12
 
 
 class DisplayedRole(StrEnum):
-    """The role in which the visualiser shows a node."""
+    """The Raft role, such as leader or follower, that the animation displays for a node."""
 
     LEADER = "leader"
     CANDIDATE = "candidate"
@@ -50,7 +50,7 @@ class MessageArrow(msgspec.Struct, frozen=True):
 
 
 class LogEntryView(msgspec.Struct, frozen=True, rename="camel"):
-    """An entry in one node's Raft log. `is_committed` means that this node knows of the commit."""
+    """An entry in one node's Raft log. `is_committed` is true once this node knows that the entry is committed."""
 
     index: int
     term: int
@@ -59,7 +59,7 @@ class LogEntryView(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class NodeView(msgspec.Struct, frozen=True, rename="camel"):
-    """The state of one node in one picture of the animation. `state` is "down", "paused", or "" for a running node."""
+    """The state of one node in one frame of the animation. `state` is "down", "paused", or "" for a running node."""
 
     id: str
     role: str
@@ -165,7 +165,7 @@ class ClusterStateTracker:
         }
 
     def apply_event(self, event: VisualiserEvent) -> Narration:
-        """Updates the state of the nodes with an event, and returns its description. Unknown events are ignored."""
+        """Applies an event to the nodes' state, and returns a description of the event. Unknown events are ignored."""
         handler = self._handlers.get(event.kind)
         if handler is None:
             return "", []
@@ -231,9 +231,10 @@ class ClusterStateTracker:
 
     def _apply_log_append(self, node: DisplayedNode, fields: EventFields) -> Narration:
         first, last, last_term = fields["first"], fields["last"], fields["term"]
-        # Guess the term of each appended entry, because the node reports only the term of the last one (`last_term`).
-        # For example, suppose that index 7 has held entries of terms 2, 3 and 5 during the run. If `last_term` is 4,
-        # guess 3, which is the highest of these terms that does not exceed 4.
+        # The node reports only the term of the last appended entry (`last_term`), so the terms of the other entries
+        # must be guessed. For each index, take the highest term that was seen at that index and does not exceed
+        # `last_term`. For example, if index 7 has held entries of terms 2, 3 and 5, and `last_term` is 4, the guess is
+        # 3.
         for index in range(first, last + 1):
             possible_terms = (term for term in self._entry_labels.get(index, ()) if term <= last_term)
             node.term_by_index[index] = max(possible_terms, default=last_term)
@@ -285,7 +286,8 @@ class ClusterStateTracker:
     def _apply_configuration(self, node: DisplayedNode, fields: EventFields) -> Narration:
         voters, old_voters = fields.get("voters", ()), fields.get("old", ())
         self._voters = tuple(voters) or self._voters
-        # The membership that the cluster starts with has no log index. It is not a change, so nothing is shown for it.
+        # A membership event without a log index describes the cluster's initial members. That is not a change, so the
+        # animation skips it.
         if not fields.get("index"):
             return "", []
         if old_voters:

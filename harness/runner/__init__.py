@@ -1,1 +1,1 @@
-"""Performs one run from start to end: set up, drive, analyze, write the results. Start reading in `run.py`."""
+"""Performs one run: starts the cluster, tests it, analyzes the history and writes the results. See `run.py` first."""

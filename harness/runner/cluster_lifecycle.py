@@ -51,7 +51,7 @@ SESSION_OPENERS: dict[str, Callable[[SessionInputs], ClusterSession]] = {
 }
 """Maps each kind of cluster that Splitbrain starts itself to the function that starts it. Any other is external."""
 
-# When two builds are compared side by side, each run waits this long for the other run's cluster to start.
+# How long a run waits for the other run's cluster to start, when two builds are compared in simultaneous runs.
 OTHER_BUILD_STARTUP_TIMEOUT_SECONDS = 30.0
 
 logger = logging.getLogger("splitbrain")
@@ -155,13 +155,14 @@ def _record_run_error(log: RunLog, error: Exception) -> None:
 
 
 def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_history: SearchHistory | None) -> FirstStart:
-    """Decides whether a node is crashed during its very first start."""
+    """Decides whether the harness should crash a node while that node is starting for the very first time."""
     if log.plan.cluster not in CLUSTER_OPENERS:
         return FirstStart()
-    # Two kinds of store are crashed during their first start only if the fault schedule explicitly asks for it. One
-    # kind has different commands for the first start and for restarts, so it would be unclear which to run after the
-    # crash. The other kind has several types of node (roles) that wait for each other at their first start, so one
-    # crash could hold up the rest.
+    # In the following cases, crash a node during its first start only if the fault schedule explicitly asks for it:
+    # - The store uses different commands for the first start and for restarts. It would be unclear which one to run
+    #   after the crash.
+    # - The store has several kinds of node (roles). They wait for each other when they first start, so one crash could
+    #   hold up all the others.
     if search_history is None or adapter.capabilities.uses_first_start or log.plan.roles:
         return plan_crash_during_first_boot(log, None)
     may_crash_nodes = "crash:kill" in allowed_fault_kinds(log.plan).get("crash", ())
@@ -187,11 +188,12 @@ def _drop_unsupported_chaos_faults(
 ) -> None:
     """Removes the faults that do not work on this machine from a randomly generated schedule.
 
-    If `search_history` is given, a whole new schedule is planned instead, without the unsupported fault types.
+    If `search_history` (the record of faults that earlier runs tried) is given, the schedule is instead generated again
+    from scratch, without the unsupported fault types.
     """
-    # Decide which fault types to check for support on this machine. Without `search_history`, faults are only removed
-    # from the schedule, so the scheduled types are enough. With it, the schedule may be planned again from any allowed
-    # type, so all allowed types must be checked.
+    # Check every fault type that could end up in the final schedule. If `search_history` is None, the code below only
+    # removes faults, so these are just the types that are already scheduled. Otherwise, it may generate a new schedule,
+    # which can use any allowed type.
     fault_types = log.fault_types if search_history is None else allowed_fault_kinds(log.plan)
     unsupported_faults = _find_unsupported_faults(cluster, fault_types)
     if not unsupported_faults:
@@ -211,8 +213,8 @@ def _drop_unsupported_chaos_faults(
 
 
 def _start_streaming_checks(plan: Plan, folder: RunFolder) -> StreamingChecks:
-    # Only workloads that must be linearizable are checked while the run is going on. Under weaker consistency, a stale
-    # read may be legal during faults, so it is no reason to stop the run.
+    # While the run is in progress, check only the guarantees that must hold at all times, such as linearizability.
+    # Under weaker consistency, a stale read may be legal during faults, so it is no reason to stop the run.
     always_required = {LINEARIZABLE, INVARIANTS_HOLD, WATCH_GUARANTEES}
     workloads = [
         name for name in plan.workloads if get_required_consistency_model(name, plan.promises) in always_required

@@ -21,7 +21,7 @@ from splitbrain.harness.util.progress import ProgressReporter
 
 @dataclass(frozen=True)
 class SessionInputs:
-    """Holds what a session needs to start its cluster, and the run log and folder in which it records results."""
+    """The inputs of a `ClusterSession`: what it needs to start a cluster, and where it records its results."""
 
     scenario: Scenario
     adapter: PreparedAdapter
@@ -32,7 +32,7 @@ class SessionInputs:
 
 
 class ClusterSession(Protocol):
-    """A started cluster, with the steps that one run performs on it."""
+    """The interface through which a run uses its running cluster, whether the cluster is real or simulated."""
 
     @property
     def cluster(self) -> Cluster:
@@ -45,7 +45,7 @@ class ClusterSession(Protocol):
         """Runs the clients and the faults until the test ends."""
 
     def record_state_before_shutdown(self) -> None:
-        """Records the facts about the nodes that shutting them down would change."""
+        """Records information that shutting down the nodes would change, such as where each node's log ends."""
 
     def record_state_after_shutdown(self) -> None:
-        """Records the facts about the nodes that are final only after the shutdown."""
+        """Records information that is final only once the nodes have stopped, such as their number of restarts."""

@@ -1,7 +1,7 @@
 """Stores a history from another tool as a run folder, so that `check --report` can generate a report for it.
 
-Users of Jepsen or Porcupine thereby get the same report as for a run of Splitbrain: the operations that cannot all be
-correct, shown among the operations around them.
+This gives users of Jepsen or Porcupine the same report as for a Splitbrain run. It shows the operations that contradict
+each other, in the context of the surrounding operations.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 IMPORTED_RUNS_FOLDER = "checked"
 HISTORY_FILE = "history.jsonl"
 OUTCOME_BY_VERDICT = {"valid": Outcome.PASS, "invalid": Outcome.VIOLATION, "unknown": Outcome.INCONCLUSIVE}
-DEFAULT_EVENT_INTERVAL_NS = MILLISECOND  # The events of a history without timestamps are shown this far apart.
-# Timestamps may count from the start of the test or from 1970. If the earliest is above this limit of ten days, they
-# are taken to count from 1970, and are shifted to start at 0.
+DEFAULT_EVENT_INTERVAL_NS = MILLISECOND  # The spacing between events when an imported history has no timestamps.
+# The threshold (ten days) for telling Unix timestamps from timestamps that count from the start of a test. If a
+# history's earliest timestamp is larger, its timestamps are taken to be Unix times, and are shifted to start at 0.
 MAX_RELATIVE_START_NS = 10 * 86_400 * SECOND
 
 

@@ -48,7 +48,7 @@ class RealClusterSession:
         self.cluster.prepare_faults({*self._log.fault_types, *(fault.family for fault in self._log.schedule)})
 
     def run_test(self, loop: LoopState) -> None:
-        """Runs the test, during which a node that exits by itself is restarted.
+        """Runs the test, and restarts any node that exits on its own in the meantime.
 
         If the adapter can read each node's local data, the replicas are compared at the end.
         """
@@ -64,7 +64,7 @@ class RealClusterSession:
         record_node_log_positions(self._log, outputs, self._adapter.capabilities, self.cluster.now())
 
     def record_state_after_shutdown(self) -> None:
-        """Records how often the nodes were restarted, for the search history."""
+        """Records how often the nodes were restarted. The count goes into the statistics that are kept across runs."""
         self._log.restarts = sum(max(0, node.start_count - 1) for node in self.cluster.nodes.values())
 
 

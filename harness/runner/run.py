@@ -80,8 +80,9 @@ def run_plan(
     search_history = None
     if use_search_memory and should_track_faults_across_runs(plan):
         search_history = tried_fault_counts_file.load_tried_fault_counts(plan)
-    # Format the command before the scenario is generated. With `--faults chaos` in the simulator, the scenario's plan
-    # holds values drawn from the seed, and `run` refuses some of them as options, such as a run time of three seconds.
+    # Format the rerun command now, before generating the scenario changes the plan. In the simulator, `--faults chaos`
+    # fills the plan with random settings. Some of them, such as a duration of three seconds, would be rejected on the
+    # command line.
     command = command or format_run_command(plan)
     scenario = generate_scenario(plan, search_history)
     for warning in iter_run_option_warnings(plan, scenario.faults):
@@ -101,7 +102,8 @@ def run_scenario(
 ) -> RunResult:
     """Performs and analyzes one run like `run_plan`, but with a given scenario instead of a newly generated one.
 
-    If `search_history` is given, the faults that this run has tried are added to it.
+    `search_history` records which faults have been tried on the store. If it is given, this run's faults are added to
+    it.
     """
     plan = scenario.plan
     adapter = adapter or _prepare_plan_adapter(plan, scenario.conditions, progress)
@@ -130,9 +132,9 @@ def run_scenario(
     coverage = None
     if search_history is not None and log.fault_steps:
         search_history, coverage = _add_run_to_search(log, analysis, metadata, search_history, folder, progress)
-        # The results list the file system calls at which a crash has been tested. Take that list from the record of all
-        # runs so far, which has just been updated. The record counts this run's crashes only if the run finished its
-        # final checks or found a violation.
+        # The results list the file system calls at which a node has been crashed in any run so far. Take that list from
+        # `search_history`, which was just updated. It includes this run's crashes only if the run finished its final
+        # checks or found a violation.
         crash_points = search_history.crash_points
     log.crash_points = summarize_crash_points(crash_points, log.crash_visits)
     if report == "unless-pass":
@@ -169,7 +171,7 @@ def _prepare_plan_adapter(
 
 
 def _require_same_nodes(plan: Plan, adapter: PreparedAdapter) -> None:
-    """Raises `UsageError` if the adapter now defines other nodes than it did when the run was planned."""
+    """Raises `UsageError` if the adapter's set of nodes has changed since the run was planned."""
     nodes = adapter.capabilities.describe_topology(generate_node_names(plan.nodes)).node_ids
     if nodes != plan.node_ids:
         raise UsageError(

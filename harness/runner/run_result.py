@@ -45,21 +45,21 @@ class RunResult(msgspec.Struct):
     wall_seconds: float
     explanation: str | None
     command: str
-    extended_seconds: float = 0.0  # The run was extended by this many seconds beyond its planned length.
-    # A run continues past its planned end if some conditions for passing are not met yet. This lists them.
+    extended_seconds: float = 0.0  # How many seconds the run continued past its planned end.
+    # The conditions for passing that were still unmet at the planned end, and so caused the run to be extended.
     extended_for: list[str] = []
     strategy: str = ""  # `strategy` names the method by which `--faults chaos` generated the faults, or is empty.
     simulated_seconds: float | None = None  # This field and `trace_hash` are set only for simulated runs.
     trace_hash: str | None = None
-    # `failure` identifies how the run failed, if it did. A replay compares its own failure with this one.
+    # Identifies how the run failed, or is None. A replay uses this to check that it has reproduced the same failure.
     failure: Failure | None = None
     # The guarantees of the consensus protocol. Each entry says whether the guarantee held in this run, was broken, or
     # was never exercised.
     promises: list[ConsensusProperty] = []
     findings: list[Finding] = []
     adapter_check_skipped: bool = False
-    # Before a run starts, the harness tests the adapter. These are that test's warnings. The test cannot tell whether
-    # the adapter or the store has caused them.
+    # Warnings from the test of the adapter that precedes a run. Either the adapter or the store may be at fault,
+    # because that test cannot tell which.
     adapter_warnings: list[str] = []
     client_errors: list[ClientError] = []  # Only the most frequent client errors are listed.
     # `crash_points` lists the store's file system calls, and how often a node was crashed at each of them.
@@ -72,12 +72,12 @@ class RunResult(msgspec.Struct):
 
     @property
     def is_interrupted(self) -> bool:
-        """Returns whether the run was interrupted, as by Ctrl-C, before it had finished."""
+        """Returns whether the run was interrupted before it finished, for example by Ctrl-C."""
         return any(finding.check == Check.INTERRUPTED for finding in self.findings)
 
 
 def make_run_result(plan: Plan, outcome: Outcome, reasons: list[str], command: str = "") -> RunResult:
-    """Builds a result that has only an outcome and messages, as for a run that could not start."""
+    """Builds a result that has only an outcome and messages, for example for a run that could not start."""
     return RunResult(
         outcome=outcome,
         reasons=reasons,

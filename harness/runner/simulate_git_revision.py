@@ -82,7 +82,8 @@ def run_command_with_git_revision(build: str, arguments: Sequence[str]) -> int:
     The command runs in a subprocess that shares this process's terminal.
     """
     require_compatible_revision(build)
-    # The child has its own process group, so it gets each interrupt exactly once: from this process.
+    # Start the child in its own process group, so that it does not get Ctrl-C twice: once from the terminal, and again
+    # when this process forwards the interrupt.
     with (
         _python_with_revision(build) as (python, environment),
         subprocess.Popen([*python, "-m", "splitbrain", *arguments], env=environment, process_group=0) as child,

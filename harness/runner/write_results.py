@@ -52,7 +52,7 @@ def write_results(
     with_report: bool = True,
     coverage: SearchCoverage | None = None,
 ) -> RunResult:
-    """Writes all result files, and returns the result. A violation is still reported if writing fails."""
+    """Writes a run's result files and returns its `RunResult`. A write error never hides a violation."""
     result = make_run_result_from_analysis(scenario, log, analysis, metadata["command"])
     result.run = str(folder.path)
     result.wall_seconds = round(folder.age_seconds(), 3)
@@ -67,7 +67,7 @@ def write_results(
         "floors": analysis.criteria,
         "worst_stall_ms": log.worst_stall_ns // MILLISECOND,
     }
-    del run_json["run"]  # The folder's own path is not stored, because folders are moved and sent to other people.
+    del run_json["run"]  # Do not store the path of the run's folder, because users move and share these folders.
     try:
         _write_check_files(folder, log, analysis, result.promises)
         _write_replay_files(folder, scenario, log, result)
@@ -179,7 +179,7 @@ def _write_replay_files(folder: RunFolder, scenario: Scenario, log: RunLog, resu
 def _write_message_trace(scenario: Scenario, folder: RunFolder, progress: ProgressReporter) -> None:
     """Repeats a failed simulation, this time recording every message between nodes, so the report can show them.
 
-    If that recording fails, the run's outcome stays as it is.
+    An error during this second simulation does not change the run's outcome.
     """
     progress.print_message("running it again to record every message")
     trace = TraceRecorder(StepObserver() if scenario.black_box else InvariantChecker())

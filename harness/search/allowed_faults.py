@@ -33,13 +33,13 @@ from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.version_change import VERSION
 from splitbrain.harness.topology import Topology
 
-# In a cluster of one node, all of these targets mean that node. For example, `kill:one` and `kill:all` are the same
-# fault. To avoid duplicates, each fault type uses only the first target in this list that it supports.
+# Fault targets that all mean the same thing in a single-node cluster. There, `kill:one` and `kill:all` are the same
+# fault, for example. To avoid duplicates, each fault type uses only the first of these targets that it supports.
 SINGLE_NODE_TARGETS = ("one", "all", "leader", "majority", "minority")
 
 
 def should_track_faults_across_runs(plan: Plan) -> bool:
-    """Returns whether runs of this plan read and extend the search history (what earlier runs have tried)."""
+    """Returns whether runs with these settings use and update the record of which faults earlier runs have tried."""
     if plan.cluster == "sim" or plan.scheduled_faults:
         return False
     if CHAOS in plan.faults:
@@ -55,8 +55,8 @@ def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) ->
     """
     excluded = {fault_type for fault_type in SCHEDULABLE_TYPES if not fault_fits_cluster(fault_type, plan.nodes)}
     if len(plan.roles) > 1:
-        # Partitions are normally ruled out in a cluster of two nodes. But this store has several kinds of node (roles),
-        # so one kind can still be cut off from another.
+        # A cluster of two nodes normally gets no partitions. Make an exception if the store has several kinds of node
+        # (roles), because it is useful to cut one kind off from another, such as an app from its database.
         excluded.discard(PARTITION.name)
     excluded.update(unavailable_types, (name[1:] for name in plan.faults if name.startswith("-")))
     if not plan.other_build:
@@ -94,10 +94,11 @@ def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> 
 
 
 def expand_targeted_and_custom_fault_names(plan: Plan, unavailable_types: Collection[str] = ()) -> list[list[str]]:
-    """Expands the names in `--faults` that are user-defined, or that target a particular node or group of nodes.
+    """Expands some of the names in `--faults` into concrete faults, and returns one list of faults per name.
 
-    Returns one list per name, which holds the concrete faults that the name stands for. For example, `kill:app` targets
-    the group "app". Its list may include `kill:app:one`, which kills one node of that group.
+    Two kinds of name are expanded: user-defined faults, and faults that target a particular node or group of nodes. For
+    example, `kill:app` targets the group "app". Its list may include `kill:app:one`, which kills one node of that
+    group.
     """
     groups = []
     for name in plan.faults:
@@ -112,7 +113,7 @@ def expand_targeted_and_custom_fault_names(plan: Plan, unavailable_types: Collec
 
 
 def _spread_kinds_over_roles(fault_type: str, kinds: Sequence[str], topology: Topology) -> list[str]:
-    """Expands fault names into one name for each suitable group of nodes (role).
+    """Expands each fault name into one name per group of nodes (role) that the fault can target.
 
     For example, `kill:one` may become `kill:app:one` and `kill:db:one`.
     """
@@ -174,8 +175,9 @@ def list_equivalent_fault_names(kind: str, node_count: int) -> list[str]:
 def fault_kind_name(fault: Fault) -> str:
     """Returns a fault's name such as `kill:leader`, or only its type such as `kill` if the variant is unknown."""
     if fault.parameters.get("phase") == NodePhase.FIRST_START:
-        # Return plain "crash" for a crash during a node's first start, which is not part of the fault schedule. With a
-        # full name such as `crash:kill`, later runs would think that this scheduled fault had been tried.
+        # This crash happened while the cluster was first starting, so it was not one of the regular scheduled faults.
+        # Name it just "crash". If it were named `crash:kill`, later runs would wrongly count the regular `crash:kill`
+        # fault as tried.
         return fault.family
     if variant := fault.parameters.get(VARIANT_PARAMETER):
         return f"{fault.family}:{variant}"
@@ -192,9 +194,9 @@ def _list_default_kinds(fault_type: str) -> list[str]:
 
 
 def _list_distinct_kinds(fault_type: str, node_count: int) -> list[str]:
-    """Returns the default variants of a fault type, such as `kill:leader`, that suit a cluster of this size.
+    """Returns the default variants of a fault type, such as `kill:leader`, that work with this number of nodes.
 
-    If several names mean the same fault in this cluster, only the first is returned.
+    If several names mean the same fault in such a cluster, only the first is returned.
     """
     possible = [kind for kind in _list_default_kinds(fault_type) if fault_fits_cluster(kind, node_count)]
     return [kind for kind in possible if kind == list_equivalent_fault_names(kind, node_count)[0]]
@@ -203,7 +205,7 @@ def _list_distinct_kinds(fault_type: str, node_count: int) -> list[str]:
 def _group_named_kinds_by_type(plan: Plan) -> dict[str, list[str]]:
     """Groups the names in `--faults` by their fault type, for example `kill:leader` under `kill`.
 
-    A bare type name such as `kill` is expanded to all default kinds of that type.
+    A bare type name such as `kill` is expanded to all default variants of that type.
     """
     kinds_by_type: dict[str, list[str]] = {}
     for name in plan.faults:

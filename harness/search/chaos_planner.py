@@ -44,36 +44,39 @@ from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"
 TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
-# Once all runs together have tested this long, the planner spends more time on `crash` faults and less on scripted
+# The total testing time, summed over all runs, after which the planner schedules more `crash` faults and fewer scripted
 # scenarios (`compound` faults). There are only about a dozen scenarios, so they soon repeat. But there are about a
-# hundred file system calls at which to crash a node. The shift lasts until all of these calls have been tried.
+# hundred file system calls at which to crash a node. Once all of these calls have been tried, the planner returns to
+# its normal mix.
 FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
 SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
-# A fault type may have had less than its share of the testing time, for example because earlier runs excluded it. The
-# planner then gives the type extra time, but at most this fraction of a run.
+# The largest fraction of a run that a neglected fault type can get as extra time. A type is neglected if it has had
+# less than its share of the testing time, for example because earlier runs excluded it.
 MAX_CATCH_UP_SHARE = 0.3
 
 # These fault types can cause a leader change. Most faults expose a bug only if leadership or data moves while they are
 # active. So each group of overlapping faults includes one of these types, if possible.
 FAILOVER_FAULT_TYPES = ("partition", "kill", "power", "pause")
-# A run corrupts the data of at most one node, because a second damaged node could cost the cluster its majority.
+# Fault types that a run injects at most once. `rot` corrupts a node's data, and corrupting a second node could leave
+# the cluster without a healthy majority.
 ONCE_PER_RUN_FAULT_TYPES = frozenset({"rot"})
 FAULTS_PER_MIXTURE = 3
-# A fault type that has never had any effect is chosen this many times less often. For example, stalling the disk has no
-# effect on a store that never calls fsync.
+# The penalty factor for a fault type that has never had any effect. With a factor of 10, the planner picks that type
+# one tenth as often as the others. For example, stalling the disk has no effect on a store that never calls fsync.
 NO_EFFECT_WEIGHT = 10
-# Faults that the user has explicitly enabled are scheduled once this fraction of the run has passed. By then, the store
-# holds some data for them to affect.
+# The fraction of a run that passes before the planner schedules the faults that the user has explicitly enabled. By
+# then, the store holds some data for those faults to affect.
 OPT_IN_KINDS_AFTER_SHARE = 0.2
 
-# The first fault waits this long, so that the nodes have some data.
+# The delay before the first fault, which gives the clients time to write some data.
 WARM_UP_SECONDS = 0.5
 GAP_AFTER_MIXTURE_SECONDS = 0.3
-# A multi-step fault such as `crash` has no fixed duration. This estimate is used until a run has measured one.
+# The assumed duration of a multi-step fault such as `crash`, whose real duration varies. This estimate is used until a
+# run has measured how long such faults take.
 ASSUMED_SCRIPT_SECONDS = 4.0
-# Plan more faults than fit into the run, for example 90 s of faults for a run of 60 s. Some faults finish earlier than
-# planned, and the end of the run would otherwise have no faults. Faults that have not started when the run ends are
-# skipped.
+# The length of the planned fault schedule, relative to the length of the run. For example, a run of 60 s gets 90 s of
+# faults. Some faults finish early, so without the surplus, the last part of the run would have no faults. Faults that
+# have not started when the run ends are skipped.
 OVERBOOKING_FACTOR = 1.5
 
 
@@ -83,8 +86,8 @@ def plan_chaos_schedule(
     """Returns the fault schedule of a run, without the fault types that are unavailable on this cluster."""
     kinds_by_type = allowed_fault_kinds(plan, unavailable_types)
     planner = _EpisodePlanner(plan, search_history, kinds_by_type)
-    # Schedule user-defined faults, and faults that the user has directed at a particular node or role, in every run.
-    # Otherwise they would compete with all other faults, and might not be chosen.
+    # Every run must include the user-defined faults, and the faults that the user has aimed at a particular node or
+    # group of nodes. If these had to compete with all other faults, they might never be chosen.
     added_kinds = [
         kinds[plan.seed % len(kinds)] for kinds in expand_targeted_and_custom_fault_names(plan, unavailable_types)
     ]
@@ -105,8 +108,9 @@ def _episode_type_of(fault_type: str) -> str:
 
 
 def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
-    # Check whether there are file system calls at which no node has been crashed yet. Ignore the calls of a node's
-    # first start, because those are tested at cluster startup, outside this schedule.
+    # Check whether there are file system calls at which no node has been crashed yet. Ignore the calls that a node
+    # makes when it starts for the first time. Crashes at those calls are injected during cluster startup, not by this
+    # schedule.
     phases = [
         record for _, phase, record in search_history.crash_points.list_phases() if phase is not NodePhase.FIRST_START
     ]
@@ -119,10 +123,10 @@ def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
 def _compute_weighted_time_used(
     search_history: SearchHistory, fault_types: Iterable[str], max_lag_seconds: float
 ) -> dict[str, float]:
-    """Returns a score for each group of faults. The group with the lowest score is the most in need of testing.
+    """Scores how much testing time each category of faults has had. The planner picks the lowest score next.
 
-    Each group should get a fixed share of the testing time (`TIME_SHARES`). Its score is the seconds that it has used
-    in all runs, divided by that share. For example, 70 s of `crash` faults at a share of 0.35 give a score of 200.
+    Each category should get a fixed share of the testing time (`TIME_SHARES`). Its score is the seconds that it has
+    used in all runs, divided by that share. For example, 70 s of `crash` faults at a share of 0.35 give a score of 200.
     """
     shares = _select_time_shares(search_history)
     weighted_seconds: dict[str, float] = defaultdict(float)
@@ -132,9 +136,9 @@ def _compute_weighted_time_used(
         weighted_seconds[episode_type] += (
             search_history.stats_of_fault_type(fault_type).seconds / overlap / shares[episode_type]
         )
-    # Limit how far a neglected group of faults can be behind the others. For example, if earlier runs excluded `crash`
-    # faults, they would fill this whole run just to catch up. So treat each group as if it needed at most
-    # `max_lag_seconds` of testing to catch up with the highest score.
+    # The planner always picks the category of faults with the lowest score. So if earlier runs excluded `crash` faults,
+    # for example, this run would contain nothing else. To prevent that, raise very low scores, so that each category
+    # needs at most `max_lag_seconds` of testing to catch up with the highest score.
     highest = max(weighted_seconds.values(), default=0.0)
     return {
         episode_type: max(seconds, highest - max_lag_seconds / shares[episode_type])
@@ -145,7 +149,7 @@ def _compute_weighted_time_used(
 class _EpisodePlanner:
     """Builds a fault schedule one time slot (episode) at a time, and fills each slot with the least tried faults.
 
-    A planned fault counts as tried at once, so that the next slot gets a different fault.
+    A fault counts as tried as soon as it is planned, so that the next slot gets a different fault.
     """
 
     def __init__(self, plan: Plan, search_history: SearchHistory, kinds_by_type: Mapping[str, Sequence[str]]) -> None:
@@ -220,8 +224,8 @@ class _EpisodePlanner:
 
     def _plan_least_tried_kind(self, fault_type: str, start_ns: int) -> Fault:
         weights = Counter(self._kinds_by_type[fault_type])
-        # Choose the fault with the lowest score, which is (attempts + 0.5) / weight. Without the 0.5, all untried
-        # faults would score 0, whatever their weights.
+        # Choose the variant that has been tried least, relative to its weight. Adding 0.5 lets the weights decide among
+        # untried variants, which would otherwise all score 0.
         scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
         return self._plan_fault_of_kind(self._pick_lowest_scoring(weights, scores), start_ns)
 

@@ -42,8 +42,9 @@ def summarize_faults_tried_in_run(log: RunLog, analysis: RunAnalysis, fingerprin
         role = log.role_of_fault(culprit).name
         failed_point = FailedCrashPoint(NodePhase(culprit.parameters["phase"]), culprit.parameters["point"], role)
     if is_checked:
-        # Find the crash that probably caused the violation. Later runs avoid that crash, so that they can find other
-        # bugs. Errors in a node's log are ignored here, because they do not end a run and often have other causes.
+        # Find the injected crash that probably caused the violation. Later runs avoid that crash, so that they can find
+        # other bugs. Ignore violations that are just error messages in a node's log, because they do not end a run and
+        # are often unrelated to any crash.
         disruptive = [finding for finding in violations if finding.check != Check.LOG]
         crash_attempts = _mark_failed_crash_attempts(log, _guess_culprit_fault(disruptive, log, analysis))
     else:
@@ -74,9 +75,9 @@ def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
 def _mark_failed_crash_attempts(log: RunLog, culprit: Fault | None) -> list[CrashAttempt]:
     """Returns the run's attempts to crash a node, and sets `failed` on those that probably caused a violation.
 
-    `culprit` is the fault that is suspected of causing the violation. It may have crashed a node at several file system
-    calls, and any of these crashes may be to blame, so one crash is marked for each call. If the run has crashed nodes
-    at the same call more than once, only the last of those crashes is marked.
+    `culprit` is the fault that is suspected of causing the violation. One fault can crash a node several times, each
+    time at a particular file system call, and any of these crashes may be to blame. So for each of the culprit's calls,
+    the run's last crash at that call is marked.
     """
     attempts = log.crash_visits
     crashes = parse_crashes_from_fault_parameters(culprit.parameters) if culprit else []
@@ -101,14 +102,14 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
             duration_ns = max(step.at for step in log.fault_steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
             if start_ns >= culprit_start_ns:
-                # This is the fault that is suspected of causing a violation, or a later one. It may have waited a long
-                # time for a broken store to recover. So discard the measured duration, and use the planned one below.
+                # The store may already have been broken during this fault, so the fault may have spent a long time
+                # waiting for it to recover. Discard the measured duration, so that the planned one is used below.
                 # Otherwise, later runs would think that this fault type has had plenty of testing time, and would
                 # choose it less often.
                 duration_ns = 0
-            # Record at least the planned duration. Each group of fault types gets a share of the total testing time,
-            # and later runs prefer the group that has used the least of its share. A fault that ends early still uses
-            # up its whole planned time, because the next fault does not start any sooner.
+            # Later runs use this duration to divide the testing time fairly among the fault types. Record at least the
+            # planned duration: even if a fault ends early, the next one does not start any sooner, so the time is used
+            # up anyway.
             duration_ns = max(duration_ns, fault.until - fault.at)
         # A multi-step fault that was aborted did not reach the situation that it is meant to test. So it does not count
         # as tried.

@@ -52,14 +52,14 @@ class SearchCoverage(msgspec.Struct, frozen=True):
     this_run: SearchTotals
     # `so_far` is the sum over all runs against this store, including the latest run.
     so_far: SearchTotals
-    # This list has every kind of fault that the run could choose from.
+    # One entry for each fault, such as `kill:leader`, that the run was allowed to inject.
     kinds: list[FaultKindSummary]
     # `ruled_out` lists the fault types that the user has excluded, or that the adapter or the machine cannot support.
     ruled_out: list[str] = []
     failed_points: list[FailedCrashPoint] = []
-    # If the store or its adapter has changed during the search, these totals cover the runs since the last change.
+    # The totals for only the runs since the store or its adapter last changed. None if neither has changed.
     since_change: SearchTotals | None = None
-    # These kinds of faults suit the store, but run only if the user names them.
+    # Faults that would work on this store, but are injected only if the user names them in `--faults`.
     on_request: list[str] = []
     # How often each kind of file damage has been tried in all runs. A key names the damage and the files, such as
     # `truncate wal/*.wal`.

@@ -51,7 +51,7 @@ class FailedCrashPoint(msgspec.Struct, frozen=True, omit_defaults=True):
 
     phase: NodePhase
     point: str
-    role: str = ""  # This is the role of the node, if the store has roles.
+    role: str = ""  # The kind of node that was crashed, such as "db", if the store has several kinds.
 
 
 class SearchRunRecord(msgspec.Struct, frozen=True):
@@ -110,7 +110,7 @@ class SearchHistory(msgspec.Struct):
     def _reset_for_changed_store(self, fingerprint: str) -> None:
         """Forgets which faults led to violations, because the store has changed and its bugs may be fixed.
 
-        The counts of tried faults are kept, so that the search continues where it stopped.
+        The counts of tried faults are kept, so that later runs still prefer the faults that have been tried least.
         """
         self.fingerprint = fingerprint
         self.since_change = SearchTotals()

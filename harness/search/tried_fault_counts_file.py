@@ -16,7 +16,8 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.search.tried_fault_counts import SearchHistory, SearchRunRecord
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS, lock_folder, write_atomically
 
-# This name cannot collide with a campaign or a run in the results folder, because their names never start with a dot.
+# The subfolder of the results folder that records which faults have been tried. The leading dot prevents a name clash
+# with the folders of runs and campaigns, which never start with a dot.
 MEMORY_FOLDER = ".search"
 # Each run saves the list of faults that it has tried under this file name, in the run's folder.
 RUN_RECORD_FILE = "search.json"
@@ -36,7 +37,10 @@ def search_history_path(plan: Plan) -> Path:
 
 
 def load_tried_fault_counts(plan: Plan) -> SearchHistory:
-    """Returns the saved search history, or an empty one. Raises `ClusterError` if the file cannot be read."""
+    """Loads the record of which faults earlier runs have tried, or returns an empty record if there is none.
+
+    Raises `ClusterError` if the file cannot be read.
+    """
     path = search_history_path(plan)
     try:
         return msgspec.json.decode(path.read_bytes(), type=SearchHistory)
@@ -57,7 +61,7 @@ def save_tried_fault_counts(plan: Plan, search_history: SearchHistory) -> None:
 
 
 def add_run_to_search_history(plan: Plan, run: SearchRunRecord) -> SearchHistory:
-    """Adds one run to the saved search history, and returns the new history. Concurrent runs may call this safely."""
+    """Adds one run to the saved record of tried faults, and returns the new record. Safe for concurrent runs."""
     folder = search_history_path(plan).parent
     folder.mkdir(parents=True, exist_ok=True)
     with lock_folder(folder, wait=True):
@@ -68,7 +72,7 @@ def add_run_to_search_history(plan: Plan, run: SearchRunRecord) -> SearchHistory
 
 
 def add_remote_run_to_search_history(plan: Plan, run_folder: Path) -> None:
-    """Adds the faults that a run on another machine has tried to the local search history, if the run recorded them."""
+    """Updates the local record of tried faults with a run from another machine, if that run saved its faults."""
     path = run_folder / RUN_RECORD_FILE
     if path.is_file():
         add_run_to_search_history(plan, msgspec.json.decode(path.read_bytes(), type=SearchRunRecord))

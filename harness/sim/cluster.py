@@ -57,12 +57,12 @@ from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.messages import Configuration, Limits
 
-# The scheduler returns to `poll` after this many events, so that `poll` can notice a node that floods the network.
-# Changing this number does not change what happens in a run.
+# How many events the simulator runs before it checks whether a node is flooding the network. This number has no effect
+# on what happens in a run.
 MAX_EVENTS_PER_BATCH = 20_000
-# A buggy node may send messages endlessly, so that simulated time hardly advances. The simulator reports a violation if
-# one simulated second has more events than this. Busy clients also cause many events, which is no bug, so the limit
-# grows with each client operation in that second.
+# The limit on events per simulated second, above which the simulator reports a violation. This catches a buggy node
+# that sends messages endlessly, so that simulated time hardly advances. Busy clients legitimately cause many events
+# too, so each client operation raises the limit for that second by `EXTRA_EVENTS_PER_OPERATION`.
 MAX_EVENTS_PER_SECOND = 400_000
 EXTRA_EVENTS_PER_OPERATION = 100
 DEFAULT_LIMITS = Limits()
@@ -71,8 +71,8 @@ DEFAULT_LIMITS = Limits()
 def apply_raft_settings_to_build(build: Build, limits: Limits) -> Build:
     """Returns a copy of the node's build that uses these Raft settings, such as timeouts and batch sizes.
 
-    If the build has its own non-default value for a setting, that value is kept. The build may contain a deliberately
-    planted bug that depends on the value.
+    Settings that the build has already changed from their defaults are not overridden, because a deliberately planted
+    bug in the build may depend on them.
     """
     changes = {
         name: getattr(limits, name)
@@ -83,9 +83,9 @@ def apply_raft_settings_to_build(build: Build, limits: Limits) -> Build:
 
 
 def _list_node_builds(build: Build, conditions: Conditions, node_index: int) -> list[Build]:
-    """Returns one variant of `build` for each set of Raft settings, such as timeouts, that the node will use.
+    """Returns the copies of `build` that one node will run. They differ only in Raft settings, such as timeouts.
 
-    The node switches to the next variant at each restart.
+    The node switches to the next copy each time that it restarts.
     """
     return [apply_raft_settings_to_build(build, limits) for limits in conditions.limits_for_node(node_index)]
 
@@ -155,7 +155,8 @@ class SimulatedCluster:
         upgrade and downgrade faults switch to.
         """
         self.node_ids = node_ids
-        # Simulated events are seen without delay, so a fault that waits for an event can start at that very instant.
+        # The harness learns of simulated events without delay. So a fault that is triggered by an event, such as an
+        # election, can start at the same instant.
         self.event_latency_ns = 0
         self.scheduler = SimulationScheduler(seed, salt)
         self.network = SimulatedNetwork(self.scheduler, node_ids, conditions.network)
@@ -231,8 +232,8 @@ class SimulatedCluster:
     def run_final_checks(self) -> InvariantViolation | None:
         """Checks all invariants at the end of a run, and returns the violation, if any.
 
-        If the scenario sets `lost_disks`, this then wipes the disks of some nodes, and checks that the other nodes keep
-        their committed data.
+        If the scenario sets `lost_disks`, there is one more test: the disks of some nodes are wiped, and the other
+        nodes must keep their committed data.
         """
         if self._listener.violation_ns is not None:
             return None
@@ -251,7 +252,7 @@ class SimulatedCluster:
         return self.scheduler.now_ns
 
     def check_fault_support(self, family: str) -> UnsupportedFault | None:
-        return None  # Every fault type has an implementation for simulated nodes.
+        return None  # The simulator supports every fault type.
 
     def subscribe(self, kinds: frozenset[str]) -> None:
         self._listener.subscribed_kinds = kinds
@@ -283,9 +284,9 @@ class SimulatedCluster:
             listener.reports.append(FaultProgress(fault, phase, now_ns, {}, evidence))
 
     def poll(self, until: int) -> list[ClusterReport]:
-        """Advances virtual time to `until`, but stops early at the first event that the main loop needs to see.
+        """Advances virtual time to `until`, but stops early at the first event that the test's main loop must handle.
 
-        So a fault that waits for an event, such as an election, starts at the exact instant of that event.
+        Stopping early lets a fault that is triggered by an event, such as an election, start at that exact instant.
         """
         scheduler, listener = self.scheduler, self._listener
         if listener.violation_ns is not None:

@@ -18,7 +18,8 @@ from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
 from splitbrain.raftnode.core import OverruledError
 from splitbrain.raftnode.events import EventLog
 
-# A real node exits with these statuses after a disk failure and after an uncaught exception.
+# The exit statuses of a real node after a disk failure and after an uncaught exception. Simulated nodes report the same
+# ones.
 DISK_FAILURE_EXIT_STATUS = 5
 INTERNAL_ERROR_EXIT_STATUS = 70
 FAULT_TYPES_THAT_FAIL_DISKS = frozenset({"disk", "point"})
@@ -33,9 +34,9 @@ class SimulatedClusterListener:
 
     Attributes:
         violation_ns: The time of the first invariant violation, or None. Nothing is simulated after a violation.
-        ignores_events: Whether the run is over, so that further protocol events no longer belong to it.
+        ignores_events: True once the run is over. Later Raft events, such as elections, are then ignored.
         subscribed_kinds: The kinds of protocol events that the main loop wants. None means all kinds.
-        event_logs: The event log of each node. This dict is empty if nobody has asked for the logs.
+        event_logs: The event log of each node. This dict is empty unless `keeps_event_logs` was set.
     """
 
     def __init__(self, node_ids: tuple[str, ...], *, keeps_event_logs: bool) -> None:
@@ -69,8 +70,7 @@ class SimulatedClusterListener:
     def on_disk_failure(self, host: SimulatedHost, message: str) -> None:
         """Stops a node whose disk has failed.
 
-        Stopping is expected if an active fault has made the disk fail. Otherwise, this reports that the node's process
-        has exited.
+        If no active fault explains the disk failure, the stop is reported as an unexpected exit of the node.
         """
         self.coverage.record_hit("disk-stops-node" if host.up else "start-fails")
         if host.up:
@@ -119,9 +119,9 @@ class SimulatedClusterListener:
             self._report_process_exit(host, error.code, [])
             return
         if isinstance(error, OverruledError):
-            # The node has stopped itself, because the leader tried to replace entries that the node had already
-            # committed. In a correct cluster, this happens only after a majority of the nodes have lost their disks.
-            # That is not the case here, so report a violation.
+            # The node has stopped itself, because the leader tried to overwrite entries that the node had already
+            # committed. That can legitimately happen only after a majority of the nodes have lost their disks. No such
+            # loss has happened here, so report a violation.
             message = f"{host.id} stops: {error}"
             self.report_violation(InvariantViolation("state-machine-safety", message, host.id, "overruled"))
             return

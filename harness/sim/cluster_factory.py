@@ -24,7 +24,10 @@ UNLIMITED_RATE_WARNING = (
 
 
 def look_up_node_build_by_name(name: str) -> Build:
-    """Returns the build with this name. Raises ClusterError for a git revision that this process has not loaded."""
+    """Returns the version (build) of the built-in node that has this name.
+
+    Raises `ClusterError` if the name refers to a git revision whose code this process has not imported.
+    """
     if name.startswith("bug:"):
         return BUGS[name.removeprefix("bug:")].build
     if name not in {CURRENT.name, os.environ.get(LOADED_REVISION_VARIABLE)}:
@@ -80,5 +83,5 @@ def create_simulated_cluster(
 
 
 def collect_raft_logs(cluster: SimulatedCluster) -> list[Log]:
-    """Returns the Raft log of each node, except nodes that have not started since they got an empty disk."""
+    """Returns the Raft log of each node. A node that has never started on its current disk is skipped."""
     return [host.core.log for host in cluster.hosts.values() if host.start_count]

@@ -19,7 +19,8 @@ from splitbrain.raftnode.configuration import ORIGIN
 from splitbrain.raftnode.replica import LEADER
 
 RULE = "copy-kept"
-TEST_DURATION_NS = 3 * SECOND  # This duration leaves time for several elections.
+# How long the cluster runs after the disks are wiped. This is enough time for several elections.
+TEST_DURATION_NS = 3 * SECOND
 MAX_EVENTS_PER_BATCH = 20_000
 
 SurvivingCopies = dict[str, tuple[int, str]]
@@ -46,7 +47,8 @@ def simulate_quorum_loss(
 def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) -> SurvivingCopies:
     """Wipes the disks of some nodes, and restarts all nodes.
 
-    Returns the committed part of the log that each node with an intact disk must keep.
+    Returns the data that must survive: for the nodes with intact disks, the last index and the hash of each one's
+    committed log.
     """
     node_ids = ctx.network.node_ids
     wiped_nodes = node_ids[: min(lost_disk_count, len(node_ids) - 1)]
@@ -58,9 +60,9 @@ def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) ->
             continue
         core = host.core
         index = min(core.commit, core.durable)
-        # Decide whether this node can be expected to protect its data from the wiped nodes. It notices that a peer was
-        # wiped because the id of the peer's data directory changes. That works only if it knows the old id. So skip
-        # this node unless it knows the old ids of all wiped nodes.
+        # A node can protect its data only if it notices that its peers were wiped. It notices this when the id of a
+        # peer's data directory differs from the id that it remembers. So require this node to keep its data only if it
+        # knows the old ids of all wiped nodes.
         if node not in wiped_nodes and core.configured_at <= index and core.known.keys() >= {*wiped_nodes, ORIGIN}:
             copies[node] = index, core.log.digest_at(index)
         kill_node(ctx, node, power_cut=True)
@@ -100,8 +102,8 @@ def _find_lost_copy(ctx: SimulatedFaultContext, copies: SurvivingCopies) -> Inva
 def _follows_wiped_leader(follower: SimulatedHost, leader: SimulatedHost) -> bool:
     """Returns whether `follower` follows `leader` although it knows that the leader's disk was wiped."""
     incarnation = leader.disk.incarnation
-    # A node must not follow a leader whose disk was wiped, because that leader would overwrite its log. But the node
-    # may only be following because of a delayed message from before the wipe, which is harmless. To rule this out,
-    # require that `leader` is leading right now, in the follower's term.
+    # A delayed message from before the disk was wiped can make a node believe that the wiped node is still its leader.
+    # That is harmless. The follower's log is in danger of being overwritten only if the wiped node is really the leader
+    # now, in the follower's term.
     is_current_leader = leader.core.role == LEADER and leader.core.term == follower.core.term
     return is_current_leader and follower.core.known.get(leader.id, incarnation) != incarnation

@@ -51,7 +51,7 @@ _encode_msgpack = msgspec.msgpack.Encoder().encode
 
 
 class TraceRecorder(StepObserver):
-    """Appends a trace record for each callback, and then passes the callback on to the wrapped observer."""
+    """Wraps a `StepObserver`, and adds a trace record whenever a node handles input, sends, syncs, dies or starts."""
 
     def __init__(self, wrapped: StepObserver) -> None:
         self.records: list[dict[str, Any]] = []
@@ -129,14 +129,14 @@ class TraceRecorder(StepObserver):
 
 
 def _message_key(receiver: str, message: Message) -> bytes:
-    """Returns a hashable key that matches the arrival of a message to its send."""
+    """Returns a hashable key for a message, so that its `send` record can be looked up when it arrives."""
     return _encode_msgpack([receiver, message])
 
 
 def summarize_message(message: Message) -> list[Any]:
     """Returns a short form of a Raft message for the trace: a label for its type, and then its terms and indexes.
 
-    For log entries, it gives their number instead of their content.
+    If the message carries log entries, only their count is included.
     """
     match message:
         case RequestVote():

@@ -26,7 +26,7 @@ from splitbrain.raftnode.replica import FOLLOWER, LEADER, LIFE
 from splitbrain.raftnode.storage import Recovered
 
 MIN_LARGE_CLUSTER_NODES = 7
-# When one of these faults starts or ends, the cluster's state is recorded to measure test coverage. Crashes and
+# The fault types that trigger a snapshot of the cluster's state, for test coverage, when they start or end. Crashes and
 # restarts are not listed, because `on_crash` and `on_restart` record the state themselves.
 STATE_CHANGING_FAULT_TYPES = ("partition", "clog", "pause")
 
@@ -69,8 +69,8 @@ class NodeProbes:
                     count_rare_message_cases.record_edge_cases_on_append_reply(cluster, core, message)
             else:
                 if type(message) is RequestVote:
-                    # Ask for a call of `on_step` after the node has handled this vote request. Only then can a
-                    # rejection be seen and counted.
+                    # Whether the node rejects this vote request is known only after it has handled the request. Set a
+                    # flag so that `on_step` is called then, and can count the rejection.
                     self.wants_next_step = True
                 count_rare_message_cases.record_edge_cases_on_non_append_message(cluster, core, message)
         if event.requests and core.role == LEADER:

@@ -12,8 +12,8 @@ from splitbrain.raftnode.replica import FOLLOWER, LEADER
 from splitbrain.raftnode.storage import Recovered
 
 MANY_ATTEMPTS_THRESHOLD = 3
-# HTTP reports a missing key (404) and a failed compare-and-set (409) as errors, but both are valid results of an
-# operation.
+# HTTP statuses that look like errors, but are normal results of an operation: the key does not exist (404), or a
+# compare-and-set did not match (409).
 ANSWERING_ERROR_STATUSES = frozenset({404, 409})
 PROBES_BY_CLIENT_ERROR = {
     "not-leader": "redirected",
@@ -134,6 +134,7 @@ def _find_probe_for_error(attempt: OperationAttempt) -> str | None:
     if attempt.error != "timeout":
         return PROBES_BY_CLIENT_ERROR.get(attempt.error)
     if not attempt.status:
-        # There is no HTTP status, so the client itself gave up waiting. With a status, the node reported the timeout.
+        # A timeout without an HTTP status means that the client itself gave up waiting. A timeout that the node
+        # reported would have a status.
         return "patience-over"
     return "read-times-out" if attempt.definite else "unknown-told"

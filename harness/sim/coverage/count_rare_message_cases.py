@@ -36,8 +36,8 @@ def record_edge_cases_on_stale_append(
 ) -> None:
     """Counts, for test coverage, an AppendEntries that has an old term or was sent before its sender restarted.
 
-    Any other message sets `node.append_term`. To save time, this function is not called for further messages of that
-    term.
+    If the message is not outdated, its term is saved in `node.append_term`. For speed, the caller then skips this
+    function for further messages of that term.
     """
     if message.term < core.term:
         cluster.record_hit("append-of-old-term")

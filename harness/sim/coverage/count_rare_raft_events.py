@@ -27,8 +27,9 @@ CHANGE_REJECTIONS_WITH_OWN_PROBE = ("not-caught-up", "leader-changed", "term-not
 def record_edge_cases_on_new_commit(cluster: TrackedCluster, core: Core, index: int) -> None:
     """Updates the test coverage counters when a node commits entries.
 
-    For example, one counter records that a retried request was committed twice. Entries that another node has committed
-    before are skipped. The node has already applied at least some of the new entries when this function runs.
+    For example, one counter records that a retried request was committed twice. Each entry is examined only once, on
+    the first node that commits it. When this function runs, the node has already applied some or all of the new
+    entries.
     """
     log, sessions = core.log, core.state.sessions
     index = min(index, log.last_index)
@@ -97,8 +98,8 @@ def _probe_log_truncation(cluster: TrackedCluster, node: TrackedNode, fields: Ev
     cluster.record_hit("log-cut")
     if last - first + 1 >= MIN_DEEP_TRUNCATION_ENTRIES:
         cluster.record_hit("log-cut-deep")
-    # Check whether an earlier disk write was still unsynced when the log was truncated. `core.unsynced` lists the
-    # unsynced writes including the truncation itself, so its length is then at least 2.
+    # Check whether an earlier disk write was still unsynced when the log was truncated. The truncation itself is one
+    # item of `core.unsynced`, so an earlier write makes at least two.
     if len(core.unsynced) > 1:
         cluster.record_hit("cut-while-syncing")
     for (index, _term), replicas in cluster.old_term_replicas.items():

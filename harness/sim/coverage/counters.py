@@ -15,20 +15,19 @@ import msgspec
 
 from splitbrain.harness.sim.coverage.state_hash import HASH_MODULUS
 
-# A change from one cluster state to another is hashed as `old_hash * TRANSITION_HASH_MULTIPLIER + new_hash`. This
-# multiplier must differ from `HASH_BASE`, which the state hashes themselves use. With equal multipliers, many different
-# changes would get the same hash.
+# The multiplier for hashing a transition between two cluster states, as `old_hash * multiplier + new_hash`. It must
+# differ from `HASH_BASE`, the multiplier used within each state's hash, or many different transitions would collide.
 TRANSITION_HASH_MULTIPLIER = 998_244_353
 
 # The situations that the simulator counts to measure its test coverage. Maps each name to a description, in the order
 # in which they are printed.
 COVERAGE_PROBES: dict[str, str] = {
-    # The following situations are about how the cluster is set up, such as its size.
+    # Coverage counters for the cluster's setup, such as its size.
     "one-node": "the cluster has only one node, which is its own majority",
     "even-sized": "the cluster has an even number of nodes, so half of them are no majority",
     "large-cluster": "the cluster has seven nodes or more",
     "datagrams": "messages between nodes overtake one another",
-    # The following situations are about elections.
+    # Coverage counters for elections.
     "election": "a leader is elected",
     "contested-election": "two nodes are candidates in the same term",
     "split-vote": "a candidate's election timeout passes without a leader, and it tries again",
@@ -41,7 +40,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "vote-withheld": "a vote or pre-vote of a higher term is refused because the voter hears from a leader",
     "late-vote": "a vote or pre-vote arrives for an election that is over",
     "commit-while-nodes-down": "entries are committed by the last majority that is up",
-    # The following situations are about leaders, and how they lose their leadership.
+    # Coverage counters for leaders, and for the ways in which they lose their leadership.
     "two-leaders": "a leader is elected while an earlier one still leads elsewhere",
     "leader-deposed-by-term": "a leader sees a higher term and becomes a follower",
     "leader-lost-quorum": "a leader resigns because no majority responds to it",
@@ -65,7 +64,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "earlier-term-overwritten": "an uncommitted entry that a majority had is removed (figure 8)",
     "write-at-old-leader": "a command reaches a deposed leader",
     "read-at-old-leader": "a read reaches a deposed leader",
-    # The following situations are about membership changes.
+    # Coverage counters for membership changes.
     "in-joint": "a node uses a joint configuration",
     "leader-leaves": "a leader uses a joint configuration that removes it",
     "leader-removed": "a leader that is no longer a voter resigns",
@@ -75,7 +74,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "change-term-not-committed": "a change is refused because the leader has committed nothing in its term yet",
     "change-not-caught-up": "a change is given up because a future voter did not catch up",
     "change-leader-changed": "a leader loses its leadership during a change of the members",
-    # The following situations are about log replication.
+    # Coverage counters for log replication.
     "log-cut": "a follower removes the end of its log",
     "log-cut-deep": "a follower removes five entries or more at once",
     "cut-while-syncing": "the end of a log is removed while an earlier write is not durable yet",
@@ -86,7 +85,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "window-full": "a leader has as many messages in flight to a follower as its limit allows",
     "full-message": "AppendEntries carry as many entries as the limit allows",
     "in-flight-lost": "a connection breaks while a leader has messages in flight on it",
-    # The following situations are about snapshots.
+    # Coverage counters for snapshots.
     "snapshot-taken": "a node has its own snapshot on its disk",
     "snapshot-installed": "a follower installs its leader's snapshot, and its log starts after that",
     "snapshot-keeps-suffix": "a follower installs a snapshot, and keeps the log after it",
@@ -104,7 +103,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "segments-left": "a restart finds several segments of the log",
     "dies-in-recovery": "a process dies while it recovers from its disk",
     "applied-in-parts": "a node has committed more than it applies in one step",
-    # The following situations are about delayed and duplicated messages.
+    # Coverage counters for delayed and duplicated messages.
     "append-of-old-term": "AppendEntries of a leader of an earlier term arrive",
     "candidacy-of-old-term": "a request for a vote in an earlier term arrives",
     "append-repeated": "entries arrive that the log already has",
@@ -112,7 +111,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "reply-to-old-leadership": "a reply to AppendEntries arrives at a node that no longer leads in that term",
     "reply-to-former-life": "a reply arrives to a request from before the node restarted",
     "message-of-former-life": "a message arrives whose sender has restarted since",
-    # The following situations are about crashes, disk failures and restarts.
+    # Coverage counters for crashes, disk failures and restarts.
     "restart": "a node restarts",
     "crash-while-candidate": "a node dies while it is a candidate, or asks for pre-votes",
     "crash-while-syncing": "a node dies during a write to its disk",
@@ -128,7 +127,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "start-refused": "a node does not start because its log is damaged",
     "majority-down": "less than a majority of the processes is running",
     "all-down": "no process is running",
-    # The following situations are about client requests.
+    # Coverage counters for client requests.
     "redirected": "a client is redirected to the leader",
     "no-leader": "a client is told that no leader is known",
     "busy": "a client is refused because too much is uncommitted",

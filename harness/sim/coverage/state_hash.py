@@ -29,8 +29,8 @@ HAS_COMMITTED_ENTRIES_FLAG = 4
 IS_PAUSED_FLAG = 2
 HAS_UNSYNCED_ENTRIES_FLAG = 1
 
-# The nodes' 13-bit encodings are sorted, and then combined by a polynomial hash with the following constants.
-# A hash collision is unlikely even among a million different states.
+# Constants for the polynomial hash of a cluster's state. Its input is a sorted list with one 13-bit number per node. A
+# collision is unlikely even among a million different states.
 HASH_BASE = 1_000_000_007
 HASH_MODULUS = (1 << 61) - 1
 

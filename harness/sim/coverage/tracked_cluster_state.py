@@ -28,8 +28,9 @@ class TrackedNode:
 
     host: SimulatedHost
     announced_role: str = FOLLOWER
-    # To save time, further AppendEntries of this term are not checked for being outdated. When any node restarts, its
-    # messages that are still in flight become outdated. So this field is then reset to 0, which makes the check run.
+    # The term of the last AppendEntries that was found to be up to date. For speed, later messages with this term are
+    # assumed to be up to date too. A restart breaks that assumption, because it makes the restarted node's in-flight
+    # messages outdated. So this field is reset to 0 whenever any node restarts.
     append_term: int = 0
     append_round: int = 0
     append_commit: int = 0

@@ -112,9 +112,9 @@ def _restore_full_membership(ctx: SimulatedFaultContext, membership_change_count
     if leader is not None:
         core, node_ids = leader.core, ctx.network.node_ids
         all_nodes_vote = set(core.configuration.voters) == set(node_ids) and not core.configuration.old
-        # Keep checking until the leader is idle, even if all nodes are voters now. An earlier request to remove a node
-        # may still be pending. For example, that request may be queued at a paused leader, or be waiting for a new node
-        # to catch up.
+        # Even if all nodes are voters now, an earlier request to remove one may still take effect. For example, that
+        # request may be queued at a paused leader, or be waiting for a new node to catch up. So keep checking until the
+        # leader has no pending work.
         is_idle = core.changing is None and not leader.pause_count and not leader.pending_requests.new_requests
         if all_nodes_vote and is_idle and core.configured_at <= core.commit:
             return

@@ -41,13 +41,14 @@ class ClientContext:
         self.network = network
         self.hosts = hosts
         self.on_completion = on_completion
-        # All clients with the same home node share their knowledge of the current leader.
+        # Each client runs next to one node, its home node. Clients at the same node share what they know about who the
+        # leader is.
         self.known_nodes = {home_node: KnownNodes(network.node_ids) for home_node in network.node_ids}
         self.last_token = 0
 
 
 class SimulatedClient:
-    """Runs the operations of one worker. At most one attempt of one operation is in flight at any time."""
+    """A simulated client that runs one operation at a time, and never has more than one request in flight."""
 
     __slots__ = (
         "_attempt_deadline_ns",
@@ -69,10 +70,10 @@ class SimulatedClient:
         self._request: OperationRequest
         self._retry_plan: Plan[tuple[OperationAttempt, ...]]
         self._attempt_node = ""
-        self._attempt_token = 0  # The token is 0 while no attempt is in flight.
+        self._attempt_token = 0  # The id of the request in flight, or 0 if there is none.
         self._attempt_deadline_ns = 0
-        self._timer_ns = 0  # The timer's due time is 0 while no timer is scheduled.
-        self._backoff_ns = 0  # Sums the pauses between the attempts of the current operation.
+        self._timer_ns = 0  # When the client's timeout timer fires, or 0 if no timer is set.
+        self._backoff_ns = 0  # The total time that the current operation has spent waiting between retries.
 
     def start_operation(self, request: OperationRequest) -> None:
         self._request = request
@@ -81,9 +82,9 @@ class SimulatedClient:
         self._advance_operation(None)
 
     def break_connection(self, home_node: str, node: str, host: SimulatedHost) -> bool:
-        """Fails the client's current request if it uses the connection from `home_node` to `node`, which has broken.
+        """Handles a broken connection between `node` and the clients that run next to `home_node`.
 
-        `home_node` is the node whose place in the network the client shares. Returns True if a request was failed.
+        If this client has a request in flight on that connection, the request fails and this method returns True.
         """
         if not self._attempt_token or (home_node, node) != (self._home_node, self._attempt_node):
             return False
@@ -136,7 +137,7 @@ class SimulatedClient:
             self._advance_operation(Got(self._attempt_node, error="connect-failed", sent=False))
 
     def _handle_response(self, payload: tuple[int, HttpAnswer | None], _link: Any) -> None:
-        """Handles a response or a closed connection. Both are ignored if their attempt has already timed out."""
+        """Handles a response or a closed connection, unless the client has already given up on that request."""
         token, response = payload
         if token != self._attempt_token:
             return

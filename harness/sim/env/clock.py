@@ -21,13 +21,13 @@ class SimulatedClock:
 
     def __init__(self, scheduler: SimulationScheduler, rate_ppm: int) -> None:
         self.scheduler = scheduler
-        # A rate is the number of local nanoseconds per million global nanoseconds. A rate of 0 freezes the clock.
+        # Clock rates are in parts per million of the simulator's true time: 1,000,000 is normal speed, and 0 is frozen.
         self._base_rate = PPM + rate_ppm
         self._rate = self._base_rate
         # Each active clock fault adds one rate to this list, and the newest rate applies.
         self._skewed_rates: list[int] = []
-        # These two values are the global and the local time at the clock's last jump or change of rate. The current
-        # local time is extrapolated from them.
+        # The simulator's true (global) time and this clock's own (local) time when the clock last jumped or changed its
+        # rate. The current local time is extrapolated from these two values.
         self._anchor_global_ns = 0
         self._anchor_local_ns = 0
 
@@ -45,7 +45,7 @@ class SimulatedClock:
         return self.now() - self.scheduler.now_ns * self._base_rate // PPM
 
     def to_global_time(self, local_ns: int) -> int:
-        """Returns the global time at which this clock will show `local_ns`, or a very late time if it is frozen."""
+        """Converts a time on this clock to the simulator's time. Returns a far-future time if the clock is frozen."""
         remaining_ns = local_ns - self.now()
         if remaining_ns <= 0:
             return self.scheduler.now_ns

@@ -17,14 +17,14 @@ PPM = 1_000_000
 
 
 class NetworkConditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Describes every directed link between two nodes.
+    """Describes the delay and the reliability of the simulated network links between nodes.
 
     Attributes:
         floor: The minimum delay of a message.
         mean: The mean of an exponentially distributed delay, which is drawn for each message and added to `floor`.
-        late: The share of messages that take `late_times` times as long. Such outliers expose bugs in elections.
-        loss: The share of messages that are lost.
-        double: The share of messages that arrive twice. The copy has its own delay.
+        late: The fraction of messages that take `late_times` times as long. Such outliers expose bugs in elections.
+        loss: The fraction of messages that are lost.
+        double: The fraction of messages that arrive twice. The copy has its own delay.
         stream: Whether messages arrive in order, as over TCP. Otherwise they are independent datagrams.
     """
 
@@ -43,8 +43,8 @@ class DiskConditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     Attributes:
         floor: The minimum duration of a write and its sync.
         mean: The mean of an exponentially distributed duration, which is drawn for each sync and added to `floor`.
-        late: The share of syncs that take `late_times` times as long.
-        sector: The number of bytes that a power cut either keeps completely or loses completely.
+        late: The fraction of syncs that take `late_times` times as long.
+        sector: The sector size in bytes. At a power cut, each sector is either kept or lost as a whole.
     """
 
     floor: int = 200 * MICROSECOND
@@ -95,10 +95,10 @@ class Conditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lost_disks: int = 0
 
     def limits_for_node(self, node_index: int) -> tuple[Limits, ...]:
-        """Returns the sets of Raft settings that a node uses.
+        """Returns the Raft settings, such as timeouts, that a node uses over successive restarts.
 
-        Normally, there is only one set. With `by_turns`, there can be several, and the node switches to the next set at
-        each restart.
+        Normally, the result has only one item. If `by_turns` is set, it can have several, and the node switches to the
+        next item at each restart.
         """
         if not self.own_limits:
             return (self.limits,)

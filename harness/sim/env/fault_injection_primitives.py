@@ -25,8 +25,8 @@ from splitbrain.raftnode.storage import is_segment, is_snapshot
 # A simulated node reconnects with the same exponential backoff as a real one (`raftnode/peers.py`).
 MIN_RECONNECT_DELAY_NS = 20 * MILLISECOND
 MAX_RECONNECT_DELAY_NS = 200 * MILLISECOND
-# A fault can kill a node while it is starting up. The node dies after a random number of disk operations, up to this
-# limit. The limit exceeds the length of most startups, so that even their last operations can be hit.
+# The maximum number of disk operations that a node performs before a fault kills it during startup. The actual number
+# is random. Most startups need fewer operations than this, so the kill can come at any point in them.
 MAX_RECOVERY_DISK_OPERATIONS = 20
 
 
@@ -131,7 +131,7 @@ def _try_reconnect(ctx: SimulatedFaultContext, attempt: tuple[str, str, int]) ->
 
 
 def _deliver_connection_close(payload: tuple[SimulatedFaultContext, str, str], _link: SimulatedLink) -> None:
-    """Lets a peer notice that a killed node's end of their connection was closed."""
+    """Notifies a node that its connection to a killed node has closed."""
     ctx, peer, killed_node = payload
     break_peer_connection(ctx, peer, killed_node)
 
@@ -151,7 +151,7 @@ def kill_starting_node(ctx: SimulatedFaultContext, node: str, *, power_cut: bool
 
 
 def kill_node(ctx: SimulatedFaultContext, node: str, *, power_cut: bool) -> None:
-    """Kills a node's process. Its peers see their connections close. After a power cut, they get no such signal."""
+    """Kills a node's process. Its peers see their connections close, except in a power cut, where it goes silent."""
     host, network = ctx.hosts[node], ctx.network
     host.end_process(power_cut=power_cut)
     if power_cut:
@@ -175,7 +175,10 @@ def launch_node(ctx: SimulatedFaultContext, node: str) -> None:
 
 
 def _finish_node_startup(ctx: SimulatedFaultContext, launch: tuple[str, int]) -> None:
-    """Starts the node once its startup delay is over, unless it was killed meanwhile. Breaks its old connections."""
+    """Starts a node once its startup delay is over, unless the node was killed in the meantime.
+
+    Connections that are left over from the node's previous process are reset.
+    """
     node, launched_ns = launch
     host = ctx.hosts[node]
     if host.up or ctx.down_reasons[node] or ctx.starting_since_ns.get(node) != launched_ns:
@@ -192,7 +195,7 @@ def _finish_node_startup(ctx: SimulatedFaultContext, launch: tuple[str, int]) ->
 
 
 def replace_disk(ctx: SimulatedFaultContext, node: str) -> None:
-    """Gives an empty disk to a node that is down and has left the cluster. After a restart it waits to be added."""
+    """Wipes the disk of a stopped node that has left the cluster. Once restarted, the node waits to be added again."""
     host = ctx.hosts[node]
     host.disk.replace_with_empty_disk()
     host.has_bit_rot = False
@@ -203,10 +206,10 @@ def replace_disk(ctx: SimulatedFaultContext, node: str) -> None:
 
 
 def list_corruptible_files(files: SimulatedFiles) -> list[tuple[str, int]]:
-    """Returns (path, number of corruptible bytes) for the log and snapshot files that a fault may corrupt.
+    """Returns (path, n) for each log or snapshot file whose first n bytes a fault may corrupt.
 
-    The corruptible bytes start at offset 0. They exclude the log's last record, because a node cannot tell damage there
-    from a torn write. A correct node must detect damage anywhere else.
+    The log's last record is excluded, because a node cannot distinguish corruption of that record from a torn write. A
+    correct node must detect corruption anywhere else.
     """
     names = files.names(DATA_DIRECTORY)
     segments = [f"{DATA_DIRECTORY}/{name}" for name in names if is_segment(name)]

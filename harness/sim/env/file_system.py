@@ -33,9 +33,9 @@ DEFAULT_SECTOR_BYTES = 512
 
 
 class PowerCut(Exception):
-    """Raised by a file operation to abort the node's code at that point.
+    """Raised by a simulated file operation to stop the node's code at the moment of a planned crash.
 
-    The exception does not change any file. The caller must then simulate the power cut or the kill.
+    Raising it does not change any file. The code that catches it must simulate the power cut or the kill.
     """
 
 
@@ -45,7 +45,7 @@ class PowerCutDamage:
 
     survived: int = 0
     vanished: int = 0
-    zero_filled: int = 0  # Counts the writes after which the file's new length survived, but the data did not.
+    zero_filled: int = 0  # The number of writes that made the file longer, but left zeros in place of their data.
     torn: int = 0  # Counts the writes of which only some sectors survived.
     # Counts the file creations, renames and removals that the power cut has undone.
     lost_names: int = 0
@@ -205,9 +205,10 @@ class _SimulatedDirectory:
 
     def cut_power(self, rng: Random, damage: PowerCutDamage, sector_bytes: int) -> None:
         for old_name, new_name, file in self.pending:
-            # Each unsynced change to the directory survives with a chance of 50 %, with one exception. Suppose that
-            # file "a" was renamed and a new "a" was created. If the rename is lost, the creation must be lost too, or
-            # it would overwrite the old file.
+            # Each unsynced change to the directory has a 50 % chance to survive. The exception is the creation of a
+            # file whose name is still taken on disk, which is always lost. For example, suppose that "a" was renamed
+            # and a new "a" was created. If the rename is lost but the creation survived, the new file would overwrite
+            # the old one.
             if _random_below(rng, 2) and (old_name or new_name not in self.durable):
                 _apply_name_change(self.durable, old_name, new_name, file)
             else:
@@ -241,14 +242,15 @@ class SimulatedFiles:
         self.syncs_instantly = True
         self.operations_until_power_cut: int | None = None
         self.next_sync_fails = False
-        # A disk that ignores syncs can lose an entry that the leader has counted towards a majority. So even one such
-        # disk can make Raft lose committed data. This fault exists to show that the checks notice the loss.
+        # If True, syncs report success but make nothing durable. Raft cannot tolerate even one such disk, because it
+        # can lose an entry that the leader has counted towards a majority. This fault exists only to show that
+        # Splitbrain detects the data loss.
         self.ignores_syncs = False
         self.free_bytes: int | None = None
         self.failed_syncs = 0
         self.failed_writes = 0
         self.unsynced_appends: dict[str, int] = {}
-        # The model treats directories as durable from the moment they are created.
+        # For simplicity, creating a directory needs no sync: a power cut never removes a directory.
         self._directories = {"": _SimulatedDirectory(), "/": _SimulatedDirectory()}
         self._sync_in_progress: _SimulatedInode | _SimulatedDirectory | None = None
         self._open_files: dict[int, _SimulatedInode] = {}
@@ -268,7 +270,7 @@ class SimulatedFiles:
             directory.drop_caches_of_failed_syncs()
 
     def cut_power(self, rng: Random) -> PowerCutDamage:
-        """Ends the process, and keeps a random part of the unsynced data."""
+        """Simulates a power cut: the process dies, and only a random part of the unsynced data survives."""
         self._clear_process_state()
         self.unsynced_appends = {
             name: sum(data is not None for _, data in file.pending)
@@ -289,17 +291,17 @@ class SimulatedFiles:
         self.operations_until_power_cut = None
 
     def complete_sync(self) -> None:
-        """Makes the data of the sync in progress durable, if there is such a sync."""
+        """Finishes the sync that is in progress, if any, which makes its data durable."""
         if self._sync_in_progress is not None and not self.ignores_syncs:
             self._sync_in_progress.sync()
         self._sync_in_progress = None
 
     def settled_size(self, path: str) -> int:
-        """Returns the size that the file had before the last sync that made it grow.
+        """Returns the size that the file had before its latest synced append.
 
-        For the write-ahead log, the result is the offset of the last record, because each sync adds one record. Faults
-        flip bits only before this offset, where a node must detect the damage. A damaged last record would look like a
-        write that a power cut has torn, which a node is allowed to discard.
+        In the write-ahead log, this is the offset of the last record, because each sync adds one record. Faults flip
+        bits only before this offset, where a node must detect the corruption. A corrupted last record would look like a
+        torn write, which a node is allowed to discard.
         """
         return self._find_file(path).settled_size
 

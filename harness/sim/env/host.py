@@ -52,7 +52,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 TICKED = Ticked()
 FAILPOINT_STALL_NS = 500 * MILLISECOND
-# Node code must neither raise an exception nor exit, so both count as a bug in the node.
+# The exceptions that count as a bug if a node's code raises them. SystemExit is included, because that code must never
+# exit the process.
 NODE_CODE_ERRORS = (Exception, SystemExit)
 
 
@@ -101,8 +102,8 @@ class HostCoverageProbe(Protocol):
     `harness/sim/coverage/` has the implementation.
     """
 
-    # `term` and `role` hold the node's Raft term and role as last seen. For speed, `on_step` is called only if one of
-    # them has changed, or if `wants_next_step` is set.
+    # The Raft term and role that the node had when this object last observed it. For speed, the simulator calls
+    # `on_step` only if the node's term or role differs from these, or if `wants_next_step` is set.
     term: int
     role: str
     wants_next_step: bool
@@ -118,7 +119,7 @@ class HostListener(Protocol):
     """The callbacks through which a simulated node reports events, such as a disk failure, to its cluster."""
 
     def on_protocol_event(self, host: SimulatedHost, kind: str, fields: dict[str, Any]) -> None:
-        """Handles a protocol event that the node has emitted."""
+        """Handles a Raft event that the node has reported, such as an election or a commit."""
 
     def on_disk_failure(self, host: SimulatedHost, message: str) -> None:
         """Handles a node that stops, or fails to start, because of an I/O error."""
@@ -130,7 +131,7 @@ class HostListener(Protocol):
         """Handles a node that starts although its durable data is corrupted."""
 
     def on_planned_crash(self, host: SimulatedHost) -> None:
-        """Kills the node's process now, because it has reached the point at which a fault wants it to die."""
+        """Kills the node's process. This is called when the node reaches the point where a fault planned a crash."""
 
 
 @dataclass(slots=True)
@@ -253,7 +254,7 @@ class SimulatedHost:
     # --- Starting and stopping the process ---
 
     def start_process(self) -> None:
-        """Recovers the node from its disk and runs its first iteration, or reports why it cannot start."""
+        """Starts the node: recovers its state from disk and runs its event loop once. Reports a failure to start."""
         self.epoch += 1
         self.up = True
         self.effects_until_crash = -1
@@ -299,7 +300,7 @@ class SimulatedHost:
         self._clear_volatile_state()
 
     def run_partial_recovery(self, max_disk_operations: int) -> None:
-        """Simulates a crash during startup: runs the node's recovery, and aborts it after this many disk operations."""
+        """Simulates a crash during startup, by aborting the node's recovery after `max_disk_operations` operations."""
         self.disk.files.operations_until_power_cut = max_disk_operations
         try:
             self.disk.recover_from_disk(self.id, self.build)
@@ -451,8 +452,8 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
     The process may die in any of these steps. Its input queues are then empty, so the remaining steps do nothing.
     """
     host.has_other_inputs = False
-    # Look for expired client requests only if the node's timer has just fired. A request cannot expire earlier, because
-    # the timer is never set later than the earliest request deadline. A timer that has fired has the value `NEVER`.
+    # `NEVER` here means that the node's timer has just fired. Only then can a client request have expired, because the
+    # timer is never set later than the earliest request deadline.
     if host.timer_local_ns == NEVER:
         _call_node_code(host, host.pending_requests.expire_requests, local_now_ns)
     if host.disk.last_durable_persist > host.persisted:
@@ -592,10 +593,10 @@ def _finish_disk_write(host: SimulatedHost, epoch: int) -> None:
 
 
 def _try_fire_failpoint(host: SimulatedHost, reached_points: Sequence[str]) -> bool:
-    """Triggers the node's pending failpoint if the node has now reached it often enough.
+    """Fires the node's armed failpoint once the node has reached it the configured number of times.
 
-    `reached_points` names the places in the code that the node is passing. Returns whether the failpoint was triggered,
-    which pauses or stops the process.
+    `reached_points` names the failpoints that the node is passing right now. Returns True if the failpoint fired, which
+    pauses or stops the process.
     """
     failpoint = host.failpoint
     if failpoint is None or failpoint.point not in reached_points:
@@ -624,9 +625,10 @@ def _end_failpoint_stall(host: SimulatedHost, epoch: int) -> None:
 
 
 def _schedule_timer(host: SimulatedHost) -> None:
-    """Sets the host's only timer to the Raft core's deadline or the earliest request deadline, whichever comes first.
+    """Sets the host's only timer to the next Raft timeout or client request deadline, whichever comes first.
 
-    If a deadline moves to a later time, the existing timer stays. It fires too early, and is then scheduled again.
+    A timer that is already set is never postponed. If its deadline has moved, the timer just fires early and is then
+    set again.
     """
     due_local_ns = host.core.deadline
     if host.pending_requests.by_token:

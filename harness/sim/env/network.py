@@ -68,7 +68,7 @@ class SimulatedLink:
         self.is_disconnected = False
         # Only links between nodes have a connection timeout. A client instead waits until its request times out.
         self.on_connection_timeout: Callable[[], None] | None = None
-        self._connection_deadline_ns = 0  # This deadline is 0 while no connection timeout is scheduled.
+        self._connection_deadline_ns = 0  # When the connection will time out, or 0 if no timeout is scheduled.
 
         self.delay_ns = 0
         self.jitter_ns = 0
@@ -78,8 +78,9 @@ class SimulatedLink:
 
         # Faults read the following message counters to show that they took effect.
         self.lost_count = 0
-        self.impaired_path_count = 0  # Counts the messages that were sent while the link was impaired.
-        self.disturbed_count = 0  # Counts the messages that were lost, duplicated or made late at random.
+        # The number of messages that were sent while the link had extra delay, loss or a similar impairment.
+        self.impaired_path_count = 0
+        self.disturbed_count = 0  # The number of messages that were randomly dropped, duplicated or delayed.
 
         self.deliver_to_peer: DeliveryCallback  # The cluster sets this callback on the links between nodes.
         self.send: Callable[[DeliveryCallback, Any], None] = self._choose_mode_and_send
@@ -134,7 +135,7 @@ class SimulatedLink:
             self.send(deliver, payload)
 
     def _choose_mode_and_send(self, deliver: DeliveryCallback, payload: Any) -> None:
-        """Sends a message with the method that suits the link's current faults, such as a partition or packet loss.
+        """Chooses the send method for the link's current faults, such as a partition, and sends a message with it.
 
         The chosen method is stored in `self.send`, so that later messages skip this choice.
         """
@@ -179,7 +180,7 @@ class SimulatedLink:
         if arrival_ns <= self._last_arrival_ns:
             arrival_ns = self._last_arrival_ns + 1
         self._last_arrival_ns = arrival_ns
-        # Pushing onto the heap directly saves a call of `scheduler.call_at` for every message.
+        # Push directly onto the scheduler's heap, to avoid the cost of calling `scheduler.call_at` for every message.
         heappush(scheduler.heap, (arrival_ns, next(scheduler.sequence_numbers), deliver, payload, self))
 
     def _send_with_extra_delay(self, deliver: DeliveryCallback, payload: Any, retransmission_ns: int = 0) -> None:
@@ -211,7 +212,8 @@ class SimulatedLink:
             self.impaired_path_count += 1
             self.disturbed_count += 1
             if self.is_stream:
-                # TCP retransmits a lost packet, so on a TCP-like link the message and all later ones are only delayed.
+                # TCP retransmits lost packets. So on a TCP-like link, a loss only delays this message and those behind
+                # it.
                 self._send_with_extra_delay(deliver, payload, RETRANSMISSION_DELAY_NS)
             return
         self._send_with_extra_delay(deliver, payload)
@@ -221,10 +223,11 @@ class SimulatedLink:
 
 
 class SimulatedNetwork:
-    """Holds all links of a cluster.
+    """Holds all network links of a simulated cluster. Each client runs next to one of the nodes.
 
-    `peers[a][b]` carries Raft messages from node a to node b. `requests[a][b]` carries the requests of a's clients to
-    node b, and `responses[a][b]` carries the responses of node a to b's clients.
+    - `peers[a][b]` carries Raft messages from node a to node b.
+    - `requests[a][b]` carries requests from the clients next to node a to node b.
+    - `responses[a][b]` carries responses from node a to the clients next to node b.
     """
 
     def __init__(

@@ -13,12 +13,12 @@ from splitbrain.raftnode.replica import NEVER
 
 
 class PendingClientRequest:
-    """Holds one client request at a host, together with the route for its response."""
+    """A client request that is waiting at a simulated node, with the link and the callback for its response."""
 
     __slots__ = ("deadline_ns", "on_response", "parsed_request", "response_link", "token")
 
     def __init__(self, token: int, response_link: SimulatedLink, on_response: DeliveryCallback) -> None:
-        self.token = token  # The token identifies the client's attempt, and is unique in the whole simulation.
+        self.token = token  # The id of this request, which is unique in the simulation. A retry gets a new id.
         self.response_link = response_link
         self.on_response = on_response
         self.parsed_request: Asked
@@ -47,7 +47,7 @@ class PendingRequestTable:
         self.abandoned_tokens: list[int] = []
 
     def add_request(self, call: Call, pending: PendingClientRequest, local_now_ns: int) -> None:
-        """Queues a request for the Raft core. An invalid request gets its error response at once."""
+        """Queues a client request for the node's Raft code. An invalid request gets an error response at once."""
         parsed = read_call(call)
         if type(parsed) is HttpAnswer:
             pending.send_response(parsed)
@@ -78,7 +78,7 @@ class PendingRequestTable:
             pending.send_response(self._answers.timed_out(pending.parsed_request))
 
     def earliest_deadline_ns(self) -> int:
-        """Returns the local time at which the oldest request expires, or NEVER if no request is pending."""
+        """Returns when the oldest request expires, by the node's own clock, or NEVER if no request is pending."""
         for pending in self.by_token.values():
             return pending.deadline_ns
         return NEVER

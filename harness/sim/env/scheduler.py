@@ -65,7 +65,8 @@ class SimulationScheduler:
     def create_rng(self, stream_name: str) -> Random:
         """Returns a random number generator that is seeded with the run's seed and `stream_name`.
 
-        The seed is a string, which `Random` treats the same in every process, despite Python's hash randomization.
+        The two are combined into a string. This is reproducible, because Python's hash randomization does not affect
+        how `Random` uses a string seed.
         """
         return Random(f"{self._seed}/{stream_name}")  # noqa: S311 - a simulation needs no cryptographic randomness
 
@@ -78,7 +79,7 @@ class SimulationScheduler:
         return (int.from_bytes(digest, "big") >> 11) / (1 << 53)
 
     def mix_into_hash(self, *numbers: int) -> None:
-        """Adds unsigned 64-bit numbers to the hash that shows whether two runs behaved identically."""
+        """Mixes unsigned 64-bit numbers into the run's trace hash, which shows whether two runs behaved identically."""
         self._hash_inputs.extend(numbers)
 
     @property
@@ -94,8 +95,7 @@ class SimulationScheduler:
     def run_until(self, until_ns: int, reports: list[Any], max_events: int) -> None:
         """Runs the events that are due by `until_ns`, but at most `max_events` of them.
 
-        Event callbacks append to `reports` when something needs the caller's attention. This method then returns at
-        once.
+        Returns early if an event appends to the list `reports`, so that the caller can react to it immediately.
         """
         if len(self._hash_inputs) > MAX_BUFFERED_HASH_INPUTS:
             self._flush_hash_inputs()

@@ -37,7 +37,7 @@ class SimulatedStorage:
         self.files = SimulatedFiles(conditions.disk.sector)
         self.extra_latency_ns = 0  # A slow-disk fault adds this time to every sync.
         self.sync_count = 0
-        self.incarnation = 0  # A newly created data directory gets this number as its unique id.
+        self.incarnation = 0  # The unique id that the next newly created data directory will get.
         self.wal: WriteAheadLog | None = None
         self._conditions = conditions.disk
         self._limits = Limits()
@@ -52,7 +52,8 @@ class SimulatedStorage:
         # Holds the queued snapshot writes. Only the first of them can be in progress.
         self.snapshot_writes: list[SaveSnapshot | KeepSnapshot] = []
         self._snapshot_steps: Iterator[SnapshotReady | SnapshotSpoilt | None] | None = None
-        # The result of a snapshot write is stored here when the last step of that write has run.
+        # The result of the current snapshot write. A snapshot is written in several steps, and this is set after the
+        # last one.
         self._snapshot_result: SnapshotReady | SnapshotSpoilt | None = None
         self.events_for_core: list[SnapshotReady | SnapshotSpoilt | SnapshotWanted] = []
         self.last_durable_persist = 0

@@ -94,8 +94,9 @@ from splitbrain.raftnode.storage import Recovered
 
 __all__ = ["InvariantChecker", "InvariantViolation", "ObservedHost"]
 
-# A full check of all logs runs from time to time, in addition to the cheap incremental checks. The full check gets
-# slower as the logs grow. So the more entries it has examined, the longer the checker waits before running it again.
+# These constants set how many state changes pass between two full checks of all logs. In between, only cheap
+# incremental checks run. A full check gets slower as the logs grow, so the interval grows with the number of entries
+# that the last one examined.
 MIN_CHANGES_BETWEEN_FULL_CHECKS = 1_000
 EXTRA_CHANGES_PER_CHECKED_ENTRY = 10
 
@@ -151,8 +152,9 @@ class InvariantChecker(StepObserver):
     def _check_state_change(self, node: NodeShadow, event: Event, effects: list[Effect]) -> None:
         """Runs the checks for each part of the node's state that the latest input has changed."""
         core, cluster = node.core, self.shadow
-        # Still treat the node as a leader if it has just stepped down within the same term. A leader does that when it
-        # commits its own removal (Raft thesis 4.2.2), and this commit must be checked too.
+        # If the node has just stepped down without changing its term, check it as if it were still the leader. This
+        # happens when a leader commits its own removal from the cluster (Raft thesis 4.2.2), and that commit must pass
+        # a leader's checks too.
         as_leader = core.role == LEADER or (node.role == LEADER and node.term == core.term)
         if core.issued != node.issued_persist:
             log_change_checks.check_requested_log_write(cluster, node, effects)
@@ -228,7 +230,7 @@ class InvariantChecker(StepObserver):
         durability.check_commits_survived_restart(self.shadow, node)
 
     def on_disk_replaced(self, host: ObservedHost) -> None:
-        """Forgets a node whose disk was wiped. It rejoins as a new member, so its earlier promises no longer apply."""
+        """Forgets a node whose disk was wiped. As a new member, it is not bound by its earlier votes and acks."""
         self._nodes.pop(host.id, None)
 
     def run_full_check(self) -> None:

@@ -33,8 +33,8 @@ def record_arrived_requests(cluster: ClusterShadow, node: NodeShadow, event: Arr
     For a write, this records the log index at which the node appended it. For a read, it records the cluster's commit
     index, because the response must reflect all entries up to that index.
 
-    The node may have committed more entries while it handled `event`. Call this function before recording those
-    commits, because a read that arrived before them need not reflect them.
+    Call this function before recording any commits that the node made while handling `event`. Those commits came after
+    the reads arrived, so the reads are not required to see them.
     """
     core = node.core
     for request in event.requests:
@@ -84,7 +84,8 @@ def check_client_response(cluster: ClusterShadow, node: NodeShadow, reply: Reply
         return
     command = node.pending_commands.pop(token, None)
     if command is None:
-        # There is nothing to check. Either the request was a read that may be stale, or its client has disconnected.
+        # There is nothing to check: either the request was a read that explicitly allows stale results, or its client
+        # has disconnected.
         return
     request, index, term = command
     if type(request.ask) is Change:
@@ -108,7 +109,8 @@ def _check_command_result(
         message = f"answers {request.ask} with {answer} although no entry of it is committed"
         raise_violation("exactly-once", node, message)
     entry = cluster.entries[index]
-    # Skip the comparison of session ids for `Register`. That command opens the session, so its request has no id yet.
+    # A `Register` command opens a client session, so the request cannot carry a session id yet. Ignore the id in its
+    # log entry when comparing the entry with the request.
     identity = None if type(entry.command) is Register else entry.identity
     if entry.term != term or entry.command != request.ask or identity != request.identity:
         cause = UNKNOWN_CAUSE

@@ -61,7 +61,7 @@ def _check_newest_leader_has_commit(cluster: ClusterShadow, committer: NodeShado
     """Checks that the newest leader has the entry that an older leader has just committed (leader completeness).
 
     An old leader can still commit an entry after its successor was elected, for example if acknowledgements arrive
-    late. The successor's log was checked at its election, but this entry was not committed yet at that time.
+    late. The check at the successor's election did not cover this entry, because the entry was not yet committed then.
     """
     term = cluster.newest_leader_term
     leader = cluster.nodes.get(cluster.leaders.get(term, ""))
@@ -79,8 +79,8 @@ def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int)
     commits a new configuration at index 8. Entry 8 must then be on the disks of a quorum of that new configuration.
     """
     holders = cluster.find_nodes_storing(index, leader.digests[index])
-    # Accept an entry that is on a quorum of either the current or the previous membership. The leader may have
-    # committed the entry under the previous membership, and then at once appended the next membership change.
+    # A quorum of either the current or the previous configuration is sufficient. While handling a single input, the
+    # leader may have committed the entry under the previous configuration, and then appended a new configuration.
     previous_configuration = leader.configuration_before_step[1]
     current_groups, previous_groups = get_voter_groups(leader.configuration), get_voter_groups(previous_configuration)
     if is_quorum(current_groups, holders):

@@ -1,7 +1,8 @@
 """Checks that a node's terms, votes and acknowledgements are durable before it sends them, and survive its restarts.
 
-A node may forget anything that it had only in memory. But other nodes rely on every message that it has sent, so the
-state behind such a message must be on its disk (paper figure 2: "updated on stable storage before responding to RPCs").
+A crash erases whatever a node had only in memory. But other nodes rely on the messages that it has sent, so any state
+that a message reports must already be on disk (figure 2 of the Raft paper: "updated on stable storage before responding
+to RPCs").
 """
 
 from __future__ import annotations
@@ -72,13 +73,13 @@ def check_sent_message(cluster: ClusterShadow, node: NodeShadow, effect: Send) -
             _check_acknowledgement(cluster, node, effect.to, term, message.match)
     elif type(message) is VoteReply:
         if message.pre and message.granted:
-            return  # A granted pre-vote carries a future term, which need not be on any disk.
+            return  # A granted pre-vote names a term that has not begun, so that term need not be on disk.
         if message.granted:
             _check_vote_is_durable(node, term, effect.to)
     elif type(message) is RequestVote:
         if message.pre:
             node.pre_vote_round = message.round
-            return  # A pre-vote request carries a future term, which need not be on any disk.
+            return  # A pre-vote request names a term that has not begun, so that term need not be on disk.
         if message.transfer and term - 1 not in node.timeout_now_terms:
             text = f"requests votes in term {term} for a leadership transfer that its leader did not start"
             raise_violation("transfer-told", node, text)
@@ -99,7 +100,7 @@ def _check_transferee_is_caught_up(cluster: ClusterShadow, leader: NodeShadow, t
     decided to send TimeoutNow, and the target cannot have those yet.
     """
     transferee = cluster.nodes.get(transferee_id)
-    # Skip the check if the target of the leadership transfer may rightly have a different log than the leader:
+    # Skip the check in two cases, in which the logs of the leader and of the transfer's target can legitimately differ:
     # - The leader has just stepped down, and may have changed its own log to match another leader.
     # - The target is already in a later term, whose leader may have truncated the target's log.
     if transferee is None or leader.core.role != LEADER or transferee.disk_term > leader.core.term:
@@ -122,8 +123,9 @@ def _check_transferee_is_caught_up(cluster: ClusterShadow, leader: NodeShadow, t
 def _check_vote_is_durable(node: NodeShadow, term: int, candidate: str) -> None:
     durable_vote = node.durable_votes.get(term)
     if durable_vote is None and node.disk_term > term:
-        # The node stored a later term before this vote reached the disk, so the vote was never written. This is safe,
-        # because even after a restart, the node cannot vote again in the earlier term.
+        # This vote was never written, because the node moved on to a later term first, and wrote that term instead.
+        # That is safe: with the later term on disk, the node cannot vote a second time in the earlier term, even after
+        # a restart.
         node.durable_votes[term] = candidate
     elif durable_vote != candidate:
         message = f"votes for {candidate} in term {term}, but the vote is not on its disk"
@@ -144,9 +146,9 @@ def _check_acknowledgement(cluster: ClusterShadow, node: NodeShadow, leader_id: 
         if match >= len(leader_digests) or leader_digests[match] != stored[match]:
             message = f"acknowledges index {match} to {leader_id}, whose log differs up to there"
             raise_violation("match-is-true", node, message)
-    # Record the acknowledged index, because the node must still have these entries after a restart. Leave out entries
-    # that a pending disk write will truncate. This happens if a newer leader overwrote them while the acknowledgement
-    # was waiting to be sent.
+    # Record how much of the log the node has acknowledged, because it must still have these entries after a restart.
+    # Exclude any entries that the node is about to delete from its disk. Such entries exist if a newer leader overwrote
+    # them while this acknowledgement was waiting to be sent.
     for truncation_index in node.pending_truncations.values():
         match = min(match, truncation_index - 1)
     if match > node.acknowledged_index:

@@ -39,7 +39,7 @@ from splitbrain.raftnode.messages import (
 )
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER
 
-# Each message type names its sender in one of these fields.
+# The names of the fields that can hold the sender of a Raft message. Different message types use different names.
 SENDER_FIELDS = ("leader", "follower", "candidate", "voter")
 
 
@@ -54,11 +54,11 @@ def _carries_future_term(message: Message) -> bool:
 
 
 def _is_from_valid_peer(receiver: NodeShadow, message: Message) -> bool:
-    """Returns False if the receiver may ignore this message because of who sent it.
+    """Returns whether a message comes from a sender that the receiver must listen to.
 
     A node may ignore a message from itself. It may also ignore a member whose disk was replaced, because that member
-    has forgotten its votes and its log. The receiver detects a replaced disk by the changed data directory id
-    (`incarnation`) in the message.
+    has forgotten its votes and its log. Such a member is recognized by the new data directory id (`incarnation`) in its
+    messages.
     """
     sender = next((getattr(message, name) for name in SENDER_FIELDS if hasattr(message, name)), "")
     incarnation = getattr(message, "incarnation", None)
@@ -116,7 +116,7 @@ def _record_vote_grant(node: NodeShadow, reply: VoteReply) -> None:
     if reply.pre:
         previous_grant = node.pre_vote_grants.get(reply.voter, (0, 0))
         grant = (reply.term, reply.round)
-        # Vote responses can be reordered, so one from an earlier election attempt may arrive after a newer one.
+        # Keep the newest pre-vote from this voter. The network can reorder responses, so an older one may arrive last.
         node.pre_vote_grants[reply.voter] = max(grant, previous_grant)
         is_duplicate = grant == previous_grant
     else:
@@ -140,12 +140,13 @@ def _check_higher_term_adopted(node: NodeShadow, message: Message) -> None:
         return
     if type(message) is RequestVote and not message.transfer:
         if node.host.clock.now() < core.bound_until:
-            # The node has just restarted, so it is allowed to ignore candidates until `bound_until`. Before the
-            # restart, it may have promised a leader not to vote, as part of a read lease. The node cannot remember
-            # whether it did, so it waits until any such promise has expired.
+            # A node that has just restarted may ignore vote requests until `bound_until`. This protects read leases:
+            # before the restart, the node may have promised a leader not to vote for a while. It cannot remember
+            # whether it did, so it waits until any such promise would have expired.
             return
-        # A node that hears from a leader ignores candidates (Raft thesis 4.2.3). With read leases, it does so even if
-        # it no longer knows the leader, because that leader's lease may still be valid (Raft thesis 6.4.1).
+        # A node that has recently heard from a leader may ignore vote requests (Raft thesis 4.2.3). If read leases are
+        # on, it may do so even when it has no current leader, because the previous leader's lease may still be valid
+        # (Raft thesis 6.4.1).
         if core.limits.sticky and (node.leader or core.leader or core.limits.lease_drift):
             return
     text = f"receives {type(message).__name__} of term {message.term} and stays in term {core.term} as {core.role}"
@@ -160,9 +161,9 @@ def _check_leader_stickiness(node: NodeShadow, event: Arrived, candidate: str, g
     core = node.core
     if not (core.limits.sticky and node.leader and node.role == FOLLOWER):
         return
-    # A follower that has just heard from its leader must not vote. But another message in the same batch may have told
-    # it that the leader is gone, or is transferring its leadership. So check this rule only if the batch holds nothing
-    # but ordinary vote requests.
+    # Normally, a follower that has just heard from its leader must not vote. But it handles messages in batches, and
+    # another message in this batch may have shown that the leader is gone or is handing over. So enforce the rule only
+    # if the batch contains nothing but ordinary vote requests.
     if any(type(message) is not RequestVote or message.transfer for message in event.messages):
         return
     silence_ns = node.host.clock.now() - core.heard_at
@@ -262,15 +263,15 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
     # acknowledge that heartbeat, the lease came from other nodes, and this voter is free to vote.
     if follower_rounds.get(voter_id, -1) < lease_round:
         return False
-    # The lease does not need this voter if the other nodes form a quorum whose promises all last longer than the
-    # voter's promise.
+    # A read lease relies on a quorum of nodes that promise not to vote for a while. If there is such a quorum without
+    # this voter, and all of its promises outlast this voter's promise, the lease does not depend on this voter.
     if promises_ns[voter_id] < quorum_promise_without_voter_ns(lease_round):
         return False
     if promises_ns[voter_id]:
         return True
-    # With its Raft settings, the node `voter_id` never promises to withhold its vote after a heartbeat. The leader's
-    # lease is still safe if a quorum of the other nodes has made that promise. If not, the leader is wrongly relying on
-    # this node.
+    # This voter is configured to vote at any time, so it gives a read lease no protection. The lease is safe only if
+    # the other nodes include a quorum that does refuse to vote for a while after a heartbeat. If they do not, the
+    # leader is wrongly relying on this voter.
     return not quorum_promise_without_voter_ns(0)
 
 
@@ -341,7 +342,7 @@ def _check_new_leader(cluster: ClusterShadow, leader: NodeShadow) -> None:
 
 
 def check_follower_has_elected_leader(cluster: ClusterShadow, node: NodeShadow) -> None:
-    """Checks that the leader that a node has started to follow was elected in the node's term."""
+    """Checks that when a node starts to follow a leader, that leader really won the election for the node's term."""
     core = node.core
     node.leader = core.leader
     if core.leader and cluster.leaders.get(core.term) != core.leader:

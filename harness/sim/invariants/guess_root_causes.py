@@ -33,8 +33,9 @@ ONE_HALF_OF_JOINT = Cause("one-half", "a majority of one half of the joint confi
 IGNORED_HIGHER_TERM = Cause("ignores-higher-term", "it must adopt a higher term")
 COUNTED_EARLIER_TERM = Cause("earlier-term", "only entries of its own term may be committed by counting replicas")
 STATE_PART_DESCRIPTIONS = {"key": "keys", "client": "client sessions"}
-# If a node's state is wrong, the checker tests whether the node has skipped or repeated one of the entries that it just
-# applied. Each test replays the whole log, which is slow. So this is done only for up to this many entries.
+# The largest batch of newly applied entries for which the checker tries to explain a node's wrong state. It tests each
+# entry in turn, to see whether skipping or repeating that entry gives the node's state. Each test replays the whole
+# log, so larger batches would be too slow.
 MAX_REPLAYED_STEP_ENTRIES = 6
 MAX_LISTED_STATE_PARTS = 3
 
@@ -72,7 +73,7 @@ def _is_quorum_with_non_voters(groups: VoterGroups, holders: Sequence[str], non_
 
 
 def _is_half_of_joint_quorum(groups: VoterGroups, nodes: Sequence[str]) -> bool:
-    """Returns whether, during joint consensus, the nodes are a majority of the old or of the new voters."""
+    """Returns whether the configuration is joint, and `nodes` include a majority of its old or of its new voters."""
     return len(groups) > 1 and any(is_quorum((group,), nodes) for group in groups)
 
 
@@ -133,7 +134,7 @@ def explain_stale_read(cluster: ClusterShadow, node: NodeShadow) -> Cause:
 
 
 def explain_accepted_old_term_message(event: Arrived, term: int) -> Cause:
-    """Guesses which messages from an earlier term the node has wrongly acted on, and names their types."""
+    """Guesses which messages from an earlier term a node failed to ignore. The result names the message types."""
     message_types = sorted({type(message).__name__ for message in event.messages if message.term < term})
     if not message_types:
         return UNKNOWN_CAUSE
@@ -243,7 +244,7 @@ def explain_wrong_restored_state(cluster: ClusterShadow, node: NodeShadow) -> Ca
 
 
 def _decode_state_parts(encoded_state: bytes) -> StateParts:
-    """Splits the result of `serialize_state_machine` into its keys and sessions."""
+    """Decodes a serialized state machine into a dict with one item per stored key and one per client session."""
     data, sessions = msgpack.decode(encoded_state)
     parts: StateParts = {("key", key): value for key, value in data}
     parts.update({("client", name): session for name, *session in sessions})

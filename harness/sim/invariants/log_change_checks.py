@@ -76,7 +76,7 @@ def _check_truncation(cluster: ClusterShadow, node: NodeShadow, persist: Persist
 
 
 def check_new_entries(cluster: ClusterShadow, node: NodeShadow, first_index: int) -> None:
-    """Checks the log matching property, and that terms never fall, for the entries from `first_index` on."""
+    """Checks the log entries from `first_index` on: they must satisfy log matching, and terms must not decrease."""
     log, digests, known_digests = node.core.log, node.digests, cluster.known_digests
     index = node.last_index
     # Walk backwards, and stop at the first hash that was seen before. Each hash covers the whole log up to its entry,
@@ -161,13 +161,13 @@ def check_durable_snapshot(cluster: ClusterShadow, node: NodeShadow, event: Snap
         node.disk_entries = cluster.entries[1 : index + 1]
     if event.data is not None and node.core.applied == index:
         check_restored_state(cluster, node)
-        # Installing a snapshot raises the node's commit index, because a snapshot holds only committed entries. Record
-        # the new index now, so that the checks for ordinary commits do not run. Those checks are meant for entries that
-        # a node commits from its own log.
+        # Installing a snapshot raises the node's commit index, because a snapshot holds only committed entries. Update
+        # the checker's copy of that index now. Otherwise, the checker would treat the increase as an ordinary commit,
+        # and apply checks that make sense only for entries in the node's own log.
         node.commit = max(node.commit, index)
         if not event.snapshot.configured[0]:
-            # Copy the cluster's initial configuration from the installed snapshot. A node that joined later started
-            # without a configuration, so this is how it learns the initial one.
+            # This snapshot still has the cluster's initial configuration. Record it for this node, because a node that
+            # joined the cluster later started without any configuration.
             node.initial_configuration = event.snapshot.configured
         node.configurations = [node.initial_configuration]
         node.record_configurations(1, cluster.full_log_entries(node))

@@ -45,7 +45,10 @@ UNKNOWN_CAUSE = Cause("", "")
 
 
 class InvariantViolation(Exception):
-    """Reports that `node` has violated an invariant. `rule` and `cause` are stable, and `message` is for people."""
+    """Raised when a node violates an invariant.
+
+    `rule` and `cause` are fixed identifiers that programs can compare. `message` is a human-readable description.
+    """
 
     def __init__(self, rule: str, message: str, node: str, cause: str = "") -> None:
         super().__init__(f"{rule}: {message}")
@@ -56,13 +59,13 @@ class InvariantViolation(Exception):
 
 
 class ObservedHost(Protocol):
-    """Lists the attributes of a host that the invariant checks read."""
+    """The interface through which the invariant checks inspect a simulated node."""
 
     id: str
     core: Core
     up: bool
-    # The sequence number of the latest disk write that the node knows to be durable. No outgoing message is still
-    # waiting for this write or an earlier one.
+    # The sequence number of the latest disk write that the node knows to be durable. All messages that were held back
+    # until this write or an earlier one finished have been sent.
     persisted: int
 
     @property
@@ -86,7 +89,8 @@ class NodeShadow:
     up: bool = True
 
     # The following fields are a copy of the node's Raft state after it handled its previous input.
-    state_summary: tuple[object, ...] = ()  # Holds the term, vote, role and more, to detect any change quickly.
+    # The term, vote, role and more in one tuple, so that a single comparison detects any change.
+    state_summary: tuple[object, ...] = ()
     term: int = 0
     vote: str = ""
     role: str = FOLLOWER
@@ -116,12 +120,14 @@ class NodeShadow:
     durable_persist: int = 0
     # Maps the sequence number of each unfinished disk write to the hashes of the log entries in that write.
     pending_writes: dict[int, Sequence[bytes]] = field(default_factory=dict)
-    # Some unfinished disk writes truncate the log. This maps their sequence numbers to the log index of the cut.
+    # For each unfinished disk write that truncates the log, maps its sequence number to the first log index that it
+    # removes.
     pending_truncations: dict[int, int] = field(default_factory=dict)
     # Maps the number of each unfinished write to the time at which the node requested it.
     persist_issued_ns: dict[int, int] = field(default_factory=dict)
 
-    # The following fields record what the node has told other nodes. None of it may be missing after a restart.
+    # The following fields record the terms, votes and acknowledgements that the node has sent to other nodes. The node
+    # must not forget any of them when it restarts.
     highest_sent_term: int = 0
     sent_vote_term: int = 0
     sent_vote_for: str = ""
@@ -135,7 +141,8 @@ class NodeShadow:
     pre_vote_grants: dict[str, tuple[int, int]] = field(default_factory=dict)
     vote_grants: dict[str, int] = field(default_factory=dict)  # Maps each voter to the term of its vote.
     has_duplicate_grant: bool = False
-    timeout_now_terms: set[int] = field(default_factory=set)  # In these terms, the leader sent this node TimeoutNow.
+    # The terms in which this node received TimeoutNow from the leader.
+    timeout_now_terms: set[int] = field(default_factory=set)
 
     # The following fields track client requests by their ids, which are called tokens.
     parked_tokens: set[int] = field(default_factory=set)  # Ids of requests that wait for a leadership transfer to end.
@@ -150,7 +157,7 @@ class NodeShadow:
         return self.configurations[-1][1]
 
     def record_configurations(self, first_index: int, entries: Sequence[Entry]) -> None:
-        """Updates `configurations` after the log from `first_index` on was replaced with these entries."""
+        """Updates the list of membership configurations in the log, after `entries` were written at `first_index`."""
         while self.configurations[-1][0] >= first_index and len(self.configurations) > 1:
             self.configurations.pop()
         for index, entry in enumerate(entries, first_index):
@@ -159,7 +166,7 @@ class NodeShadow:
 
 
 def fingerprint_state(state: State, entry: Entry) -> StateFingerprint:
-    """Returns a cheap summary of the state machine just after it has applied `entry`."""
+    """Returns a summary of the state machine just after it has applied `entry`, for quick comparisons."""
     key = getattr(entry.command, "key", None)
     value = state.data.get(key) if key is not None else None
     if isinstance(value, list | Grown):
@@ -234,7 +241,7 @@ class ClusterShadow:
             self.reference_fingerprints.append(fingerprint_state(self.reference_state, entry))
 
     def encode_state_at(self, index: int, max_sessions: int) -> bytes:
-        """Returns the encoded state of a correct state machine after the committed entry at `index`."""
+        """Returns the serialized state that a correct state machine has after applying all entries up to `index`."""
         if index not in self.encoded_states:
             self.encoded_states[index] = self.replay_entries(range(1, index + 1), max_sessions)
         return self.encoded_states[index]
@@ -256,7 +263,7 @@ class ClusterShadow:
         )
 
     def find_nodes_storing(self, index: int, digest: bytes) -> list[str]:
-        """Returns the nodes, including crashed ones, whose disks have a log with this digest at `index`."""
+        """Returns the nodes, including crashed ones, whose log on disk hashes to `digest` up to `index`."""
         return [
             node.id
             for node in self.nodes.values()
@@ -312,5 +319,5 @@ def highest_value_reached_by_quorum(groups: VoterGroups, values: Mapping[str, in
 
 
 def is_quorum(groups: VoterGroups, nodes: Iterable[str]) -> bool:
-    """Returns whether the nodes form a majority of the voters. During joint consensus, both groups need one."""
+    """Returns whether the nodes include a majority of the voters (in joint consensus, of both the old and the new)."""
     return highest_value_reached_by_quorum(groups, dict.fromkeys(nodes, 1)) == 1

@@ -59,9 +59,9 @@ def _check_log_matching(nodes: list[NodeShadow], logs: LogsByNode) -> None:
 
     Both the logs in memory and the logs on disk are checked.
     """
-    # For each (index, term), all logs must agree on the entry and on the term of the previous entry. This proves log
-    # matching by induction: logs that agree at one index also share the previous (index, term), and so on back to index
-    # 1.
+    # Log matching requires two logs that share an (index, term) to be equal up to that index. It is sufficient to
+    # compare just the entry at that index and the term of the previous entry. If those agree, the logs also share the
+    # previous (index, term), so by induction they are equal all the way back to index 1.
     entries_by_position: dict[tuple[int, int], tuple[Entry, int]] = {}
     all_logs = [(node, log) for node in nodes for log in (logs.get(node.id, []), node.disk_entries)]
     checked_logs: list[list[Entry]] = []
@@ -103,7 +103,7 @@ def _check_leader_completeness(cluster: ClusterShadow, leaders: list[NodeShadow]
 
 
 def _find_first_mismatch(log: list[Entry], expected: list[Entry]) -> int:
-    """Returns the first log index at which `log` lacks the expected entry, or `len(expected) + 1` if it has all."""
+    """Returns the first log index at which `log` differs from `expected`, or `len(expected) + 1` if there is none."""
     if log[: len(expected)] == expected:
         return len(expected) + 1
     for index, (entry, expected_entry) in enumerate(zip(log, expected, strict=False), 1):
@@ -176,7 +176,7 @@ def find_joint_consensus_error(previous: Configuration, following: Configuration
 
 
 def _check_applied_states(cluster: ClusterShadow, running_nodes: list[NodeShadow]) -> None:
-    """Checks that each node's whole state equals that of a correct state machine after the same entries."""
+    """Checks each node's whole state against a correct state machine that has applied the same entries."""
     reference_state = State()
     reference_index = 0
     for node in sorted(running_nodes, key=lambda node: node.core.applied):
