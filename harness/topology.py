@@ -19,7 +19,10 @@ SYMBOLIC_TARGETS = MULTI_NODE_TARGETS | {"leader", "one", "actor"}
 
 
 class RoleLayout(msgspec.Struct, frozen=True):
-    """The nodes of one role in a run, and what the adapter has declared about them (see `Role` in the adapter API)."""
+    """Holds the nodes that share one role, such as `db` or `cache`, and the adapter's settings for that role.
+
+    `Role` in the adapter API describes the settings.
+    """
 
     name: str
     nodes: tuple[str, ...]
@@ -79,10 +82,10 @@ class Topology(msgspec.Struct, frozen=True):
 
 
 def generate_node_names(count: int) -> tuple[str, ...]:
-    """Returns the names of the nodes of a store without roles."""
+    """Returns the default node names: n1, n2 and so on."""
     return tuple(f"n{number}" for number in range(1, count + 1))
 
 
 def make_uniform_topology(node_ids: Sequence[str], *, has_leader: bool, port: int = NO_PORT) -> Topology:
-    """Returns the topology of a store without roles, whose nodes are all alike."""
+    """Returns the topology of a cluster whose nodes are all alike, with no separate roles such as `db` and `cache`."""
     return Topology((RoleLayout(UNNAMED_ROLE, tuple(node_ids), port, has_leader=has_leader),))

@@ -1,1 +1,1 @@
-"""Implements a Raft key-value node: a pure core, its storage, its server, and a client for its HTTP API."""
+"""Implements a Raft key-value store: the Raft logic (free of I/O), disk storage, a server, and an HTTP client."""

@@ -31,7 +31,9 @@ FORMATS = {
     "storage": storage.FORMAT,
 }
 
-MAX_SESSIONS = (1 << 63) - 1  # The session limit is written to the Raft log, which cannot hold a larger number.
+# The largest allowed limit on client sessions. The limit is stored in the Raft log, which cannot encode a larger
+# number.
+MAX_SESSIONS = (1 << 63) - 1
 
 T = TypeVar("T")
 
@@ -159,7 +161,10 @@ def _make_parser() -> argparse.ArgumentParser:
 
 
 def parse_arguments(arguments: list[str]) -> tuple[Settings, Build]:
-    """Parses the command line into settings and a build. Raises CommandLineError if the options are invalid."""
+    """Returns the node's settings, and the variant of the node to run (correct, or with a planted bug).
+
+    Raises CommandLineError if the options are invalid.
+    """
     options = _make_parser().parse_args(arguments)
     members = tuple(filter(None, options.members.split(",")))
     peers = parse_name_value_pairs(options.peers, parse_address)

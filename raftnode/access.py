@@ -1,7 +1,7 @@
-"""Optional access control: TLS on both ports, mutual TLS between peers, and one bearer token shared by all clients.
+"""Provides optional access control: TLS for clients, mutual TLS between peers, and a bearer token shared by clients.
 
-A peer's certificate must name its node id, such as `n2`. Addresses are not checked, because an address may belong to a
-proxy. The id in the certificate must match the id that was dialled, and the id in the peer's Hello message.
+A peer's certificate must contain its node id, such as `n2`. That id must match the node that was dialled, and the id in
+the peer's Hello message. Addresses are not checked, because an address may belong to a proxy.
 
 A TLS handshake must finish within HANDSHAKE_TIMEOUT_SECONDS. A connection counts towards the connection limit only
 after its handshake.
@@ -22,7 +22,11 @@ HANDSHAKE_TIMEOUT_SECONDS = 5.0
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """Paths of PEM files. The certificate's subject alternative names must be the node id and its client host names."""
+    """The paths of a node's TLS files, in PEM format.
+
+    The certificate must list these subject alternative names: the node's id, and the host names that clients connect
+    to.
+    """
 
     certificate: str
     key: str
@@ -58,9 +62,9 @@ def get_certificate_dns_names(certificate: dict[str, Any] | None) -> frozenset[s
 
 
 def read_token(path: str) -> bytes:
-    """Reads the token from a file, which keeps it out of process listings.
+    """Reads the bearer token from a file. A token on the command line would be visible in `ps`.
 
-    Raises OSError if the file cannot be read, and ValueError if it does not hold one ASCII word.
+    Raises OSError if the file cannot be read, and ValueError unless it contains exactly one ASCII word.
     """
     with open(path, "rb") as file:
         token = file.read().strip()

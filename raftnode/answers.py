@@ -142,7 +142,7 @@ def _standard_error(code: str, *, definite: bool = True, **fields: Any) -> HttpA
 
 
 def build_applied_command_response(request: Asked, answer: Answer) -> HttpAnswer:
-    """Builds the response to a command that the state machine applied, or to a read."""
+    """Converts the state machine's result for a read or a write into an HTTP response."""
     payload = request.ask
     code, value, index = answer.code, answer.value, answer.index
     match code:
@@ -189,7 +189,10 @@ _RESULT_FIELD_BY_OPERATION = {Get: "value", Delete: "existed", Append: "length"}
 def _build_operation_results(
     operations: Sequence[Operation], outcomes: Sequence[tuple[Any, Value]]
 ) -> tuple[bodies.Result, ...]:
-    """Converts the (code, value) pairs of a batch or transaction into one HTTP API result per operation."""
+    """Converts the state machine's results for a batch or transaction into the HTTP API's `Result` objects.
+
+    `outcomes` has one pair per operation: a status such as "ok" or "cas-mismatch", and the value that was returned.
+    """
     results = []
     for operation, (code, value) in zip(operations, outcomes, strict=True):
         fields = {}
@@ -229,9 +232,9 @@ def timeout_response(request: Asked) -> HttpAnswer:
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """Holds the functions that build HTTP responses, so that a deliberately buggy node can swap one of them.
+    """Holds the functions that build HTTP responses, so that a deliberately buggy node can replace one of them.
 
-    `HONEST` is the instance with the correct functions.
+    A correct node uses the default functions, which are available as `HONEST`.
     """
 
     applied: Callable[[Asked, Answer], HttpAnswer] = build_applied_command_response

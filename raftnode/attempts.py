@@ -15,7 +15,9 @@ import msgspec
 # The pause after a failed attempt starts at INITIAL_BACKOFF_NS and doubles up to MAX_BACKOFF_NS.
 INITIAL_BACKOFF_NS = 40_000_000
 MAX_BACKOFF_NS = 200_000_000
-MAX_REDIRECTS = 3  # After this many redirects in a row, the client pauses, because the nodes disagree about the leader.
+# The number of redirects in a row that the client follows before it pauses. More redirects than that suggest that the
+# nodes disagree about who the leader is.
+MAX_REDIRECTS = 3
 
 T = TypeVar("T")
 
@@ -26,7 +28,9 @@ class HttpRequest(msgspec.Struct, frozen=True):
     method: str
     path: str  # The path includes the query string.
     content: bytes | None = None
-    key: str = ""  # the Idempotency-Key; all attempts share it, so that a write happens at most once (thesis 6.3)
+    # The Idempotency-Key header. Every retry sends the same value, so the cluster applies a write at most once (Raft
+    # thesis, 6.3).
+    key: str = ""
 
 
 class Try(msgspec.Struct, frozen=True):
@@ -53,11 +57,12 @@ class Got(msgspec.Struct, frozen=True):
     definite: bool = False  # the node reported that the operation certainly did not happen and never will
     body: Any = None
     location: str = ""  # the Location header of a redirect
-    members: str = ""  # the X-Raft-Members header: the log index of the node's configuration
+    # The X-Raft-Members header, which holds the log index of the latest membership change that the node knows of.
+    members: str = ""
 
     @property
     def harmless(self) -> bool:
-        """Checks whether this attempt certainly had no effect."""
+        """Returns whether this HTTP attempt is known to have had no effect on the store."""
         if self.status:
             return self.definite
         return not self.sent
@@ -107,7 +112,7 @@ def understood(node: str, status: int, content: bytes, location: str = "", membe
 
 
 def carry_out(plan: Plan[T], send: Callable[[Try], Got], sleep: Callable[[float], None]) -> T:
-    """Runs `plan`, a generator that yields HTTP requests to send and pauses to sleep for.
+    """Runs the generator `plan` to its end, sending each HTTP request and sleeping for each pause that it yields.
 
     The result of each request is passed back into the generator. Returns the generator's return value.
     """
@@ -133,7 +138,7 @@ class KnownNodes:
         self.leader = ""  # the node to try first; empty if no leader is known
 
     def after(self, node: str) -> str:
-        """Returns the node to try after `node` has failed without naming a leader."""
+        """Returns the node that follows `node` in round-robin order, for a retry when the leader is unknown."""
         if node not in self.order:
             return self.order[0]
         return self.order[(self.order.index(node) + 1) % len(self.order)]
@@ -148,16 +153,16 @@ class Asker:
         self.clock = clock
 
     def heard(self, request: HttpRequest, got: Got) -> Plan[None]:
-        """Does nothing here. It is called after each HTTP attempt, so that a subclass can react to the result.
+        """A hook that lets a subclass react to the result of each HTTP attempt. By default it does nothing.
 
-        For example, the key-value client fetches the member list if a response shows that it has changed.
+        For example, the key-value client fetches the member list if a response shows that the membership has changed.
         """
         yield from ()
 
     def attempts(self, request: HttpRequest, first_node: str, timeout_ns: int, deadline_ns: int) -> Plan[list[Got]]:
-        """Tries one node after another until a result is final or the deadline passes. Returns all results.
+        """Sends `request` to one node after another, until there is no reason to retry or the deadline passes.
 
-        Each attempt waits for at most `timeout_ns`.
+        Each attempt waits for at most `timeout_ns`. Returns the results of all attempts.
         """
         nodes = self.nodes
         results: list[Got] = []
@@ -171,7 +176,7 @@ class Asker:
             yield from self.heard(request, result)
             if result.is_final(request.method):
                 if result.status == 200 and request.method != "GET":
-                    nodes.leader = node  # only the leader accepts writes
+                    nodes.leader = node  # The write succeeded, so this node is the leader.
                 break
             if result.leader in nodes.order and result.leader != node and redirects < MAX_REDIRECTS:
                 node = nodes.leader = result.leader

@@ -134,9 +134,9 @@ BatchOperation = TxnOperation | CasOp
 
 
 class Condition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A condition on a key.
+    """A comparison of a key's value with a given value, which decides which branch of a transaction runs.
 
-    An absent key has the value null. Ordering is defined between two strings and between two numbers.
+    An absent key has the value null. Less-than and greater-than apply only to two strings or to two numbers.
     """
 
     key: str
@@ -191,7 +191,7 @@ class NodeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ChangeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The nodes to make voters, to make learners, and to remove. All other members are unchanged."""
+    """A membership change: which nodes become voters, become learners, or are removed. Other members are unchanged."""
 
     voters: Annotated[tuple[NodeBody, ...], msgspec.Meta(max_length=64)] = ()
     learners: Annotated[tuple[NodeBody, ...], msgspec.Meta(max_length=64)] = ()
@@ -202,7 +202,7 @@ class ChangeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Found(Traced, frozen=True):
-    """A value, and the node's applied log index at the time of the read."""
+    """The response to a read: the value, and the last log index that the node had applied when it read the value."""
 
     key: str
     value: Value
@@ -251,7 +251,7 @@ class Refusal(Traced, frozen=True):
     actual: Any = msgspec.UNSET  # A "cas-mismatch" error includes the key's current value.
     # If an operation of a batch or transaction fails, this is its position, counted from 0.
     position: int | msgspec.UnsetType = msgspec.UNSET
-    # The log index of the failed write. For a read, the last index that the node had applied.
+    # The log index at which the operation failed: the index of a write's entry, or the last applied index for a read.
     index: int | msgspec.UnsetType = msgspec.UNSET
 
 
@@ -291,7 +291,10 @@ class Item(msgspec.Struct, frozen=True):
 
 
 class Page(Traced, frozen=True):
-    """Items in the code point order of their keys. If there are more, pass `next` as `after` to get the next page."""
+    """One page of key-value pairs, sorted by key in Unicode code point order.
+
+    If there are more pairs, pass the value of `next` as the `after` parameter to get the next page.
+    """
 
     items: tuple[Item, ...]
     next: str | None
@@ -317,7 +320,7 @@ class MemberFound(msgspec.Struct, frozen=True):
 
 
 class Members(msgspec.Struct, frozen=True):
-    """The node's current configuration, which is the last one in its log, whether committed or not."""
+    """The cluster's members according to the latest configuration in this node's log, which may be uncommitted."""
 
     members: tuple[MemberFound, ...]
     joint: bool  # a change is in progress, and decisions need majorities of both the old and the new voters
@@ -326,7 +329,7 @@ class Members(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True):
-    """The state of a node. Durations are in milliseconds, and are null if the node is not the leader."""
+    """The state of a node. Its duration fields are in milliseconds, and are null unless the node is the leader."""
 
     id: str
     role: str  # follower, pre-candidate, candidate or leader
@@ -345,7 +348,7 @@ class Status(msgspec.Struct, frozen=True):
     last_quorum_ms: int | None
     snapshot: int  # the last log index in the node's newest durable snapshot, or 0 without a snapshot
     first: int  # the first index in the node's log; a snapshot covers the earlier entries
-    disk: str  # the state of the disk: ok, slow (an fsync is taking long) or failed (the node is about to stop)
+    disk: str  # "ok", "slow" (an fsync is taking a long time) or "failed" (the node is about to stop)
     disk_error: str  # the error, if the disk has failed
     incarnation: str  # the unique id of the node's data directory
     # Members that restarted with an empty disk under their old id. They have forgotten their votes and log entries, so
@@ -402,11 +405,11 @@ class MembersOp(msgspec.Struct, frozen=True, tag_field="op", tag="members"):
 
 
 class TxnOp(TxnBody, frozen=True, tag_field="op", tag="txn"):
-    """A transaction, in the same form as its request."""
+    """A transaction in the log. It has the same fields as the request that submitted it."""
 
 
 class BatchOp(BatchBody, frozen=True, tag_field="op", tag="batch"):
-    """A batch, in the same form as its request."""
+    """A batch of operations in the log. It has the same fields as the request that submitted it."""
 
 
 BODY_TYPE_BY_COMMAND = {
@@ -435,7 +438,10 @@ class LogEntry(msgspec.Struct, frozen=True):
 
 
 class LogPage(msgspec.Struct, frozen=True):
-    """A part of this node's log, committed or not. Pass `next` as `from` to continue; it is null at the end."""
+    """One page of this node's log, which may include uncommitted entries.
+
+    To get the next page, pass the value of `next` as the `from` parameter. `next` is null on the last page.
+    """
 
     first: int  # the first index of the entire log, not of this page
     last: int

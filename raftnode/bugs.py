@@ -26,8 +26,8 @@ __all__ = ["BUGS", "Bug"]
 # Settings for elections as in the Raft paper (9.3): timeouts of 150-300 ms, no pre-vote, and nodes vote even while they
 # hear from a leader. An isolated node then keeps raising its term, and forces an election when it reconnects.
 PLAIN_ELECTIONS = Limits(pre_vote=False, sticky=False, election_min=SECOND * 3 // 20, election_max=SECOND * 3 // 10)
-# Settings that enable lease reads and allow for 60 % clock drift. So even a leader whose clock runs at half speed ends
-# its lease before the other nodes can elect a new leader.
+# Settings that enable lease reads and tolerate 60 % clock drift. Even if the leader's clock runs at half speed, its
+# lease expires before the other nodes can elect a new leader.
 LEASES_WITH_HIGH_DRIFT = Limits(lease_drift=600_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
 # Settings that enable lease reads and assume that all clocks run at nearly the same speed.
 LEASES_WITH_LOW_DRIFT = Limits(lease_drift=110_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
@@ -106,7 +106,7 @@ def clear_vote_on_same_term_step_down(_vote: str, _local_term: int, _term: int) 
 def grant_pre_vote_despite_live_leader(
     leader_heard_at: int, now: int, min_election_timeout: int, is_pre_vote: bool
 ) -> bool:
-    """Grants pre-votes even while it hears from a leader, when it should deny them like real votes."""
+    """Grants a pre-vote even though this node has recently heard from a leader, and so should refuse."""
     return not is_pre_vote and now - leader_heard_at < min_election_timeout
 
 
@@ -169,7 +169,10 @@ def send_vote_before_fsync(message_kind: str, last_write_number: int, has_unwrit
 @similar_public_bugs("a bug in an early version of the built-in Raft store")
 @planted("term-before-durable", 0, RAFT.disk_write_required_before_send)
 def send_new_term_before_fsync(message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
-    """Sends a rejection with this node's new term before the term is on disk. After a crash, the term can go back."""
+    """Reveals this node's new term in a rejection before the term is on disk.
+
+    If the node then crashes, it restarts with an older term than the one that it has announced.
+    """
     if message_kind == REFUSAL:
         return 0
     return disk_write_required_before_send(message_kind, last_write_number, has_unwritten_changes)
@@ -256,7 +259,7 @@ def ack_unverified_follower_entries(_prev_index: int, _entries: int, last_index:
 @caught_by("append: a follower that missed entries appends later ones, and answers or leads without the missing ones")
 @planted("no-prev-check", 19, RAFT.previous_entry_matches, bare=True)
 def skip_previous_entry_check(_local_prev_term: int | None, _prev_term: int) -> bool:
-    """Appends entries without checking the previous entry."""
+    """Accepts AppendEntries without checking that the follower's log matches prevLogIndex and prevLogTerm."""
     return True
 
 
@@ -343,7 +346,7 @@ def ack_duplicate_append_before_fsync(_message_kind: str, last_write_number: int
 )
 @planted("stale-persist-counts", 0, RAFT.durable_index_after_truncation)
 def keep_durable_index_after_truncation(last_written_index: int, _truncated_from: int) -> int:
-    """Wrongly counts a replaced log entry's disk write as if it had stored the new entry.
+    """Treats a log entry as durable when only the entry that it replaced has been written to disk.
 
     For example, entry 7 is being written to disk when a new leader replaces it. The old write then finishes, and the
     node believes that the new entry 7 is on disk.
@@ -376,7 +379,7 @@ def use_single_majority_in_joint_consensus(configuration: Configuration) -> Vote
 def activate_configuration_only_on_commit(
     configurations: Sequence[IndexedConfiguration], commit: int
 ) -> IndexedConfiguration:
-    """Activates a configuration only when it is committed."""
+    """Waits for a new configuration to commit before using it. Raft requires using it as soon as it is in the log."""
     return next(
         (index, configuration) for index, configuration in reversed(configurations) if not index or index <= commit
     )
@@ -529,7 +532,7 @@ def keep_lease_during_leadership_transfer(now: int, end: int, _is_transferring: 
 @similar_public_bugs("databendlabs/openraft#1749 (similar)")
 @planted("restart-forgets-lease", 0, RAFT.no_vote_period_after_restart, LEASES_WITH_LOW_DRIFT)
 def vote_during_leader_lease_after_restart(_promised: int) -> int:
-    """Votes immediately after a restart, even if the node had just heard from a leader."""
+    """Votes immediately after a restart, although the leader's lease may still depend on this node not voting."""
     return 0
 
 

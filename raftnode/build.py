@@ -1,6 +1,6 @@
-"""Defines `Build`, a variant of the Raft node: a set of protocol and storage functions, with timeouts and sizes.
+"""Defines `Build`, which bundles the protocol functions, storage functions and settings that a Raft node runs with.
 
-`CURRENT` is the correct build. A planted bug is another `Build` in which one function is replaced.
+`CURRENT` is the correct build. Each deliberately buggy build replaces one of the functions with a faulty version.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from .storage import DURABLE, Storage
 
 @dataclass(frozen=True, slots=True)
 class Build:
-    """A variant of the node. `name` is the value that selects it with `--build`."""
+    """A variant of the Raft node, either correct or deliberately buggy. `--build NAME` selects it."""
 
     name: str
     rules: Rules

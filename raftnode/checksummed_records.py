@@ -17,7 +17,8 @@ from dataclasses import dataclass
 
 from crc32c import crc32c
 
-# The harness searches a node's output for the text before the semicolon, so do not change that text.
+# The advice that a node prints when its data is damaged. Do not change the part before the semicolon, because the
+# harness searches the node's output for it.
 DATA_LOSS_ADVICE = (
     "what this node has promised is lost; bring it back under another id, with an empty directory and --join"
 )
@@ -32,7 +33,7 @@ ChecksumTest = Callable[[int, int], bool]
 
 
 def checksums_match(computed: int, stored: int) -> bool:
-    """Accepts a record only if it is exactly as it was written."""
+    """Returns whether a record's stored checksum equals the checksum computed from its contents."""
     return computed == stored
 
 
@@ -49,10 +50,10 @@ class ForeignError(StorageError):
 
 
 def encode_record(previous_checksum: int, payload: bytes, salt: int = 0) -> tuple[bytes, int]:
-    """Returns the encoded record and its checksum, which must be passed in for the next record.
+    """Returns the encoded record and its checksum. The caller needs that checksum to encode the next record.
 
-    `salt` is a secret start value for the checksum, or 0 for none. It keeps clients from crafting a payload that
-    recovery could mistake for a valid record.
+    `salt` is a secret initial value for the checksum, or 0 for none. Without it, a client could write a value whose
+    bytes look like a valid record, and mislead crash recovery.
     """
     link = _PREVIOUS_CHECKSUM.pack(previous_checksum)
     checksum = crc32c(payload, crc32c(link, salt))
@@ -89,7 +90,10 @@ def read_record(is_intact: ChecksumTest, data: memoryview, offset: int, salt: in
 def iterate_records(
     is_intact: ChecksumTest, data: memoryview, offset: int, previous_checksum: int, salt: int = 0
 ) -> Iterator[Record]:
-    """Yields the records from `offset` on, for as long as each is valid and chains to the previous one."""
+    """Yields consecutive records, starting at `offset`.
+
+    Stops at the first record that is invalid, or that does not contain the checksum of the record before it.
+    """
     while (
         record := read_record(is_intact, data, offset, salt)
     ) is not None and record.previous_checksum == previous_checksum:

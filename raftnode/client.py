@@ -153,7 +153,10 @@ class Client:
     log = _make_blocking_method(Operations.log)
 
     def items(self, prefix: str = "") -> Iterator[Item]:
-        """Yields all items whose key has this prefix. The store may change between the pages that are fetched."""
+        """Yields all items whose key has this prefix.
+
+        The items are fetched one page at a time, so they are not a consistent snapshot of the store.
+        """
         page = self.scan(prefix, limit=MAX_PAGE_ITEMS)
         yield from page.items
         while page.next is not None:
@@ -240,7 +243,8 @@ class AsyncClient:
             result: T = stop.value
             return result
         finally:
-            # Closing the generator runs its cleanup. If a write was cancelled, that frees its session for later writes.
+            # Run the generator's cleanup code. If a write was cancelled, this makes its client session available to
+            # later writes.
             plan.close()
 
     async def _send(self, instruction: Try) -> Got:

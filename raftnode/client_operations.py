@@ -43,10 +43,12 @@ from .bodies import (
 )
 from .client_addresses import ClientAddresses
 
-ATTEMPT_TIMEOUT_NS = 2_500_000_000  # The timeout of one attempt is slightly longer than a node's own request timeout.
+# The timeout of one HTTP attempt. It is slightly longer than the node's own request timeout.
+ATTEMPT_TIMEOUT_NS = 2_500_000_000
 MIN_DEADLINE_NS = 50_000_000
-# After one of these errors, a write has certainly changed nothing, even if the client sent it several times. No earlier
-# attempt can have succeeded: the cluster executes a write only once, so the retry would have returned that success.
+# The error codes that prove that a write changed nothing, even if the client sent it several times. Had an earlier
+# attempt succeeded, the cluster would have responded to the retry with that cached success, not with one of these
+# errors.
 _STATE_MACHINE_ERRORS = frozenset({"cas-mismatch", "wrong-type", "key-not-found", "answer-too-large"})
 _encode = msgspec.json.Encoder().encode
 
@@ -78,7 +80,7 @@ class CasMismatchError(KvError):
 
 
 class _SessionLostError(Exception):
-    """The cluster does not know the session, and no earlier attempt of the operation can have taken effect."""
+    """The cluster does not recognize the client's session. The write was not applied, so it is safe to retry."""
 
 
 class Attempt(msgspec.Struct, frozen=True):
@@ -121,7 +123,8 @@ class Operations(Asker):
         super().__init__(self.addresses, clock)
         self._deadline_ns = max(round(deadline_seconds * 1e9), MIN_DEADLINE_NS)
         self._on_attempt = on_attempt
-        self._idle_sessions: list[_ClientSession] = []  # Sessions without an open request, most recently used last.
+        # The sessions that are free for a new request. The most recently used one is at the end.
+        self._idle_sessions: list[_ClientSession] = []
 
     def get(self, key: str, *, stale: bool = False) -> Plan[Found | None]:
         """Reads a key, and returns None if it does not exist. The read is linearizable unless `stale` is set."""
@@ -175,7 +178,7 @@ class Operations(Asker):
         return self._request(Page, "GET", "/kv", query=query, is_harmless=True)
 
     def transfer(self, target: str = "") -> Plan[str]:
-        """Transfers leadership to `target`, or to the most up-to-date follower, and returns the new leader."""
+        """Transfers leadership to `target` (by default, the most up-to-date follower), and returns the new leader."""
         return (yield from self._request(Leads, "POST", "/leader/transfer", TransferBody(target))).leader
 
     def change(
@@ -198,7 +201,7 @@ class Operations(Asker):
                 raise
 
     def members(self, node: str) -> Plan[Members]:
-        """Returns the configuration that is active on one node."""
+        """Returns the cluster's members as one node currently sees them."""
         return self._request_node(Members, node, "/members")
 
     def snapshot(self, node: str) -> Plan[int]:
@@ -214,7 +217,10 @@ class Operations(Asker):
         return self._request_node(Readiness, node, "/ready")
 
     def log(self, node: str, *, first: int = 0, limit: int = 100) -> Plan[LogPage]:
-        """Returns up to `limit` entries of a node's log from index `first` on. If `first` is 0, returns the newest."""
+        """Returns up to `limit` entries of a node's log, starting at index `first`.
+
+        If `first` is 0, returns the most recent entries.
+        """
         query = {"limit": limit}
         if first:
             query = {"from": first, **query}
@@ -307,7 +313,7 @@ class Operations(Asker):
         deadline = self.clock() + self._deadline_ns
         *earlier, last = yield from self.attempts(request, first_node, ATTEMPT_TIMEOUT_NS, deadline)
 
-        # The next operation starts at the same node, unless that node did not respond.
+        # Send the next operation to the same node first, unless that node did not respond.
         if last.status:
             self.nodes.leader = last.node
         else:
@@ -329,7 +335,7 @@ class Operations(Asker):
         raise KvError(code, message, definite=definite)
 
     def _has_change_applied(self, body: ChangeBody) -> Plan[bool]:
-        """Checks whether a node's member list reflects the requested change. Returns False if it does not reply."""
+        """Returns whether a node's member list shows the requested change, or False if the node does not respond."""
         try:
             current = yield from self.members(self.nodes.leader)
         except KvError:

@@ -39,9 +39,10 @@ def all_voters(configuration: Configuration) -> tuple[str, ...]:
 
 
 def get_directory_ids_and_settings(configuration: Configuration) -> dict[str, int]:
-    """Returns a map from member names to the ids of their data directories. Unknown ids are left out.
+    """Returns a map from each member's name to the id of its data directory, omitting members whose id is unknown.
 
-    The map also has the cluster id and the session limit, because these two settings are stored as fake members.
+    The map has up to two extra items: the cluster id and the maximum number of client sessions. A configuration stores
+    these settings as fake entries in its member list.
     """
     return {member.id: member.incarnation for member in configuration.members if member.incarnation}
 
@@ -110,7 +111,7 @@ def _merge_member(existing: Member | None, update: Member) -> Member:
 
 
 def add_learners(configuration: Configuration, target: Configuration) -> Configuration:
-    """Returns the configuration with the joining nodes as learners, which catch up before voting (thesis 4.2.1)."""
+    """Returns a configuration that adds the new nodes as learners, so they can catch up first (thesis 4.2.1)."""
     new_ids = [node_id for node_id in target.voters if node_id not in everyone(configuration)]
     members = _collect_members((target, configuration), (*everyone(configuration), *new_ids))
     return Configuration(configuration.voters, (), (*configuration.learners, *new_ids), members)
@@ -123,7 +124,7 @@ def build_joint_configuration(configuration: Configuration, target: Configuratio
 
 
 def build_final_configuration(configuration: Configuration) -> Configuration:
-    """Returns C_new, which replaces the joint configuration once that is committed (thesis 4.3)."""
+    """Returns the final configuration (C_new), which follows the committed joint configuration (thesis 4.3)."""
     remaining_ids = {*configuration.voters, *configuration.learners, *SETTINGS}
     members = tuple(member for member in configuration.members if member.id in remaining_ids)
     return Configuration(configuration.voters, (), configuration.learners, members)
@@ -135,9 +136,8 @@ def add_data_directory_ids(configuration: Configuration, reported: dict[str, int
     `reported` maps member names to ids. An id that the configuration already has is never replaced.
     """
     members = {member.id: member for member in configuration.members}
-    # This loop also copies two cluster settings, if `reported` has them: the cluster id and the maximum number of
-    # client sessions. They need no special code, because a configuration stores each setting as a fake member (see
-    # `SETTINGS`).
+    # Besides directory ids, `reported` may contain the cluster id and the maximum number of client sessions. This loop
+    # copies those too, because a configuration stores them as fake entries in its member list (see `SETTINGS`).
     for node_id, incarnation in reported.items():
         member = members.get(node_id, Member(node_id))
         if not member.incarnation:

@@ -137,7 +137,7 @@ def _restore_snapshot(core: Core, loaded: Loaded) -> None:
     core.newest_snapshot_index = last.index
     if not core.rules.should_keep_log_after_snapshot(core.log.term_at(last.index), last.term):
         # The log does not contain the snapshot's last entry, so discard the log. This happens if the node stored a
-        # snapshot from the leader, and then crashed before it discarded its old log (figure 13).
+        # snapshot from the leader, and then crashed before it discarded its old log (Raft paper, figure 13).
         replace_log_with_snapshot(core, last)
         core.configurations = [loaded.snapshot.configured]
     core.state = core.machine.restore_state(State(), loaded.data, loaded.sessions)
@@ -282,10 +282,11 @@ def _dispatch_requests(core: Core, requests: tuple[Request, ...], now: int) -> N
 
 
 def _accept_peer(core: Core, peer: str, incarnation: int) -> bool:
-    """Checks whether to handle a peer's message or to ignore it.
+    """Returns whether to handle a message from `peer`.
 
-    A peer is ignored if it has lost its disk and restarted under its old id. Its data directory id then differs from
-    the one in the cluster configuration. A message that names this node as its sender is ignored too.
+    The message is ignored if the peer has lost its disk and restarted under its old name. This shows as a mismatch
+    between `incarnation` (the id of the peer's data directory) and the id recorded in the cluster configuration. A
+    message that claims to come from this node itself is ignored too.
     """
     if peer == core.id:
         return False
@@ -307,8 +308,8 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
         settings = core.known
         reason = _LOST_DISK
     else:
-        # The sender is unknown, so it may belong to another cluster. To check that, use the cluster id in this node's
-        # committed configuration. An id that is not committed yet could still be overwritten.
+        # The sender is unknown, so it may belong to another cluster. Compare its cluster id with this node's. Take this
+        # node's id from the committed configuration, because an uncommitted one could still be overwritten.
         settings = get_directory_ids_and_settings(core.configurations[0][1])
         reason = _FOREIGN_CLUSTER
     if core.rules.may_follow_leader(known_incarnation, message.incarnation, settings.get(ORIGIN, 0), message.origin):
@@ -318,9 +319,9 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
 
 
 def _report_ignored_peer(core: Core, peer: str, incarnation: int, reason: str) -> None:
-    """Warns that this node ignores a peer's messages.
+    """Logs a warning that this node is ignoring a peer's messages.
 
-    The warning is not repeated for each message. It is repeated only if the peer's disk has been replaced since.
+    The warning is logged once per peer, and again only if the peer comes back with yet another data directory.
     """
     if core.ignored_peers.get(peer) != incarnation:
         core.ignored_peers[peer] = incarnation
@@ -361,7 +362,7 @@ def _check_committed_entries(core: Core, message: AppendEntries) -> None:
 
 
 def _on_leader_contact(core: Core, term: int, leader: str, now: int) -> None:
-    """Follows a leader whose term is not stale, and restarts the election timer."""
+    """Accepts `leader` as the leader and restarts the election timer. The caller must have rejected stale terms."""
     if core.leader != leader or core.term != term or core.role != FOLLOWER:
         elections.become_follower(core, now, term, leader, "another leader was heard")
     core.heard_at = now
@@ -384,7 +385,10 @@ def _on_install_snapshot(core: Core, message: InstallSnapshot, now: int) -> None
 
 
 def _accept_follower_reply(core: Core, message: AppendReply | InstallReply, now: int) -> bool:
-    """Checks that this node is the leader and that the reply belongs to its term. Steps down on a higher term."""
+    """Returns True if this node is the leader and a follower's reply is from the current term.
+
+    If the reply has a higher term, this node steps down. Replies from a follower that has lost its disk are ignored.
+    """
     if not _accept_peer(core, message.follower, message.incarnation):
         return False
     if core.rules.reply_forces_step_down(message.term, core.term):

@@ -59,7 +59,7 @@ def become_follower(core: Core, now: int, term: int, leader: str, reason: str) -
 
 
 def _set_leader(core: Core, leader: str) -> None:
-    """Records the current leader ("" for none). If the leader changed, fails the reads forwarded to the old one."""
+    """Records the current leader ("" for none). If it changed, reads that were waiting for the old leader fail."""
     if core.leader != leader:
         core.leader = leader
         reads.on_leader_lost(core)
@@ -76,8 +76,8 @@ def on_leader_disconnected(core: Core, now: int) -> None:
     limits = core.limits
     if limits.hint and limits.pre_vote and not limits.lease_drift and core.role == FOLLOWER:
         _set_leader(core, "")
-        # Start the pre-vote after a random delay, so that the followers do not all become candidates at once. The
-        # configured minimum delay is `limits.hint`, and the maximum is three times as long.
+        # Start the pre-vote after a random delay of one to three times `limits.hint`, so that the followers do not all
+        # become candidates at once.
         span_ns = limits.election_max - limits.election_min + 1
         early_at = now + limits.hint + 2 * limits.hint * (core.election_timeout_ns - limits.election_min) // span_ns
         core.election_at = max(min(core.election_at, early_at), core.bound_until)
@@ -157,7 +157,7 @@ def on_request_vote(core: Core, now: int, message: RequestVote) -> None:
         _send_vote_reply(core, message, granted=False)
         return
     if not message.transfer and _must_withhold_vote(core, now, pre=message.pre):
-        # While this node hears from a leader, it denies the vote and ignores the candidate's term (thesis 4.2.3).
+        # The current leader may still be alive, so deny the vote and do not adopt the candidate's term (thesis 4.2.3).
         _send_vote_reply(core, message, granted=False)
         return
     if message.term > core.term and not message.pre:
@@ -172,7 +172,7 @@ def on_request_vote(core: Core, now: int, message: RequestVote) -> None:
         if core.vote != message.candidate:
             set_hard_state(core, core.term, message.candidate)
             _emit_vote_granted_event(core, message)
-        # If this node is a pre-candidate, voting for another node ends its own attempt.
+        # If this node was collecting pre-votes for itself, it gives up now that it has voted for another node.
         become_follower(core, now, core.term, core.leader, "voted for another")
         reset_election_timer(core, now)
     _send_vote_reply(core, message, granted=granted)
@@ -298,9 +298,10 @@ def check_quorum(core: Core, now: int) -> None:
 
 
 def get_last_quorum_and_disk_contact(core: Core, now: int) -> tuple[int, str]:
-    """Returns (time, reason), which the leader uses to decide whether to step down.
+    """Returns the last time at which the leader knew that both its quorum and its disk were responsive.
 
-    The time is in nanoseconds and never decreases. It is the earlier of these two:
+    The leader steps down if this time is too far in the past. The result is a pair (time, reason). The time is in
+    nanoseconds and never decreases. It is the earlier of these two:
 
     - the leader's last contact with a quorum;
     - the start of the leader's oldest unfinished disk write, if there is one.

@@ -68,12 +68,13 @@ class EventFile:
         self._pipe: int | None = None  # the output's file descriptor if it is a pipe, otherwise None
         self._max_unread_bytes = sys.maxsize
         self._first_event_ns = 0  # the time of the oldest buffered event, or 0 if none is buffered
-        self._pending = bytearray()  # bytes that the file has not accepted yet
+        self._pending = bytearray()  # encoded lines that could not be written yet
         # True after the node has warned, in the event log itself, that later lines may be dropped.
         self._is_late = False
         if not path:
             return
-        # Reopen even /dev/stdout. Setting O_NONBLOCK on the inherited descriptor would affect other processes.
+        # Open the path afresh, even if it is /dev/stdout. The inherited stdout is shared with other processes, so
+        # setting O_NONBLOCK on it would affect them too.
         self._file = os.open(path, _OPEN_FLAGS, 0o644)
         if stat.S_ISFIFO(os.fstat(self._file).st_mode):
             self._pipe = self._file
@@ -106,10 +107,10 @@ class EventFile:
             self._is_late = self._is_late or bool(self._pending)
 
     def _update_late_state(self, new_bytes: int, now_ns: int) -> bytes:
-        """Returns a line that warns the event log's reader about missing events, or that cancels the warning.
+        """Returns a marker line for the event log if its reader has just fallen behind or caught up, or else b"".
 
-        The line is `events-late` if the pipe has just become so full that events may be dropped. It is `events-whole`
-        if the reader has emptied the pipe since that warning. Otherwise the result is b"".
+        `events-late` warns that the pipe is filling up, so later events may be dropped. `events-whole` withdraws that
+        warning once the reader has emptied the pipe.
         """
         unread_bytes = 0
         if self._pipe is not None:

@@ -19,8 +19,8 @@ from .answers import HttpAnswer, error_response, success_response
 from .bodies import PointBody, Points
 
 ENVIRONMENT_VARIABLE = "RAFTNODE_POINTS"
-# A failpoint waits this long before it kills the process. The other threads keep running meanwhile, so a message that a
-# buggy node sends too early has time to leave.
+# The delay before a crash failpoint kills the process. Other threads keep running during the delay. So if a buggy node
+# sends a message before its data is on disk, the message still gets out, and the test can catch the bug.
 CRASH_DELAY_SECONDS = 0.01
 STALL_SECONDS = 0.5
 
@@ -40,7 +40,10 @@ class Failpoints:
         self._lock = threading.Lock()
 
     def handle_request(self, failpoint: PointBody | None) -> HttpAnswer:
-        """Arms `failpoint`, if given, replacing any earlier setting for that point. Lists armed and fired points."""
+        """Handles a request to /points, and responds with the failpoints that are armed or have fired.
+
+        If `failpoint` is given, it is armed first, replacing any earlier failpoint of the same name.
+        """
         if not self._enabled:
             message = "only nodes started with RAFTNODE_POINTS=1 have failpoints"
             return error_response(403, "no-points", message, definite=True)
@@ -50,7 +53,7 @@ class Failpoints:
             return success_response(Points(tuple(self._armed), tuple(self._fired)))
 
     def hit(self, point: str) -> None:
-        """Injects a fault if a test has requested one for this visit to the place in the code named `point`.
+        """Signals that the code has reached the failpoint named `point`, and injects its fault if one is due.
 
         The fault is a pause, an OSError, or a crash of the node.
         """
@@ -68,9 +71,9 @@ class Failpoints:
             os.kill(os.getpid(), signal.SIGKILL)
 
     def _count_failpoint_hit(self, point: str) -> PointBody | None:
-        """Counts one visit to the place in the code named `point`, and returns the fault to inject now, or None.
+        """Counts one hit of the failpoint named `point`. Returns the failpoint if it should fire now, or else None.
 
-        For example, a failpoint that was set with `nth=3` is returned on the third visit, and is then removed.
+        For example, a failpoint that was armed with `nth=3` fires on the third hit, and is then disarmed.
         """
         with self._lock:
             failpoint = self._armed.pop(point, None)

@@ -17,7 +17,7 @@ class Files(Protocol):
     """File operations on paths and handles. An operation that fails raises OSError and is never retried."""
 
     def make_directory(self, path: str) -> None:
-        """Durably creates a directory and its parents, unless they exist."""
+        """Creates a directory and any missing parents, and syncs them so that they survive a power failure."""
 
     def lock(self, path: str) -> None:
         """Takes an exclusive lock until this process exits. Raises BlockingIOError if another process holds it."""

@@ -67,7 +67,7 @@ _BAD_PERCENT_ESCAPE = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 
 
 class Call(msgspec.Struct, frozen=True):
-    """An HTTP request, with the only two headers that affect its meaning."""
+    """A parsed HTTP request. Of its headers, only Idempotency-Key and Authorization are kept."""
 
     method: str
     target: bytes  # path and query, percent-encoded
@@ -114,9 +114,9 @@ def read_call(call: Call) -> Asked | LocalRequest | HttpAnswer:
         if route.is_local:
             return _parse_local_request(call, route, parameters)
         payload = _parse_payload(call, route, key, parameters)
-        # The Idempotency-Key header holds a session id and a sequence number, which let the cluster detect a retried
-        # write. Reads are safe to repeat without it. POST /sessions cannot use it, because the client has no session id
-        # yet.
+        # Only writes use the Idempotency-Key header. It holds a session id and a sequence number, which let the cluster
+        # detect a retry. Reads do not need it, because they are safe to repeat. POST /sessions cannot use it, because
+        # the client has no session id yet.
         identity = None
         if route.accepts_idempotency_key:
             identity = _parse_idempotency_key(call.idempotency_key)
@@ -237,7 +237,11 @@ def _parse_operation(body: BatchOperation) -> Operation:
 
 
 def _validate_body_key(key: str) -> str:
-    """Checks a key from a JSON body and returns it. JSON escapes can produce lone surrogates, which are not Unicode."""
+    r"""Validates a key from a JSON request body, and returns it.
+
+    The key must have an allowed length and be encodable as UTF-8. A JSON escape such as `\ud800` (a lone surrogate) is
+    not.
+    """
     try:
         size = len(key.encode())
     except UnicodeEncodeError:
@@ -313,7 +317,10 @@ def _decode_body(call: Call, route: Route) -> Any:
 
 
 def _validate_value(value: Any) -> Any:
-    """Checks that every node can encode and decode the value, and returns it."""
+    """Returns `value` after checking that it can be replicated: it has no deep nesting and no huge integers.
+
+    Nodes exchange values as MessagePack, which limits integers to 64 bits.
+    """
     if type(value) is str or value is None or (type(value) is int and -(1 << 63) <= value < 1 << 64):
         return value
     nested = [value]  # the JSON values at the nesting depth that is being checked

@@ -24,18 +24,20 @@ from .answers import Asked, HttpAnswer, error_response
 from .bodies import BODY_LIMIT
 from .http_api import HEADER_LIMIT, Call, LocalRequest, read_call
 
-# The time limit for a client to finish sending a request. The same limit applies to reading a response.
+# The time that a client has to finish sending a request, or to finish reading a response.
 SLOW_CLIENT_TIMEOUT_SECONDS = 10.0
 IDLE_TIMEOUT_SECONDS = 75.0
-LINGER_SECONDS = 2.0  # after the last response on a connection, further input is read and discarded for this long
-MAX_PIPELINED_REQUESTS = 32  # reading pauses while a connection has more requests than this queued
+# How long a closing connection keeps reading and discarding input after it has sent its last response.
+LINGER_SECONDS = 2.0
+# The maximum number of queued requests per connection. Above this, the server stops reading from the connection.
+MAX_PIPELINED_REQUESTS = 32
 # This limits the total size of the complete and partial request bodies on all connections.
 MAX_BUFFERED_BYTES = 256 * 1024 * 1024
 MAX_CONTENT_LENGTH_DIGITS = 18
 BACKLOG = 1024
-# The event loop accepts only one connection per listening socket in each iteration. To accept clients faster, the node
-# listens on this many copies of its socket. Keep the number low, because a single new client makes the loop call
-# `accept` on every copy, and only one call succeeds.
+# The number of duplicates of the listening socket. The event loop accepts only one connection per socket in each
+# iteration, so duplicates let the node accept clients faster. Keep the number low: a single new client makes the loop
+# call `accept` on every duplicate, and only one call succeeds.
 ACCEPTS_PER_ITERATION = 4
 
 _STATUS_LINES = {
@@ -65,7 +67,10 @@ def select_supported_request_headers(fields: Iterable[tuple[bytes, bytes]]) -> d
 
 
 def encode_common_headers(configuration_index: int) -> bytes:
-    """Encodes the headers that every response has: the date, and the log index of the current configuration."""
+    """Encodes the headers that every response includes: Date, Cache-Control and X-Raft-Members.
+
+    X-Raft-Members is the log index of the current cluster configuration. It lets clients notice membership changes.
+    """
     date = formatdate(usegmt=True).encode()
     return b"date: %b\r\ncache-control: no-store\r\nx-raft-members: %d\r\n" % (date, configuration_index)
 
@@ -113,8 +118,8 @@ class RequestReader:
         self._fields_span_feed = self._in_fields
         self._parse(data)
         if self._in_fields and self._fields_span_feed:
-            # These bytes continue headers that are still incomplete. The parser reports a header only once it ends, so
-            # count the bytes here. Otherwise an endless header would never hit the size limit.
+            # All of `data` belongs to a header section that is still incomplete. Count it here, because the parser
+            # reports a header only once it ends. Otherwise an endless header would never hit the size limit.
             self._fed_header_bytes += len(data)
             self._check_header_size()
 
@@ -191,9 +196,8 @@ class RequestReader:
         self._body_parts: list[bytes] = []
         self._body_bytes = 0
         self._parsed_header_bytes = 0  # the total size of the URL and the headers parsed so far
-        # Roughly how many bytes of unfinished HTTP headers or trailers have arrived. Used to enforce the size limit. A
-        # chunk from the socket is not counted if the headers start or end inside it, because it may also hold other
-        # data.
+        # A lower bound on the size of the unfinished HTTP headers or trailers, used to enforce their size limit. It
+        # counts only the socket reads that lie entirely within the headers, because other reads may include body data.
         self._fed_header_bytes = 0
 
     def on_url(self, part: bytes) -> None:
@@ -213,8 +217,8 @@ class RequestReader:
         self._in_headers = self._in_fields = False
         self._headers = headers = select_supported_request_headers(self._fields)
         version = self._parser.get_http_version()
-        # Connections of HTTP/1.0 clients are closed after one response. Keeping them open would require the response
-        # header "Connection: keep-alive", which this server does not send.
+        # Only HTTP/1.1 connections are kept open after a response. An HTTP/1.0 client would need the response header
+        # "Connection: keep-alive", which this server does not send.
         self._is_http_1_1 = version == "1.1"
         content_length = headers.get(b"content-length", b"0")
         if version == "2.0":
@@ -264,12 +268,12 @@ class RequestReader:
 
 @dataclass(frozen=True, slots=True)
 class NodeHandlers:
-    """The interface through which client connections reach their node."""
+    """The callbacks and settings that the node gives to its HTTP connections, for example to submit a request."""
 
-    submit_request: Callable[[Asked, ClientConnection], int]  # returns a nonzero token that identifies the request
+    submit_request: Callable[[Asked, ClientConnection], int]  # Submits a request, and returns its nonzero id.
     cancel_request: Callable[[int], None]  # takes the id of a request whose client has disconnected
     serve_request_without_consensus: Callable[[LocalRequest], HttpAnswer]
-    auth_token: bytes  # the token that clients must send; empty if there is none
+    auth_token: bytes  # The bearer token that clients must send, or b"" if authentication is off.
     # Called after each response with the name of the route, the HTTP status, and the latency in seconds.
     record_response_metrics: Callable[[str, int, float], None]
 
@@ -279,7 +283,8 @@ class ConnectionTable:
 
     def __init__(self, max_connections: int) -> None:
         self.max_connections = max_connections
-        self.evicted = 0  # the number of connections that were closed to make room
+        # The number of connections that were closed to stay within the connection limit or the memory limit.
+        self.evicted = 0
         self.buffered_bytes = 0  # the size of the request bodies on all open connections
         self.common_headers = b""  # the encoded headers that every response includes
         self._open: dict[ClientConnection, None] = {}
@@ -302,7 +307,10 @@ class ConnectionTable:
             self.buffered_bytes -= connection.buffered_bytes
 
     def add_buffered_bytes(self, connection: ClientConnection, delta: int) -> None:
-        """Updates the total of buffered bytes. If it is too high, closes the connection that buffers the most."""
+        """Adds `delta` to the total size of the buffered request bodies.
+
+        If the total grows beyond `MAX_BUFFERED_BYTES`, closes the connection with the largest buffer.
+        """
         if connection not in self._open:
             return
         self.buffered_bytes += delta
@@ -343,7 +351,8 @@ class ClientConnection(asyncio.Protocol):
         self._is_draining = False  # the write side is closed, and further input is discarded
         self._is_write_blocked = False
         self._is_read_paused = False  # True while the socket is not read, because too much input is queued
-        # The start of the current wait for the client. The idle and slow-client timeouts count from this time.
+        # The time at which the server began to wait for the client to send or read data. The idle and slow-client
+        # timeouts are measured from this time.
         self._waiting_since = loop.time()
 
     # --- Called by the event loop -------------------------------------------------------------------------------------
@@ -435,7 +444,7 @@ class ClientConnection(asyncio.Protocol):
         return len(self._reader.queue) > MAX_PIPELINED_REQUESTS or self._reader.buffered_bytes > BODY_LIMIT
 
     def _handle_http_request(self, call: Call) -> None:
-        """Submits a request to the core, or responds at once if the core is not needed."""
+        """Submits a request to the Raft logic, or responds at once if it is invalid or needs no consensus."""
         self._with_body = call.method != "HEAD"
         result = check_authorization(call.target, call.authorization, self._handlers.auth_token) or read_call(call)
         if isinstance(result, Asked):
@@ -447,7 +456,7 @@ class ClientConnection(asyncio.Protocol):
             self._write_response("refused", result)
 
     def _process_requests(self) -> None:
-        """Handles the queued requests in order, until one must wait for the Raft core or the socket is full.
+        """Handles queued requests in order, until one has to wait for Raft or the socket's send buffer is full.
 
         Afterwards, sends "100 Continue", closes the connection or resumes reading, as needed.
         """
@@ -487,7 +496,8 @@ class ClientConnection(asyncio.Protocol):
             encode_response(response, headers, keep_alive=self._keep_alive, with_body=self._with_body)
         )
         if not self._keep_alive:
-            # Close only the write side. Closing with unread input sends a TCP reset, which can discard the response.
+            # Close only the write side. Fully closing a socket that has unread input sends a TCP reset, and the client
+            # might then lose the response.
             self._is_draining = True
             self._reader.queue.clear()
             if not self._transport.can_write_eof():  # TLS does not support half-closed connections

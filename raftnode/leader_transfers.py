@@ -27,7 +27,10 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def request_transfer(core: Core, token: int, request: Transfer, now: int) -> None:
-    """Starts a leadership transfer, or lets the client wait for the transfer that is already in progress."""
+    """Handles a client's request to transfer the leadership.
+
+    If a transfer to the same node is already in progress, the client gets the result of that transfer.
+    """
     transfer = core.handover
     if core.role != LEADER:
         reply_to_request(core, token, NotLeader(core.leader))
@@ -64,7 +67,7 @@ def _choose_transfer_target(core: Core) -> str:
 
 
 def _maybe_send_timeout_now(core: Core, transfer: LeadershipTransfer) -> None:
-    """Sends TimeoutNow if the target has the whole log."""
+    """Sends TimeoutNow to the intended new leader if its log has caught up with this node's log."""
     if core.rules.may_send_timeout_now(core.progress[transfer.target].match, core.log.last_index):
         core.told_to_stand = True
         send_to_peer(
@@ -76,7 +79,7 @@ def _maybe_send_timeout_now(core: Core, transfer: LeadershipTransfer) -> None:
 
 
 def on_append_reply(core: Core, transfer: LeadershipTransfer, follower: str) -> None:
-    """Retries TimeoutNow after every reply from the target, because the previous TimeoutNow may have been lost."""
+    """Resends TimeoutNow whenever the intended new leader replies, because the previous one may have been lost."""
     if follower == transfer.target and transfer.term == core.term:
         _maybe_send_timeout_now(core, transfer)
 
@@ -92,7 +95,7 @@ def defer_command_during_transfer(core: Core, transfer: LeadershipTransfer, requ
 
 
 def drop_cancelled_requests(core: Core, tokens: tuple[int, ...]) -> None:
-    """Drops the requests of clients that no longer wait. The leadership transfer itself continues."""
+    """Drops the waiting requests that were cancelled. The leadership transfer itself continues."""
     transfer = core.handover
     if transfer is None:
         return

@@ -30,8 +30,8 @@ class Grown:
     def __init__(
         self, head: list[Any], full_chunks: tuple[list[Any], ...] = (), tail: list[Any] | None = None, size: int = 0
     ) -> None:
-        # `head` holds the initial elements, from before the first append. It is never huge, so it need not be split up:
-        # it came from a single request or a single piece of a snapshot, and both have a size limit.
+        # `head` holds the elements that the list was created with. It is small enough to be one chunk, because it came
+        # from a single request or a single piece of a snapshot, and both have a size limit.
         self._head = head
         self._full_chunks = full_chunks
         self._tail = tail or []

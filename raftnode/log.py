@@ -28,8 +28,8 @@ class Log:
 
     def __init__(self, entries: Sequence[Entry] = (), base: Base = NO_LOG) -> None:
         self._entries: list[Entry] = []
-        # These two lists have one item per log index, starting at `base`: the hash of all entries up to that index, and
-        # the running total of their sizes in bytes.
+        # For each log index from `base` on, `_digests` holds the hash of all entries up to that index, and `_sizes`
+        # holds the running total of the entries' sizes in bytes.
         self._digests: list[bytes] = []
         self._sizes = array("Q", (0,))
         # These two lists record where each term starts in the log. After a rejected AppendEntries, they let the leader
@@ -57,7 +57,7 @@ class Log:
         self.last_term = base.term
 
     def compact(self, index: int) -> None:
-        """Discards the entries up to `index`, which a snapshot includes."""
+        """Discards the entries up to and including `index`. A snapshot must already cover them."""
         count = index - self.base
         if count <= 0:
             return
@@ -88,7 +88,10 @@ class Log:
     def entries_from(
         self, first: int, max_entries: int | None = None, max_bytes: int | None = None
     ) -> tuple[Entry, ...]:
-        """Returns entries from index `first` on, up to `max_entries` and `max_bytes`, but always at least one."""
+        """Returns the entries starting at index `first`, limited by `max_entries` and `max_bytes`.
+
+        The first entry is included even if it alone exceeds `max_bytes`.
+        """
         start = first - self.base - 1
         if max_entries is None and max_bytes is None:
             return tuple(self._entries[start:])
@@ -101,9 +104,10 @@ class Log:
         return tuple(self._entries[start:end])
 
     def last_within(self, index: int, last: int, max_bytes: int) -> int:
-        """Returns the last index of the longest batch of entries after `index` that fits into `max_bytes`.
+        """Returns the index at which to end a batch of entries so that the batch fits into `max_bytes`.
 
-        The result is at most `last`. The batch always has at least one entry, even if that entry alone is too large.
+        The batch starts at `index + 1`, and ends no later than `last`. It always has at least one entry, even if that
+        entry alone is too large.
         """
         sizes = self._sizes
         start = index - self.base

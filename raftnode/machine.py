@@ -69,17 +69,20 @@ _encode_in_order = msgspec.msgpack.Encoder(order="deterministic").encode
 
 @final
 class Session(msgspec.Struct, frozen=True, gc=False):
-    """The last request of a client and its cached answer. `sequence` is 0 before the first request."""
+    """A client session: the sequence number of its last request (0 if none), and the cached response to it."""
 
     sequence: int = 0
     answer: Answer | None = None
-    size: int = 0  # The size of the cached answer's value in bytes, as JSON.
+    size: int = 0  # The size in bytes of the value in the cached response, when encoded as JSON.
     request: int = 0  # The checksum of the last request's command, to detect a reused sequence number.
 
 
 @dataclass(slots=True)
 class State:
-    """The replicated state. Values are never modified in place, because log entries and answers share them."""
+    """The replicated state: the key-value data and the client sessions.
+
+    Stored values are never modified in place, because log entries and responses refer to the same objects.
+    """
 
     data: SortedStore = field(default_factory=SortedStore)
     sessions: dict[str, Session] = field(default_factory=dict)  # Ordered from least to most recently used.
@@ -114,9 +117,9 @@ def get_cached_response_for_retry(session: Session, sequence: int, proposed: boo
     Returns None for a new request. A session stores only its last response, so a retry of an older request gets an
     error.
     """
-    # Retries are detected when a request is applied, not when the leader receives it (`proposed`). When a retry
-    # arrives, the original request may still be waiting in the log. Its response is not stored yet, so the retry would
-    # look like a new request.
+    # `proposed` is true when the leader has only just received the request. That is too early to detect a retry
+    # reliably: the original request may still be in the log, unapplied and without a stored response. So retries are
+    # detected later, when they are applied.
     if proposed or sequence > session.sequence:
         return None
     if sequence == session.sequence and session.answer is not None:
@@ -205,7 +208,10 @@ _ORDERING_OPERATORS: dict[str, Callable[[Any, Any], bool]] = {"<": lt, "<=": le,
 
 
 def evaluate_condition(compare: Compare, exists: bool, value: Value) -> bool:  # noqa: FBT001 - describes the key
-    """Evaluates a condition on a key. `value` is None for a missing key. Only numbers and strings are ordered."""
+    """Returns whether a transaction's condition holds for a key. `value` is None if the key does not exist.
+
+    A comparison such as `<` is false unless both sides are numbers or both are strings.
+    """
     operator = compare.how
     operand = compare.value
     if operator == "exists":
@@ -224,7 +230,7 @@ def evaluate_condition(compare: Compare, exists: bool, value: Value) -> bool:  #
 
 
 def execute_query(data: SortedStore, query: Query, index: int) -> Answer:
-    """Runs a read or a scan on the current data. `index` is the applied index that the answer reports."""
+    """Runs a read or a scan on the current data. `index`, the last applied log index, is copied into the result."""
     if type(query) is Read:
         if query.key not in data:
             return Answer("key-not-found", None, index)
@@ -248,16 +254,18 @@ def execute_query(data: SortedStore, query: Query, index: int) -> Answer:
 def session_limit(entry_limit: int, local_limit: int) -> int:
     """Returns the maximum number of client sessions to enforce when a log entry opens a new session.
 
-    Normally the entry states the limit, so that all nodes use the same one. Entries from an old release (9a751d1) state
-    0, and the node then uses its own setting. So all nodes of that release must have the same setting.
+    Normally the entry contains the limit, so that all nodes use the same one. Entries written by an old release (commit
+    9a751d1) have no limit, so each node falls back on its own setting. While that release is in use, all nodes must
+    therefore have the same setting.
     """
     return entry_limit or local_limit
 
 
 def recreate_expired_session() -> Session | None:
-    """Returns None, which means that a request with an expired session is rejected (thesis 6.3).
+    """Always returns None, because a correct node rejects a request whose session has expired (thesis 6.3).
 
-    A recreated session would not remember earlier requests, so a retry could be applied twice.
+    A recreated session would not remember earlier requests, so a retry could be applied twice. This function exists so
+    that a deliberately buggy node can replace it.
     """
     return None
 
@@ -281,7 +289,10 @@ class SavedSessions(Mapping[str, SavedSession]):
 
 
 def save_sessions(sessions: dict[str, Session]) -> Mapping[str, SavedSession]:
-    """Returns the sessions to store in a snapshot. Without them, a retry would be applied again (thesis 6.3, 5.1)."""
+    """Returns the client sessions to store in a snapshot.
+
+    A node that restored a snapshot without sessions could not recognize retries of earlier writes (thesis 5.1, 6.3).
+    """
     return SavedSessions(sessions)
 
 
@@ -382,9 +393,9 @@ def _open_session(state: State, index: int, max_sessions: int) -> Answer:
 
 
 def _expire_sessions(state: State, max_sessions: int) -> None:
-    """Evicts the least recently used sessions until their number and the size of their cached results fit the limits.
+    """Evicts the least recently used client sessions while there are too many, or their cached results are too large.
 
-    All replicas evict the same sessions (thesis 6.3).
+    Eviction is deterministic, so all replicas evict the same sessions (thesis 6.3).
     """
     sessions = state.sessions
     while len(sessions) > max_sessions or (state.cached_answer_bytes > MAX_CACHED_BYTES and len(sessions) > 1):

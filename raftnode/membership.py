@@ -74,14 +74,14 @@ def propose_membership_change(core: Core, request: Request, change: Change, now:
 
 
 def _reject_change(core: Core, token: int, code: str, *, definite: bool = True) -> None:
-    """Logs that a change was rejected or aborted, and replies to the client if it still waits."""
+    """Logs that a membership change was rejected or aborted, and replies to the client if it is still waiting."""
     emit_protocol_event(core, "change-refused", term=core.term, why=code)
     if token:
         reply_to_request(core, token, Unchanged(code, definite))
 
 
 def drop_cancelled_requests(core: Core, tokens: tuple[int, ...]) -> None:
-    """Cancels the reply to a membership change whose client no longer waits. The change itself continues."""
+    """Stops tracking the client of a membership change if its request was cancelled. The change itself continues."""
     if core.changing is not None and core.changing.token in tokens:
         core.changing.token = 0
 
@@ -99,10 +99,10 @@ def on_step_down(core: Core) -> None:
 
 
 def add_session_limit_to_request(core: Core, request: Request) -> Request:
-    """Writes the cluster's session limit into an "open session" request, so that all replicas use the same limit.
+    """Adds the cluster's maximum number of client sessions to a request that opens a session.
 
-    The limit is stored in the sequence number field, which this kind of request does not use. A new field would break
-    nodes of an old release (9a751d1), which could not decode it.
+    The limit thus ends up in the log, and all replicas enforce the same one. It is stored in the sequence number field,
+    which this kind of request does not use. Nodes of an old release (commit 9a751d1) could not decode a new field.
     """
     if not core.incarnation:
         return request
@@ -122,7 +122,7 @@ def advance_membership_change(core: Core, now: int) -> None:
     if core.changing is not None and not core.changing.entered_joint:
         _advance_catch_up(core, core.changing, now)
     elif core.commit < core.first_of_term:
-        return  # Wait until this leader has committed an entry of its term, and so knows the commit index.
+        return  # A new leader does not know the true commit index until it has committed an entry of its own term.
     elif core.configuration.old:
         # The joint configuration C_old,new is committed, so C_new can follow (thesis 4.3).
         _append_configuration(core, config.build_final_configuration(core.configuration))
@@ -193,7 +193,7 @@ def _record_incarnations(core: Core) -> None:
     recorded = config.get_directory_ids_and_settings(core.configuration)
     names = (*core.configuration.voters, *config.SETTINGS)
     unrecorded = {name: reported[name] for name in names if name in reported and name not in recorded}
-    # The leader need not call this function again for now, because the next lines append everything in `unrecorded`.
+    # Clear the flag that triggers this function, because all missing ids are appended to the log just below.
     core.has_unrecorded_ids = False
     if unrecorded:
         _append_configuration(core, config.add_data_directory_ids(core.configuration, unrecorded))
@@ -204,9 +204,9 @@ def _append_configuration(core: Core, configuration: Configuration) -> None:
 
 
 def _reply_when_applied(core: Core, token: int) -> None:
-    """Makes the client request with the id `token` wait for the entry that was just appended to the log.
+    """Arranges for a client to get its reply once the entry that was just appended to the log is applied.
 
-    The client gets its reply when that entry is applied. A `token` of 0 means that no client is waiting.
+    `token` is the id of the client's request, or 0 if no client is waiting.
     """
     if token:
         index = core.log.last_index
@@ -217,8 +217,8 @@ def _reply_when_applied(core: Core, token: int) -> None:
 def drop_superseded_configurations(core: Core) -> None:
     """Forgets old cluster configurations once a newer one is committed and applied."""
     configurations = core.configurations
-    # A configuration can be forgotten once the next one is applied. Until then, a snapshot would still need the old
-    # one. Applied normally implies committed, but a deliberately buggy node may apply entries too early, so check both.
+    # Keep a configuration until its successor is applied, because a snapshot taken before then must include it. Check
+    # the commit index too, because a deliberately buggy node may apply uncommitted entries.
     bound = min(core.applied, core.commit)
     while len(configurations) > 1 and configurations[1][0] <= bound:
         del configurations[0]

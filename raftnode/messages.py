@@ -37,7 +37,7 @@ class Noop(msgspec.Struct, frozen=True, gc=False, tag="noop", array_like=True):
 
 @final
 class Register(msgspec.Struct, frozen=True, gc=False, tag="register", array_like=True):
-    """Opens a client session. The answer is the session id, which is derived from the entry's index (thesis 6.3)."""
+    """A command that opens a client session. It returns a session id derived from its log index (thesis 6.3)."""
 
 
 @final
@@ -153,9 +153,10 @@ DIGEST_BYTES = 8
 
 @final
 class Base(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The index and term of the entry that precedes a range of log entries, and a hash of the log up to that entry.
+    """Identifies the entry just before a range of log entries, like prevLogIndex and prevLogTerm in AppendEntries.
 
-    For example, the last entry of a snapshot is the base of the remaining log.
+    `digest` is a hash of the log up to that entry. For example, after compaction, the base of the remaining log is the
+    last entry that was discarded.
     """
 
     index: Count
@@ -191,9 +192,11 @@ class RequestVote(msgspec.Struct, frozen=True, gc=False, tag="vote", array_like=
     candidate: str
     last_index: Count
     last_term: Count
-    pre: bool  # A pre-vote changes no state on either side (thesis 9.6).
+    pre: bool  # True for a pre-vote, which changes no node's term or vote (thesis 9.6).
     round: Count  # The number of the candidate's election attempt. Votes from other attempts do not count.
-    transfer: bool = False  # True in a leadership transfer: vote even if the old leader is alive (thesis 4.2.3).
+    # True if the election is part of a leadership transfer. Nodes then vote even though the old leader is still alive
+    # (thesis 4.2.3).
+    transfer: bool = False
     # The id of the candidate's data directory. It lets voters detect a candidate that has lost its disk.
     incarnation: Count = 0
 
@@ -222,10 +225,11 @@ class AppendEntries(msgspec.Struct, frozen=True, gc=False, tag="append", array_l
     # A sequence number that the follower repeats in its reply. The leader sends 0 if it is just announcing a new commit
     # index. A follower does not acknowledge such an announcement, but may still reject it.
     round: Count
-    incarnation: Count = 0  # The id of the leader's data directory. Nodes of an old release (9a751d1) send 0.
+    # The id of the leader's data directory, or 0 if the leader runs an old release (commit 9a751d1).
+    incarnation: Count = 0
     origin: Count = 0  # Identifies the leader's cluster (see `configuration.py`), or 0 if it is not recorded yet.
-    # Normally 0. If the leader finds that the follower has lost acknowledged entries, this is the last index that the
-    # follower acknowledged. The follower uses it to warn its operator.
+    # Tells a follower that it has lost entries which it had acknowledged, so that it can warn its operator. The value
+    # is the highest index that the follower had acknowledged, or 0 if nothing was lost.
     lost: Count = 0
 
 
@@ -241,8 +245,8 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False, tag="appended", array_l
     hint_term: Count  # On rejection, the conflicting term, or 0 if the log was too short.
     round: Count
     incarnation: Count = 0  # Identifies the follower's data directory.
-    # The follower promises not to vote for this many nanoseconds. While a majority keeps that promise, no new leader
-    # can be elected. So the leader can serve reads during that time without asking a quorum (a lease).
+    # How long the follower promises not to vote, in nanoseconds. No new leader can be elected while a majority keeps
+    # this promise. That gives the leader a lease, during which it can serve reads without contacting a quorum.
     patience: Count = 0
 
 
@@ -330,7 +334,7 @@ class Read(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Scan(msgspec.Struct, frozen=True, gc=False):
-    """Reads up to `limit` keys that start with `prefix` and sort after `after`, in order and with their values."""
+    """Reads up to `limit` key-value pairs in key order. The keys must start with `prefix` and sort after `after`."""
 
     prefix: str
     after: str
@@ -350,7 +354,7 @@ class Transfer(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Change(msgspec.Struct, frozen=True, gc=False):
-    """Requests a membership change: nodes to make voters, to make learners, and to remove. Others are unaffected."""
+    """A membership change: which nodes become voters, become learners, or are removed. Other members are unchanged."""
 
     voters: tuple[Member, ...] = ()
     learners: tuple[Member, ...] = ()
@@ -414,7 +418,7 @@ class NotLeader(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Busy(msgspec.Struct, frozen=True, gc=False):
-    """The leader has too many uncommitted bytes, so it rejected the request, which had no effect."""
+    """The leader rejected the request because its backlog of writes is too large. The request had no effect."""
 
 
 @final
@@ -424,7 +428,10 @@ class Overwritten(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Unconfirmed(msgspec.Struct, frozen=True, gc=False):
-    """The node stepped down or lost its leader before it could confirm a read. A read has no side effects."""
+    """A read failed because this node stepped down or lost its leader before a quorum confirmed the read index.
+
+    The client can safely retry, because a read has no side effects.
+    """
 
 
 @final
@@ -436,7 +443,10 @@ class Transferred(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class NotTransferred(msgspec.Struct, frozen=True, gc=False):
-    """The leadership transfer failed. If `definite` is true, it never started; otherwise the target may still win."""
+    """The leadership transfer failed.
+
+    If `definite` is true, the transfer never started. Otherwise the chosen node may still become the leader.
+    """
 
     why: str
     definite: bool
@@ -505,7 +515,10 @@ class SnapshotWanted(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class SnapshotReady(msgspec.Struct, frozen=True, gc=False):
-    """Tells the Raft core that a snapshot is durable. `data` and `sessions` are set only if it came from the leader."""
+    """Tells the Raft core that a snapshot is safely on disk.
+
+    If the snapshot was received from the leader, `data` and `sessions` hold its content. Otherwise they are None.
+    """
 
     snapshot: Snapshot
     data: dict[str, Value] | None = None
@@ -568,7 +581,7 @@ class Persist(msgspec.Struct, frozen=True, gc=False):
 class Send(msgspec.Struct, frozen=True, gc=False):
     """Instructs the server to send a message to a peer.
 
-    Disk writes are numbered. The message must wait until the write with the number `after` is durable. 0 means no wait.
+    `after` is the sequence number of a disk write that must be durable before the message is sent, or 0 for none.
     """
 
     to: str
@@ -578,9 +591,9 @@ class Send(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Reply(msgspec.Struct, frozen=True, gc=False):
-    """Instructs the server to reply to the client request with the id `token`.
+    """Instructs the server to reply to the client request whose id is `token`.
 
-    Disk writes are numbered. The reply must wait until the write with the number `after` is durable. 0 means no wait.
+    `after` is the sequence number of a disk write that must be durable before the reply is sent, or 0 for none.
     """
 
     token: int
@@ -625,16 +638,17 @@ Effect = Persist | Send | Reply | SaveSnapshot | KeepSnapshot | Note
 
 @final
 class Limits(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
-    """The timeouts, size limits and feature switches of a node. The simulator and planted bugs can vary all of them.
+    """The settings of a node: timeouts, size limits and feature switches.
 
-    Times are in nanoseconds, and sizes in entries or bytes. The default election timeout is 300-600 ms, and the default
-    heartbeat interval is 60 ms.
+    The simulator and the deliberately buggy builds can override any of them. Times are in nanoseconds, and sizes are in
+    entries or bytes. The default election timeout is 300-600 ms, and the default heartbeat interval is 60 ms.
     """
 
     election_min: int = 300_000_000
     election_max: int = 600_000_000
     heartbeat: int = 60_000_000
-    # A leader steps down if a majority or its disk has not responded for this long. 0 disables the check.
+    # How long a leader waits to hear from a majority, or for a disk write to finish, before it steps down. 0 disables
+    # this check.
     check_quorum: int = 600_000_000
     pre_vote: bool = True  # Run a pre-vote before each election (thesis 9.6).
     sticky: bool = True  # Withhold votes while a leader is alive (thesis 4.2.3).
@@ -642,29 +656,35 @@ class Limits(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     # Such reads can wrongly return stale data if a clock drifts more than this, or stops while its machine is
     # suspended.
     lease_drift: int = 0
-    # Speeds up failover. A follower whose connection to the leader breaks does not wait for its election timeout, but
-    # starts a pre-vote after 1 to 3 times this delay. 0 disables that.
+    # The minimum delay for fast failover, or 0 to disable it. When a follower's connection to the leader breaks, the
+    # follower starts a pre-vote after 1 to 3 times this delay, without waiting for its election timeout.
     hint: int = 0
     entries_per_message: int = 256
     # The maximum total size of the entries in one AppendEntries. A single larger entry is still sent.
     bytes_per_message: int = 1024 * 1024
-    window: int = 64  # The maximum number of unacknowledged AppendEntries messages to a follower whose log matches.
+    # The maximum number of unacknowledged AppendEntries messages that the leader pipelines to one follower.
+    window: int = 64
     # The leader rejects new writes while its uncommitted entries exceed this size.
     uncommitted_bytes: int = 16 * 1024 * 1024
-    # The leader gives up on bringing a node up to date if the node does not reply for this long.
+    # How long the leader waits for a reply from a node that is catching up. After that, it aborts the node's snapshot
+    # transfer, or the membership change that would make the node a voter.
     catch_up: int = 5_000_000_000
     sessions: int = 100_000  # The maximum number of client sessions. The least recently used one is evicted first.
-    # A snapshot is taken after this many applied entries. With 0, snapshots are taken only on request.
+    # The number of applied entries that triggers a new snapshot. If 0, snapshots are taken only on request.
     snapshot_entries: int = 100_000
-    snapshot_bytes: int = 64 * 1024 * 1024  # A snapshot is also taken after this many bytes of applied entries.
-    kept_entries: int = 10_000  # Compaction keeps this many entries, so that a slow follower needs no snapshot.
-    # Compaction keeps at most this many bytes of entries, even if that is fewer than `kept_entries`.
+    # The total size of applied entries that triggers a new snapshot, even before `snapshot_entries` is reached.
+    snapshot_bytes: int = 64 * 1024 * 1024
+    # The number of recent entries that log compaction keeps, so that a slightly lagging follower can catch up without a
+    # snapshot.
+    kept_entries: int = 10_000
+    # The maximum total size of the entries that log compaction keeps. It takes precedence over `kept_entries`.
     kept_bytes: int = 16 * 1024 * 1024
-    # The most entries applied in one step. The limit keeps a long replay of the log from delaying heartbeats.
+    # The maximum number of entries to apply at a time, so that replaying a long log does not delay heartbeats.
     apply_entries: int = 10_000
-    # The most bytes of log entries that the node applies in one go. At least one entry is applied, however large it is.
+    # The maximum total size of the entries to apply at a time. At least one entry is applied, however large it is.
     apply_bytes: int = 2 * 1024 * 1024
     snapshot_part: int = 256 * 1024  # The approximate size of a snapshot part, on disk and on the wire.
-    snapshot_window: int = 16  # The most snapshot parts in flight to one follower.
+    snapshot_window: int = 16  # The maximum number of snapshot parts in flight to one follower.
     segment_bytes: int = 64 * 1024 * 1024  # A new log segment is started when the current one exceeds this size.
-    request_timeout: int = 2_000_000_000  # The server reports an unknown outcome after this long.
+    # How long a client request may take before the server responds with a timeout. A write's outcome is then unknown.
+    request_timeout: int = 2_000_000_000

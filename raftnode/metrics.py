@@ -1,7 +1,7 @@
-"""The node's counters, and their rendering in the Prometheus text format.
+"""Keeps the node's metrics, and renders them in the Prometheus text format.
 
-The counters are plain integers and dictionaries. The text format takes only a few lines of code, and the official
-client library would cost more per request than handling the request does.
+The counters are plain integers and dictionaries. The official Prometheus client library is not used, because updating
+its metrics would take longer than handling a request does. The text format needs only a few lines of code anyway.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 NODE_PREFIX = "raft_"
-PROCESS_PREFIX = "process_"  # the standard process metrics do not get NODE_PREFIX
+PROCESS_PREFIX = "process_"  # Prometheus' standard process metrics use this prefix instead of NODE_PREFIX.
 BUCKET_BOUNDS_SECONDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 
 
@@ -51,7 +51,7 @@ class Histogram:
         self._sum += seconds
 
     def samples(self, name: str, description: str, *labels: tuple[str, str]) -> list[MetricSample]:
-        """Returns the cumulative count of each bucket, the sum of all durations, and their number."""
+        """Returns the histogram's Prometheus samples: the cumulative buckets, `_sum` and `_count`."""
         samples = []
         cumulative_count = 0
         for bound, count in zip((*map(str, BUCKET_BOUNDS_SECONDS), "+Inf"), self._counts, strict=True):
@@ -107,7 +107,7 @@ def _collect_counter_samples(metrics: Metrics) -> list[MetricSample]:
 
 
 def render_metrics(metrics: Metrics, other_samples: list[MetricSample]) -> bytes:
-    """Renders the text exposition format, version 0.0.4. HELP and TYPE lines precede each metric's first sample."""
+    """Renders metrics in the Prometheus text format (version 0.0.4), with HELP and TYPE lines for each metric."""
     lines: list[str] = []
     described_families: set[str] = set()
     for sample in (*other_samples, *_collect_counter_samples(metrics)):

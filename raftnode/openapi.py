@@ -68,7 +68,7 @@ _STATUS_DESCRIPTIONS = {
 
 @cache
 def render_openapi_document() -> bytes:
-    """Returns the document as JSON."""
+    """Returns the OpenAPI description of the node's HTTP API, as JSON."""
     response_types = []
     for route in ROUTES:
         response_types += [spec for spec in route.responses.values() if isinstance(spec, type)]

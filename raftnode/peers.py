@@ -35,14 +35,15 @@ from .wire import (
 
 CONNECT_TIMEOUT_SECONDS = 1.0  # the time limit for connecting to a peer and completing the handshake
 BACKOFF_SECONDS = (0.02, 0.2)  # the initial and the maximum delay before dialling again
-MAX_SEND_BUFFER_BYTES = 32 * 1024 * 1024  # Messages to a peer are dropped while its buffer is larger.
+# The size limit of each peer's send buffer. While the buffer is over the limit, new messages to that peer are dropped.
+MAX_SEND_BUFFER_BYTES = 32 * 1024 * 1024
 TCP_USER_TIMEOUT_MS = 1_000
 """A connection is closed when sent data stays unacknowledged for this long; see tcp(7).
 
 By default TCP retransmits for minutes with exponential backoff, so it would resume only long after a partition heals.
 """
 HELLO_TIMEOUT_SECONDS = 5.0
-MAX_ANONYMOUS_CONNECTIONS = 256  # inbound connections that have not sent a Hello yet
+MAX_ANONYMOUS_CONNECTIONS = 256  # The maximum number of inbound connections whose peer has not identified itself yet.
 MAX_UNKNOWN_PEERS = 16
 """The limit on connected nodes that are not in this node's configuration.
 
@@ -81,7 +82,7 @@ def _set_socket_options(transport: asyncio.BaseTransport) -> None:
 
 
 def _report_frame_error(context: PeerContext, error: FrameError) -> None:
-    """Counts the error, and logs it if it is the first one with its reason."""
+    """Counts a protocol error on a peer connection. Only the first error of each kind is logged."""
     context.metrics.frames_dropped[error.reason] += 1
     if context.metrics.frames_dropped[error.reason] == 1:
         context.log_line(f"dropped a peer's connection ({error.reason}): {error}; further ones are only counted")
@@ -91,7 +92,7 @@ def _report_frame_error(context: PeerContext, error: FrameError) -> None:
 
 
 class _OutboundPeerConnection(asyncio.Protocol):
-    """A connection that this node dialled. It sends a Hello, receives a Welcome, and then only sends messages."""
+    """An outbound connection to a peer. After the Hello/Welcome handshake, it is used only for sending."""
 
     def __init__(self, context: PeerContext, peer_id: str) -> None:
         loop = asyncio.get_running_loop()
@@ -231,7 +232,7 @@ class Peer:
 
 
 class InboundPeerConnection(asyncio.Protocol):
-    """A connection that a peer dialled. It receives a Hello, sends a Welcome, and then only receives messages."""
+    """An inbound connection from a peer. After the Hello/Welcome handshake, it is used only for receiving."""
 
     def __init__(self, context: PeerContext, peers: Peers) -> None:
         self._context = context
@@ -366,7 +367,7 @@ class Peers:
         )
 
     def register_inbound(self, connection: InboundPeerConnection, hello: Hello, host: str) -> None:
-        """Records an inbound connection after its Hello. It replaces any older connection from the same node."""
+        """Registers an inbound connection once its peer has identified itself, and closes that peer's previous one."""
         self.anonymous.pop(connection, None)
         older = self.inbound.pop(hello.sender, None)
         self.inbound[hello.sender] = connection
@@ -376,7 +377,7 @@ class Peers:
         self._evict_unknown_peers()
 
     def _evict_unknown_peers(self) -> None:
-        """Disconnects the oldest nodes outside the configuration, until at most MAX_UNKNOWN_PEERS remain."""
+        """Disconnects peers that are not known cluster members, oldest first, until MAX_UNKNOWN_PEERS are left."""
         known_ids = {*(self.member_ids or ()), *self._static_addresses}
         unknown_ids = [peer_id for peer_id in self._announced_addresses if peer_id not in known_ids]
         for peer_id in unknown_ids[:-MAX_UNKNOWN_PEERS]:

@@ -36,9 +36,9 @@ class Bug:
     build: Build
     bare: bool  # True if a plain `splitbrain run` finds the bug, without the simulator or extra options.
     needs_scenario: bool  # True if random runs never trigger the bug, so that it needs a hand-written scenario.
-    breaks: str = ""  # The violated rule, with its section in the paper or the thesis.
+    breaks: str = ""  # The Raft rule that the bug violates, with its section in the Raft paper or thesis.
     caught_by: str = ""  # The workload and faults that expose the bug, or the simulator invariant that detects it.
-    source: str = "no known public bug"  # Public bugs of the same kind.
+    source: str = "no known public bug"  # Similar bugs that have been reported in real systems.
 
     @property
     def command(self) -> str:
@@ -60,11 +60,10 @@ def planted(
     bare: bool = False,
     needs_scenario: bool = False,
 ) -> Callable[[Callable[P, R]], Bug]:
-    """Turns a function into a deliberate bug: a build of the node in which that function replaces `correct`.
+    """Returns a decorator that defines a deliberate bug, in which the decorated function replaces `correct`.
 
-    Users select the bug with `--build bug:NAME`, and stored runs refer to it, so `name` must never change. Only the
-    functions collected in `CORRECT_RECORDS` can be replaced. `limits` can set timeouts and sizes that make the bug
-    easier to trigger.
+    `correct` must be one of the functions in `CORRECT_RECORDS`. `limits` can set timeouts and sizes that make the bug
+    easier to trigger. Never change `name`: users select the bug with `--build bug:NAME`, and saved runs refer to it.
     """
     record_name, field_name = _find_record_field_of(correct)
 

@@ -79,7 +79,10 @@ def skip_applying_last_entry_of_batch(applied: int, end: int) -> Sequence[int]:
 @similar_public_bugs("rqlite/rqlite#536, etcd-io/etcd#14571")
 @planted("nondeterministic-apply", 36, RAFT.indexes_to_apply)
 def apply_entries_in_reverse_order(applied: int, end: int) -> Sequence[int]:
-    """Applies each batch of newly committed entries backwards. Nodes form different batches, so their orders differ."""
+    """Applies each batch of newly committed entries in reverse order.
+
+    Batch boundaries differ from node to node, so the nodes end up applying the entries in different orders.
+    """
     return range(end, applied, -1)
 
 
@@ -88,7 +91,7 @@ def apply_entries_in_reverse_order(applied: int, end: int) -> Sequence[int]:
 @similar_public_bugs("ktoso/akka-raft#64")
 @planted("no-dedup", 37, KEY_VALUE.get_cached_response_for_retry, SLOW_STEP_DOWN, bare=True)
 def apply_retried_request_again(_session: Session, _sequence: int, _proposed: bool) -> Answer | None:
-    """Applies a retried request again."""
+    """Fails to recognize a client's retry, so the same request is applied twice."""
     return None
 
 
@@ -230,7 +233,10 @@ def fail_pending_writes_on_step_down() -> Outcome | None:
 @caught_by("register: two compare-and-sets that expect the same value both succeed; no fault is needed")
 @planted("cas-before-log", 67, RAFT.admit, bare=True)
 def check_cas_on_propose_instead_of_apply(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
-    """Evaluates a compare-and-set before logging it, and logs a plain write. Two concurrent ones can both succeed."""
+    """Checks a compare-and-set when the leader receives it, and then appends it to the log as an unconditional write.
+
+    So two concurrent compare-and-sets that expect the same value can both succeed.
+    """
     if not isinstance(command, Cas):
         return command
     actual = get_value(command.key)
@@ -266,9 +272,9 @@ def split_txn_into_two_log_entries(entry: Entry) -> tuple[Entry, ...]:
         return (entry,)
     first, rest = txn.then[:1], txn.then[1:]
     other_compares = tuple(compare for compare in txn.compares if compare.key != first[0].key)
-    # The transaction is split into two log entries: one with its first operation, and one with the rest. The response
-    # to the client is built from the second entry alone. It needs one result per original operation, or the node
-    # crashes. So the second entry starts with a dummy read, in place of the first operation.
+    # The second log entry starts with a dummy read, which stands in for the operation that went into the first entry.
+    # The client's response is built from the second entry alone, and the node would crash if that response did not have
+    # one result for each original operation.
     second = Txn(other_compares, (Get(first[0].key), *rest), txn.otherwise)
     return (Entry(entry.term, Txn(txn.compares, first)), Entry(entry.term, second, entry.identity))
 
@@ -345,7 +351,7 @@ def keep_conflicting_log_after_snapshot(local_term: int | None, _snapshot_term: 
     "snapshot-chunks-mixed", 47, RAFT.is_same_snapshot, Limits(snapshot_entries=10, kept_entries=0, snapshot_part=1)
 )
 def accept_chunk_of_other_snapshot(_digest: str, _other_digest: str) -> bool:
-    """Assembles parts by their offset alone, even if they belong to different snapshots."""
+    """Assembles a snapshot from received chunks without checking that they all belong to the same snapshot."""
     return True
 
 
@@ -359,7 +365,7 @@ def accept_chunk_of_other_snapshot(_digest: str, _other_digest: str) -> bool:
     Limits(snapshot_entries=10, kept_entries=0, segment_bytes=1),
 )
 def compact_log_before_snapshot_is_durable(_durable_snapshot_index: int, newest_snapshot_index: int) -> int:
-    """Compacts the log as soon as a snapshot is taken, while it is still being written."""
+    """Compacts the log before the snapshot that replaces those entries is safely on disk."""
     return newest_snapshot_index
 
 
@@ -439,7 +445,7 @@ def restore_truncated_entries_on_recovery(entries: list[Entry], first: int, new:
 @similar_public_bugs('rostamlabs/rostam#94, PostgreSQL\'s "fsyncgate"')
 @planted("fsync-retried", 55, DURABLE.after_failed_sync)
 def retry_failed_fsync(_error: OSError, sync: Callable[[], None]) -> None:
-    """Retries a failed fsync. The retry succeeds, but the data that the first call lost is gone."""
+    """Retries a failed fsync. The retry reports success, although the kernel has already dropped the unwritten data."""
     sync()
 
 

@@ -12,13 +12,13 @@ from .metrics import MetricSample
 START_TIME_SECONDS = time.time()
 MAX_CONNECTIONS = 4096
 MIN_CONNECTIONS = 16
-# This many file descriptors are reserved for log files and peer connections, so that client connections cannot take
-# them all. The number is generous.
+# The number of file descriptors that client connections may not use. It leaves plenty for log files and peer
+# connections.
 RESERVED_FILES = 400
 
 
 def collect_process_metrics() -> list[MetricSample]:
-    """Returns the process metrics that Prometheus client libraries export, as far as this system provides them."""
+    """Returns the standard Prometheus `process_*` metrics, omitting any that this operating system does not provide."""
     usage = resource.getrusage(resource.RUSAGE_SELF)
     cpu_seconds = usage.ru_utime + usage.ru_stime
     samples = [
@@ -34,7 +34,10 @@ def collect_process_metrics() -> list[MetricSample]:
 
 
 def raise_open_file_limit_for_connections() -> int:
-    """Raises RLIMIT_NOFILE as far as needed and allowed. Returns the number of client connections that then fit."""
+    """Raises the limit on open files, and returns how many client connections the node can accept.
+
+    The soft limit is increased until `MAX_CONNECTIONS` fit, but not beyond the hard limit.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return MAX_CONNECTIONS

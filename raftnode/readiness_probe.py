@@ -1,6 +1,6 @@
-"""Tests whether a node is ready by sending it periodic linearizable reads.
+"""Tests whether a node is ready to serve clients, by sending it periodic linearizable reads.
 
-Knowing a leader is not enough, because such a node may still be unable to serve requests.
+Just checking that the node knows a leader would be unreliable, because its requests could still fail.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from .messages import Read
 
 PROBE_INTERVAL_SECONDS = 1.0  # the delay before the next probe after a successful read
 RETRY_INTERVAL_SECONDS = 0.1  # the delay before the next probe after a failed read
-# The probe is a linearizable read of the key "". Clients cannot write that key, so "404 Not Found" is the response that
-# shows that the read worked.
+# The probe is a linearizable read of the empty key. Clients cannot write that key, so a successful probe always gets
+# "404 Not Found".
 PROBE_REQUEST = Asked("pulse", Read(""), None, "")
 
 

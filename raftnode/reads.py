@@ -104,7 +104,10 @@ def on_read_index_reply(core: Core, message: ReadIndexReply) -> None:
 
 
 def _start_heartbeat_round(core: Core) -> None:
-    """Schedules new heartbeats, because only heartbeats sent after a read arrived can confirm leadership for it."""
+    """Schedules a fresh round of heartbeats, to confirm that this node is still the leader before it serves a read.
+
+    Heartbeats that were sent before the read arrived cannot prove that.
+    """
     if any(progress.round_sent == core.round for progress in core.progress.values()):
         core.round += 1
     core.needs_broadcast = True
@@ -147,7 +150,11 @@ def _read_index(core: Core) -> int:
 
 
 def serve_reads(core: Core) -> None:
-    """Replies to confirmed reads once the log is applied up to their index. Limits the bytes returned per call."""
+    """Replies to the pending reads that are now safe to serve.
+
+    A read is safe once the leadership has been confirmed and the log is applied up to the read index. Each call sends a
+    limited amount of data, and leaves the remaining reads for the next call.
+    """
     if core.read_waits:
         acked_rounds = {peer: progress.round_acked for peer, progress in core.progress.items()}
         acked_rounds[core.id] = core.round
@@ -189,7 +196,7 @@ def _release_read_if_confirmed(core: Core, read: UnconfirmedRead, acked_rounds: 
 
 
 def drop_cancelled_requests(core: Core, tokens: tuple[int, ...]) -> None:
-    """Drops the reads of clients that no longer wait."""
+    """Drops the pending reads whose clients have timed out or disconnected."""
     forgotten = set(tokens)
     core.read_waits = [read for read in core.read_waits if read.token not in forgotten or read.follower]
     core.ready_reads = [(index, token, query) for index, token, query in core.ready_reads if token not in forgotten]
@@ -215,7 +222,10 @@ def on_step_down(core: Core) -> None:
 
 
 def on_leader_lost(core: Core) -> None:
-    """Fails the reads that wait for a ReadIndexReply from the lost leader, so that their clients can retry at once."""
+    """Fails the reads that are waiting for a ReadIndexReply, after the leader has changed or become unreachable.
+
+    Their clients can then retry at once.
+    """
     for reads in core.tickets.values():
         _fail_reads(core, reads)
     core.tickets = {}

@@ -90,28 +90,28 @@ class FollowerProgress:
 
     # The snapshot that is being sent, because the entries that the follower needs have been compacted.
     snapshot: Snapshot | None = None
-    # A snapshot is sent in parts, numbered from 0. This is the part that the follower needs next. At the start of a
-    # transfer the leader does not know that yet, and sets this field to the total number of parts. That value makes the
-    # leader ask the follower instead of sending data.
+    # The number of the snapshot part that the follower needs next, counted from 0. When a transfer starts, the leader
+    # does not know this yet. It then stores the total number of parts here, which means "ask the follower before
+    # sending data".
     offset: int = 0
     # The number of the next snapshot part to send. For example, if `offset` is 3 and this field is 5, parts 3 and 4 are
     # in flight.
     #
-    # When the leader asks the follower which part it needs, the question is sent as an empty part after the last real
-    # one. So sending the question increments this field too.
+    # To ask which part the follower needs, the leader sends an empty part whose number is one past the end. That
+    # message increments this field like any other part.
     next_part: int = 0
-    # Detects lost snapshot parts. This is the sequence number of the first heartbeat sent after the latest parts. If
-    # the follower replies to that heartbeat without having acknowledged the parts, the leader sends them again.
+    # The sequence number of the first heartbeat that follows the most recently sent snapshot parts. If the follower
+    # acknowledges that heartbeat but not the parts, the leader assumes that they were lost, and resends them.
     part_round: int = 0
     # The last log index in the snapshot that this follower is catching up from, or 0 if there is none. The leader keeps
     # all later log entries, because the follower will need them next.
     retain_log_from: int = 0
 
-    # If the follower rejects an entry that it had acknowledged, it may have lost data. To make sure, the leader sends
-    # another AppendEntries. This is the sequence number of that message, or 0 if no such check is running.
+    # The sequence number of the AppendEntries that checks whether this follower has lost data, or 0 if no check is
+    # running. The leader starts the check when the follower turns out to lack an entry that it had acknowledged.
     recheck_round: int = 0
-    # The follower's match index before the follower lost data, or 0 if no data is lost. The leader resets this field
-    # once the follower has the lost entries again.
+    # If the follower has lost log entries, this is the highest index that it had acknowledged before the loss. It is 0
+    # otherwise, and returns to 0 once the follower has caught up to that index again.
     lost_index: int = 0
 
 
@@ -146,7 +146,10 @@ class LeadershipTransfer:
 
 @dataclass(slots=True)
 class CatchUp:
-    """Tracks the rounds of replication in which a future voter catches up (thesis 4.2.1). Times are nanoseconds."""
+    """Tracks a new node's progress as it catches up with the leader's log before becoming a voter (thesis 4.2.1).
+
+    Times are in nanoseconds.
+    """
 
     # A new node catches up in rounds. The current round ends when the node has the log up to this index, which was the
     # leader's last index when the round began.
@@ -180,7 +183,8 @@ class IncomingSnapshot:
 class Core:
     """The Raft state of one node. All times are in nanoseconds.
 
-    Do not rename the fields that `harness/` reads: the simulator reads the same fields in older releases of the node.
+    Do not rename any field that `harness/` reads. The simulator also runs older releases of the node, and expects the
+    same field names in all of them.
     """
 
     id: str
@@ -190,28 +194,29 @@ class Core:
     # Called as `draw_timeout(term, attempt)` to get a random election timeout. The Raft logic uses no other randomness.
     draw_timeout: Callable[[int, int], int]
     incarnation: int = 0  # Identifies this node's data directory, or 0 if the node reports none.
-    # After hearing from a leader, this node refuses to vote for this long, so that the leader can safely serve reads
-    # under a lease. It is 0 if leases are disabled.
+    # How long this node refuses to vote after it hears from a leader, or 0 if leases are disabled. The leader's read
+    # lease relies on this promise.
     no_vote_period_ns: int = 0
 
     # The cluster configurations that are still needed, oldest first. The membership fields below derive from them.
     configurations: list[IndexedConfiguration] = field(default_factory=lambda: [(0, Configuration())])
     configuration: Configuration = field(default_factory=Configuration)  # The active configuration.
     configured_at: int = 0  # The log index of the active configuration.
-    voter_sets: VoterSets = ()  # A quorum needs a majority of each of these sets.
+    # The groups of voters that must each reach a majority: normally one group, and two during joint consensus.
+    voter_sets: VoterSets = ()
     voters: tuple[str, ...] = ()  # The union of `voter_sets`.
     peers: tuple[str, ...] = ()  # All other nodes in the last committed configuration and in later ones.
     # Maps each node's name to the recorded id of its data directory. A node that reports a different id has lost its
     # disk. The cluster-wide settings are stored here too, under special keys (`SETTINGS` in `configuration.py`).
     known: dict[str, int] = field(default_factory=dict)
-    # True if the leader may have to append a configuration entry that records missing information: the cluster id, the
-    # session limit, or the id of a voter's data directory.
+    # True if the cluster configuration may still lack the cluster id, the limit on client sessions, or the id of a
+    # voter's data directory. The leader then appends a configuration entry that adds them.
     has_unrecorded_ids: bool = False
     # The peers that this node ignores because they lost their disk or belong to another cluster. Maps each peer's name
     # to the id of its data directory. The node uses this dict to avoid repeating its warning about a peer.
     ignored_peers: dict[str, int] = field(default_factory=dict)
 
-    # Persistent state (figure 2), which `Persist` effects write to disk.
+    # Persistent state, which must be written to disk (Raft paper, figure 2).
     term: int = 0
     vote: str = ""
     log: Log = field(default_factory=Log)
@@ -222,14 +227,14 @@ class Core:
     commit: int = 0  # Invariant: never decreases.
     applied: int = 0  # Invariant: never decreases, and never exceeds `commit`.
     state: State = field(default_factory=State)  # The result of applying the entries 1..applied.
-    # One call of `step` does a limited amount of work. This is True if it left entries to apply or reads to serve, so
-    # that it must be called again at once.
+    # True if entries remain to be applied, or reads to be served, because `step` does only a limited amount of work per
+    # call. The server must then call `step` again at once.
     behind: bool = False
     started: bool = False
     # The time at which the server must call `step` again, even without input. 0 means immediately.
     deadline: int = 0
-    # How many random election timeouts this node has picked since it started. It is an input to the next pick, so that
-    # timeouts differ even within one term.
+    # The number of random election timeouts drawn since the node started. It is passed to `draw_timeout`, so that each
+    # draw gives a new value even within one term.
     election_attempt: int = 0
     election_timeout_ns: int = 0
     election_at: int = 0
@@ -238,7 +243,9 @@ class Core:
     # the leader's lease may still depend on that promise.
     startup_no_vote_period_ns: int = 0
     bound_until: int = -NEVER  # After a restart, the node neither votes nor campaigns until this time.
-    round: int = 0  # Numbers a candidate's election attempts and a leader's heartbeats. It never decreases.
+    # A sequence number for a candidate's election attempts and a leader's heartbeats. Replies echo it. It never
+    # decreases.
+    round: int = 0
     # The votes received in this election: voter -> number of replies. A correct node uses only the keys. The counts
     # exist for a deliberate bug that counts a duplicated reply as a second vote.
     votes: dict[str, int] = field(default_factory=dict)
@@ -247,18 +254,18 @@ class Core:
     issued: int = 0
     persisted: int = 0
     dirty: bool = False  # True if handling the current event has changed persistent state, so a disk write must follow.
-    dirty_from: int = 0  # The first log index that the current step has changed, or 0.
+    dirty_from: int = 0  # The first log index that has changed while handling the current event, or 0 if none has.
     # The disk writes that are not durable yet, as (write number, last log index, time of the request).
     unsynced: deque[tuple[int, int, int]] = field(default_factory=deque)
     durable: int = 0  # The local log is durable up to this index. Invariant: durable <= log.last_index.
-    # The number of the pending disk write that stores a new term or vote, or 0 if there is none. The node reports the
-    # term and vote in its event log only after that write has finished.
+    # The sequence number of the pending disk write that stores a new term or vote, or 0 if there is none. The event log
+    # reports the term and vote as durable only after that write has finished.
     hard_state_persist: int = 0
-    # The node periodically logs which term, vote and entries it has on disk. This is the time of the next report.
+    # The next time at which the node reports in its event log which term, vote and entries it has on disk.
     durable_event_at: int = 0
-    # When this node becomes a candidate, it writes its new term and vote to disk. This is that write's number.
+    # The sequence number of the disk write that stored this node's term and vote when it last became a candidate.
     candidacy_persist: int = 0
-    log_was_reset: bool = False  # The current step has discarded the whole log in favor of a snapshot.
+    log_was_reset: bool = False  # True if a snapshot has replaced the whole log while handling the current event.
     compacted_to: int = 0  # The log files may drop the entries up to this index, because a snapshot covers them.
 
     # Snapshots.
@@ -365,7 +372,7 @@ def set_hard_state(core: Core, term: int, vote: str) -> None:
 
 
 def append_to_log(core: Core, entries: tuple[Entry, ...]) -> None:
-    """Appends entries to the in-memory log. They are written to disk at the end of the current step."""
+    """Appends entries to the in-memory log. A disk write is requested once the current event has been handled."""
     first = core.log.last_index + 1
     core.log.append(entries)
     core.match_changed = True
@@ -405,10 +412,10 @@ def replace_log_with_snapshot(core: Core, last: Base) -> None:
 
 
 def _truncate_unsynced(core: Core, first: int) -> None:
-    """Updates the pending disk writes after the log was truncated from index `first` on.
+    """Keeps unfinished disk writes from counting for log entries that were truncated, from index `first` on.
 
-    When such a write finishes, it must not mark indexes from `first` on as durable. Those indexes may hold new entries
-    by then, but the write contains only the old entries.
+    By the time such a write finishes, those indexes may hold new entries. The write contains only the old ones, so it
+    must not mark the indexes as durable.
     """
     clamp = core.rules.durable_index_after_truncation
     core.unsynced = deque((number, clamp(last, first), issued_at) for number, last, issued_at in core.unsynced)
@@ -485,11 +492,10 @@ def emit_configuration_event(core: Core) -> None:
 
 
 def queue_disk_write_and_protocol_events(core: Core, now: int) -> None:
-    """Tells the server what to save and report, after the Raft logic has handled an input such as a message.
+    """Queues the disk write and the event log records that result from the input that was just handled.
 
-    `core.effects` lists the actions that the server will perform. If the term, the vote or the Raft log has changed,
-    this function puts a disk write at the front of the list. If entries were appended or committed, it adds records for
-    the event log at the end.
+    They go into `core.effects`, the list of actions for the server to perform. If the term, the vote or the Raft log
+    has changed, a disk write goes at the front. If entries were appended or committed, event log records go at the end.
     """
     log = core.log
     effects = core.effects

@@ -82,10 +82,10 @@ def propose_command(core: Core, request: Request, command: Command) -> None:
 
 
 def _find_cached_answer(core: Core, identity: Identity | None) -> Answer | None:
-    """Always returns None in a correct node. Exists so that a deliberate bug can check for retries too early.
+    """A hook for a deliberate bug that detects retries too early. In a correct node, it always returns None.
 
-    The buggy leader looks for a stored response as soon as a request arrives. It misses a retry if the original request
-    is in the log but not yet applied. A correct node checks later, when it applies the request.
+    The buggy leader looks for a cached response as soon as a request arrives. So it misses a retry whose original
+    request is in the log but not yet applied. A correct node checks later, when it applies the request.
     """
     if identity is None:
         return None
@@ -96,7 +96,7 @@ def _find_cached_answer(core: Core, identity: Identity | None) -> Answer | None:
 
 
 def drop_cancelled_requests(core: Core, tokens: tuple[int, ...]) -> None:
-    """Cancels the replies to clients that no longer wait. Their entries stay in the log."""
+    """Forgets the clients that have timed out or disconnected while waiting for a write. The writes stay in the log."""
     for token in tokens:
         index = core.waiting_at.pop(token, None)
         if index is not None:
@@ -108,7 +108,10 @@ def drop_cancelled_requests(core: Core, tokens: tuple[int, ...]) -> None:
 
 
 def on_step_down(core: Core) -> None:
-    """Discards the followers' progress. Clients keep waiting, because their entries may still be committed."""
+    """Discards the leader's replication state when it steps down.
+
+    Clients with pending writes keep waiting, because the next leader may still commit their entries.
+    """
     core.progress = {}
     outcome = core.rules.pending_write_outcome_on_step_down()
     if outcome is not None:
@@ -189,7 +192,7 @@ def _merge_entries(core: Core, first: int, entries: tuple[Entry, ...]) -> None:
 
 
 def _acknowledge_entries(core: Core, message: AppendEntries, match: int) -> None:
-    """Sends a successful AppendReply. If the previous output was such a reply too, merges the two into one message."""
+    """Queues a successful AppendReply. If one is already last in the queue, the two are merged to save a message."""
     round_ = message.round
     if core.effects:
         last_effect = core.effects[-1]
@@ -225,7 +228,10 @@ def _reject_entries(core: Core, message: AppendEntries) -> None:
 
 
 def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
-    """Updates a follower's progress. The caller has checked that this node is the leader of the reply's term."""
+    """Handles a reply to AppendEntries by updating the follower's match index and next index.
+
+    The caller must have checked that this node is the leader, and that the reply is from the current term.
+    """
     progress = core.progress.get(message.follower)
     if progress is None:
         return  # The follower has left the cluster.
@@ -255,7 +261,8 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
         progress.match = match = min(message.match, core.log.last_index)
         progress.next = max(progress.next, match + 1)
         if progress.next > core.log.base:
-            progress.snapshot = None  # Stop sending the snapshot, because the log has all that the follower needs.
+            # Stop sending the snapshot, because the follower can now catch up from the leader's log.
+            progress.snapshot = None
         while progress.in_flight and progress.in_flight[0] <= match:
             progress.in_flight.popleft()
         # Recompute the commit index only if the follower has acknowledged an entry that is not committed yet.
@@ -302,10 +309,10 @@ def _on_rejection(core: Core, progress: FollowerProgress, message: AppendReply) 
 
 
 def _check_for_lost_entries(core: Core, progress: FollowerProgress, message: AppendReply) -> None:
-    """Handles a follower that rejects an entry which it had already acknowledged. The follower may have lost data.
+    """Finds out whether a follower has lost data, after it reports missing an entry that it had acknowledged.
 
-    The rejection could also be an old, delayed message. To find out, the leader sends a new AppendEntries. If the
-    follower rejects the new message too, the entry is really lost.
+    The report may just be an old rejection that was delayed in the network. So the leader sends a fresh AppendEntries.
+    If the follower rejects that one too, the entry is really lost.
     """
     if not progress.recheck_round:
         core.round += 1
@@ -321,7 +328,10 @@ def _check_for_lost_entries(core: Core, progress: FollowerProgress, message: App
 
 
 def _start_probing(core: Core, progress: FollowerProgress, next_index: int) -> None:
-    """Switches to sending one message at a time, to find out whether the follower has the entry before `next_index`."""
+    """Stops pipelining to a follower, and starts searching for the point where its log matches the leader's.
+
+    The leader sends one AppendEntries at a time, beginning at `next_index`.
+    """
     progress.next = next_index
     progress.probing = True
     progress.probe_sent = False
@@ -341,7 +351,7 @@ def on_connection_lost(core: Core, peer: str) -> None:
 
 
 def advance_durable_index(core: Core) -> None:
-    """Raises `core.durable` to the last log index that the completed disk writes have stored."""
+    """Advances `core.durable` to the last log index that is now safely on disk."""
     while core.unsynced and core.unsynced[0][0] <= core.persisted:
         _, last, _ = core.unsynced.popleft()
         if last > core.durable:
@@ -469,7 +479,10 @@ def _record_round_time(core: Core, now: int, *, is_heartbeat: bool) -> None:
 
 
 def _build_append_entries(core: Core, cache: MessageCache, first: int, max_entries: int, round_: int) -> AppendEntries:
-    """Returns AppendEntries with up to `max_entries` from index `first` on. Caches it for the other followers."""
+    """Builds an AppendEntries message with at most `max_entries` entries, starting at index `first`.
+
+    The message is stored in `cache`, so that it can be reused for other followers that need the same entries.
+    """
     message = cache.get((first, max_entries, round_))
     if message is not None:
         return message

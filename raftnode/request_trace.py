@@ -43,7 +43,7 @@ MAX_STEPS = 200
 
 @dataclass(slots=True)
 class RequestTrace:
-    """The processing steps that a traced request has passed so far. Times are nanoseconds on the node's clock."""
+    """Records the steps that a node has taken so far to process one request. Times are in nanoseconds."""
 
     node: str
     request: Request
@@ -51,7 +51,8 @@ class RequestTrace:
     steps: list[Step] = field(default_factory=list)
     index: int = 0  # The index of a write's log entry, or 0 if it has none yet.
     term: int = 0  # The term of the write's log entry.
-    round: int = 0  # The heartbeat round that a read on the leader waits for, or 0.
+    # For a read on the leader, the sequence number of the heartbeats that must confirm the leadership; otherwise 0.
+    round: int = 0
     ticket: int = 0  # For a read on a follower, the id of its ReadIndex request; otherwise 0.
     leader: str = ""  # The leader to which the follower sent its ReadIndex request.
     # The (step name, node) pairs that are already in the trace, so that none is added twice.
@@ -72,7 +73,7 @@ class RequestTrace:
             self.add(step)
 
     def finish(self, status: int, now: int) -> tuple[Step, ...]:
-        """Returns all steps, followed by a final step for a response with this HTTP status."""
+        """Returns the completed trace, whose last step records that a response was sent with this HTTP status."""
         return (*self.steps, Step("answered", self.node, now - self.received_at, status=status))
 
 
@@ -156,7 +157,7 @@ def _trace_write(trace: RequestTrace, core: Core, effects: Sequence[Effect], ela
 
 
 def _find_durable_replicas(trace: RequestTrace, core: Core) -> list[str]:
-    """Returns the nodes that have the entry on disk, as far as this node knows."""
+    """Returns the nodes that are known to have the traced write's log entry on disk."""
     followers = [peer for peer, progress in core.progress.items() if progress.match >= trace.index]
     if core.durable >= trace.index:
         return [core.id, *followers]

@@ -61,7 +61,7 @@ class Parameter:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One method on one path. `responses` is keyed by HTTP status."""
+    """An endpoint of the HTTP API: a method and a path. `responses` describes the body for each HTTP status."""
 
     name: str  # the name of the route in metrics
     method: str

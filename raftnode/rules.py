@@ -27,8 +27,8 @@ MILLION = 1_000_000
 LEASE_MARGIN_DIVISOR = 20
 """A lease is shortened by one twentieth of the election timeout, because the driver reads its clock with a delay."""
 
-# The kinds of messages that a node sends. On a correct node, all kinds wait until earlier state changes are on disk.
-# They are distinguished only so that a deliberate bug can send one kind too early.
+# The kinds of message that a node sends. A correct node treats them alike: it sends a message only after earlier state
+# changes are on disk. The kinds exist so that a deliberate bug can send just one of them too early.
 VOTE = "vote"
 ACKNOWLEDGEMENT = "acknowledgement"
 REFUSAL = "refusal"
@@ -38,7 +38,10 @@ QUESTION = "question"  # The message asks a peer for something: a vote or a read
 
 
 def voter_sets(configuration: Configuration) -> VoterSets:
-    """Returns the voters, and the old voters of a joint configuration. Learners never count (thesis 4.3)."""
+    """Returns the groups of voters that must each reach a majority (thesis 4.3).
+
+    Normally there is one group. A joint configuration has two: the new voters and the old. Learners are in neither.
+    """
     return tuple(voters for voters in (configuration.voters, configuration.old) if voters)
 
 
@@ -138,12 +141,13 @@ def may_follow_leader(recorded_id: int, reported_id: int, local_cluster_id: int,
     if reported_id in {0, recorded_id}:
         return True
     if recorded_id:
-        # The leader's data directory id has changed, so the leader has lost its disk at some point. Following it is
-        # unsafe if other nodes that lost their disks elected it, because it may lack committed entries (figure 2).
+        # The leader's data directory id has changed, so it has lost its disk at some point. There are two cases:
         #
-        # Following it is safe if it has properly rejoined the cluster since, and this node has just not received that
-        # log entry yet. A wiped node learns the cluster id only by rejoining. So follow the leader only if it knows the
-        # right cluster id.
+        # - It was elected by other nodes that lost their disks. It may then lack committed entries, so following it is
+        #   unsafe (Raft paper, figure 2).
+        # - It has properly rejoined the cluster, in a log entry that this node has not received yet. That is safe.
+        #
+        # The cluster id tells the cases apart, because a node with a wiped disk learns that id only by rejoining.
         return local_cluster_id == leader_cluster_id != 0
     # An unknown leader may have joined recently. Follow it, unless its cluster id shows that it leads another cluster.
     return local_cluster_id in {0, leader_cluster_id}
@@ -158,7 +162,10 @@ def majority(voters: int) -> int:
 
 
 def is_log_up_to_date(last_term: int, last_index: int, local_term: int, local_index: int) -> bool:
-    """Checks that a candidate's log is at least as up to date as the voter's: by last term, then by length (5.4.1)."""
+    """Returns whether a candidate's log is at least as up to date as the voter's (Raft paper, section 5.4.1).
+
+    The log whose last entry has the higher term wins. If the terms are equal, the longer log wins.
+    """
     return (last_term, last_index) >= (local_term, local_index)
 
 
@@ -267,7 +274,7 @@ def durable_index_after_truncation(last: int, truncated_from: int) -> int:
 
 
 def accepts_leader_term(leader_term: int, local_term: int) -> bool:
-    """Rejects AppendEntries with a stale term (Raft paper, figure 2, AppendEntries, receiver 1)."""
+    """Returns False if a leader's message has a stale term (Raft paper, figure 2, AppendEntries, step 1)."""
     return leader_term >= local_term
 
 
@@ -283,9 +290,9 @@ def leader_has_committed_entry(local_term: int | None, leader_term: int) -> bool
 
 
 def previous_entry_matches(local_prev_term: int | None, prev_term: int) -> bool:
-    """Checks that the follower has the entry that precedes the new entries.
+    """Checks that the follower's log has an entry at prevLogIndex whose term is prevLogTerm.
 
-    See the Raft paper, figure 2, AppendEntries, receiver 2.
+    See the Raft paper, figure 2, AppendEntries, step 2.
     """
     return local_prev_term == prev_term
 
@@ -293,15 +300,15 @@ def previous_entry_matches(local_prev_term: int | None, prev_term: int) -> bool:
 def has_term_conflict(local_term: int, entry_term: int) -> bool:
     """Checks whether a local entry conflicts with the leader's entry at the same index.
 
-    Only such a conflict allows a follower to truncate its log (figure 2, AppendEntries, receiver 3).
+    A follower may truncate its log only at such a conflict (Raft paper, figure 2, AppendEntries, step 3).
     """
     return local_term != entry_term
 
 
 def entries_after_conflict(entries: tuple[Entry, ...], _tail: tuple[Entry, ...]) -> tuple[Entry, ...]:
-    """Returns the entries that replace a conflicting log suffix.
+    """Returns what a follower's log should contain from the first conflicting index on: only the leader's entries.
 
-    These are the leader's entries and none of the follower's old ones (figure 2, AppendEntries, receiver 3).
+    All of the follower's own entries from that index on are discarded (Raft paper, figure 2, AppendEntries, step 3).
     """
     return entries
 
@@ -317,10 +324,10 @@ def acknowledged_index(prev_index: int, entries: int, _last_index: int) -> int:
 
 
 def follower_commit(leader_commit: int, verified_index: int, last_index: int) -> int:
-    """Returns a follower's new commit index: the leader's, but at most the last index in the leader's message.
+    """Returns a follower's new commit index: the leader's commit index, capped at the last entry in the message.
 
-    Later entries in the follower's log may differ from the leader's, so they must not be committed (figure 2,
-    AppendEntries, receiver 5).
+    Later entries in the follower's log may differ from the leader's, so they must not be committed (Raft paper, figure
+    2, AppendEntries, step 5).
     """
     # Compute the minimum by hand: this runs for every AppendEntries, and `min` is much slower.
     commit = leader_commit
@@ -332,9 +339,10 @@ def follower_commit(leader_commit: int, verified_index: int, last_index: int) ->
 
 
 def conflict_hint(local_term: int | None, first_of_term: int, last_index: int) -> tuple[int, int]:
-    """Returns the hint in a rejection: the first index of the conflicting term, and that term.
+    """Returns the (index, term) hint that tells the leader where to retry after a follower rejects AppendEntries.
 
-    If the follower's log is too short, the hint is the index after its last entry, and term 0.
+    If the follower has a conflicting entry, the hint is the first index of that entry's term, and the term itself. If
+    the follower's log is too short, the hint is the index after its last entry, and term 0.
 
     See the Raft paper, section 5.3.
     """
@@ -353,12 +361,15 @@ def next_index_after_rejection(match: int, rejected: int, hint: int) -> int:
 
 
 def is_reply_term_current(reply_term: int, local_term: int) -> bool:
-    """Returns False for a reply from an earlier term, because the follower's log may have changed since (5.1)."""
+    """Returns False for a reply from an earlier term, which the leader must ignore (Raft paper, section 5.1).
+
+    The follower's log may have changed since it sent that reply.
+    """
     return reply_term >= local_term
 
 
 def leader_match_index(durable: int, _last_index: int) -> int:
-    """Counts the leader's own copy of an entry only once it is durable (thesis 10.2.1)."""
+    """Returns the leader's own match index, which covers only the entries that are on its disk (thesis 10.2.1)."""
     return durable
 
 
@@ -385,7 +396,10 @@ def last_index_to_apply(commit: int, _last_index: int) -> int:
 
 
 def indexes_to_apply(applied: int, end: int) -> Sequence[int]:
-    """Returns each unapplied index up to `end` once and in order, so that all nodes reach the same state (5.3)."""
+    """Returns the log indexes to apply next, from `applied + 1` to `end`.
+
+    All nodes reach the same state only if they apply every entry once and in order (Raft paper, section 5.3).
+    """
     return range(applied + 1, end + 1)
 
 
@@ -393,14 +407,17 @@ def indexes_to_apply(applied: int, end: int) -> Sequence[int]:
 
 
 def is_snapshot_due(entries: int, size: int, max_entries: int, max_bytes: int) -> bool:
-    """Checks whether the log has grown enough since the last snapshot (thesis 5.1.2). `max_entries` 0 means never."""
+    """Returns whether the log has grown enough since the last snapshot to take a new one (thesis 5.1.2).
+
+    Setting `max_entries` to 0 disables automatic snapshots.
+    """
     return max_entries > 0 and (entries >= max_entries or size >= max_bytes)
 
 
 def last_index_to_compact(durable_snapshot_index: int, _newest_snapshot_index: int) -> int:
-    """Allows compaction only up to a durable snapshot, and not up to one that is still being written.
+    """Returns the index up to which the log may be compacted: the end of the newest snapshot that is on disk.
 
-    See the Raft paper, section 7.
+    A snapshot that is still being written does not count. See the Raft paper, section 7.
     """
     return durable_snapshot_index
 
@@ -419,14 +436,17 @@ def should_keep_log_after_snapshot(local_term: int | None, snapshot_term: int) -
 
 
 def is_same_snapshot(digest: str, other_digest: str) -> bool:
-    """Compares two snapshot digests, to detect mixed or corrupt snapshot parts (figure 13; thesis 5.1)."""
+    """Returns whether two snapshot digests are equal.
+
+    A mismatch means that a received part is corrupt or belongs to another snapshot (Raft paper, figure 13; thesis 5.1).
+    """
     return digest == other_digest
 
 
 def snapshot_configuration(configurations: Sequence[IndexedConfiguration], last_included: int) -> IndexedConfiguration:
-    """Returns the configuration at a snapshot's last included index, which a joining node needs.
+    """Returns the cluster configuration to store in a snapshot: the one in effect at the snapshot's last index.
 
-    See the Raft paper, section 7.
+    A node that joins from this snapshot needs it to know the members. See the Raft paper, section 7.
     """
     included = [
         (index, configuration) for index, configuration in configurations if not index or index <= last_included
@@ -462,9 +482,9 @@ def entries_for_command(entry: Entry) -> tuple[Entry, ...]:
 
 
 def pending_write_outcome_on_step_down() -> Outcome | None:
-    """Returns None, so that pending writes keep waiting when their leader steps down.
+    """Decides what to tell clients with uncommitted writes when their leader steps down. None means nothing yet.
 
-    Their outcome is still open, because the next leader may commit their entries (section 5.4.2).
+    The clients must keep waiting, because the next leader may still commit their entries (Raft paper, section 5.4.2).
     """
     return None
 
@@ -472,7 +492,7 @@ def pending_write_outcome_on_step_down() -> Outcome | None:
 def same_entry(waiter_term: int, entry_term: int) -> bool:
     """Checks that an applied entry is the write that a client is waiting for, by comparing their terms.
 
-    The log index is not enough, because a later leader may have put a different entry at the same index.
+    The index alone does not identify the write, because a later leader may have put a different entry at that index.
     """
     return waiter_term == entry_term
 
@@ -498,8 +518,8 @@ def lease_start(sent_at: int, _acknowledged_at: int) -> int:
 def patience(min_election_timeout: int, withholds_votes: bool, max_clock_drift: int) -> int:
     """Returns how long a follower promises not to vote after each heartbeat. Leader leases rely on this promise.
 
-    The result is 0 if leases are disabled on this node. Such a node does not wait before voting after a restart, so it
-    could not keep the promise.
+    If leases are disabled on this node, the result is 0, which means no promise. The node could not keep one, because
+    it may vote immediately after a restart.
     """
     if withholds_votes and max_clock_drift:
         return min_election_timeout
@@ -555,7 +575,10 @@ def is_read_ready(applied: int, index: int) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The functions that make Raft's safety decisions. Each defaults to the correct one; a planted bug replaces one."""
+    """The functions that make Raft's safety decisions.
+
+    The defaults are the correct implementations. A deliberately buggy node replaces one of them.
+    """
 
     quorum: Quorum = majority
     voter_sets: Callable[[Configuration], VoterSets] = voter_sets

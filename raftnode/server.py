@@ -101,13 +101,14 @@ EXIT_USAGE = 2
 EXIT_ADDRESS = 4  # a port could not be bound
 EXIT_DISK = 5
 EXIT_ASSERTION = 70
-SLOW_DISK_NS = 1_000_000_000  # the disk counts as slow while a write has been running for this long
+SLOW_DISK_NS = 1_000_000_000  # How long a disk write may take before the node's status reports the disk as slow.
 HOUSEKEEPING_INTERVAL_SECONDS = 1.0
 # On shutdown, the node waits at most this long for pending client requests to complete.
 DRAIN_TIMEOUT_SECONDS = 0.2
 DRAIN_POLL_SECONDS = 0.002
-DISK_STOP_TIMEOUT_SECONDS = 2.0  # A stopping node waits this long for the log thread to write its queue.
-DISK_ERROR_REPORT_SECONDS = 1.0  # after a disk failure, the node stays up this long only to report its status
+DISK_STOP_TIMEOUT_SECONDS = 2.0  # How long a stopping node waits for its queued log writes to reach the disk.
+# How long the node stays up after a disk failure, so that clients can read the error from its status.
+DISK_ERROR_REPORT_SECONDS = 1.0
 # This delay is added to every timer. The event loop rounds times to milliseconds, so a timer could otherwise fire just
 # before its deadline.
 TIMER_SLACK_SECONDS = 0.0005
@@ -130,8 +131,8 @@ class Settings:
     cluster: str
     seed: int
     tls_files: TlsFiles | None = None  # None disables TLS
-    token: bytes = b""  # the token that clients must send; empty if there is none
-    events: str = ""  # the path to write protocol events to; empty if there is none
+    token: bytes = b""  # The bearer token that clients must send, or b"" if authentication is off.
+    events: str = ""  # The path of the event log (elections, votes, commits and so on), or "" to disable it.
     failpoints_enabled: bool = False
 
 
@@ -159,8 +160,8 @@ class RunningNode:
     connections: ConnectionTable
     failpoints: Failpoints
     stopped: asyncio.Future[None]  # completes when the node should shut down
-    peers: Peers = field(init=False)  # `open_ports` creates the peer connections.
-    probe: ReadinessProbe = field(init=False)  # `open_ports` creates the probe.
+    peers: Peers = field(init=False)  # Set later, by `open_ports`.
+    probe: ReadinessProbe = field(init=False)  # Set later, by `open_ports`.
     client_urls: Mapping[str, str] = field(default_factory=dict)  # each node's URL, for redirecting clients
     exit_code: int | None = None  # None until the node starts to shut down
     disk_error: str | None = None
@@ -171,22 +172,24 @@ class RunningNode:
     cancelled_tokens: list[int] = field(default_factory=list)
     disconnected_peers: list[str] = field(default_factory=list)
     snapshot_events: list[SnapshotEvent] = field(default_factory=list)
-    durable: int = 0  # The number of the last disk write that the log thread has reported as durable.
+    durable: int = 0  # The sequence number of the last disk write that the writer thread has reported as durable.
 
     # These fields track unfinished disk writes and client requests. A "token" is the numeric id of a client request.
-    persists: list[Persist] = field(default_factory=list)  # the disk writes that the current batch has requested
-    # The number of the last disk write that the Raft logic knows to be finished. Later writes may have finished too,
-    # but the Raft logic learns of them only with the next batch of input.
+    # The disk writes that were requested while processing the current batch of input.
+    persists: list[Persist] = field(default_factory=list)
+    # The sequence number of the last completed disk write that has been reported to the Raft logic. It can lag behind
+    # `durable` until the next batch of input is processed.
     persisted: int = 0
     # Messages and client replies that may be sent only after a disk write finishes, keyed by that write's number.
     deferred: dict[int, list[Send | Reply]] = field(default_factory=dict)
     # This maps the id of each request to the connection that waits for the response.
     waiting_clients: dict[int, ClientConnection | ReadinessProbe] = field(default_factory=dict)
-    traces: dict[int, RequestTrace] = field(default_factory=dict)  # the traces of open requests, by request token
+    traces: dict[int, RequestTrace] = field(default_factory=dict)  # the traces of unfinished requests, by request id
     # The deadlines of the client requests, earliest first. Each item is (deadline in nanoseconds, request id).
     timeouts: deque[tuple[int, int]] = field(default_factory=deque)
     last_token: int = 0
-    # The request id of the leadership transfer that a leader starts before it shuts down, or None before that.
+    # The id of the request that this node sends itself to hand over its leadership before shutting down, or None if it
+    # has not sent one.
     shutdown_transfer_token: int | None = None
     is_batch_scheduled: bool = False
     timer: asyncio.TimerHandle | None = None
@@ -215,7 +218,7 @@ def schedule_input_batch(node: RunningNode) -> None:
 
 
 def submit_request(node: RunningNode, asked: Asked, connection: ClientConnection | ReadinessProbe) -> int:
-    """Queues a client's request and returns its token. The response will be sent to `connection`."""
+    """Queues a client's request and returns a new id for it. The response will be sent to `connection`."""
     if node.exit_code is not None:
         node.loop.call_soon(connection.abort)
     node.last_token += 1
@@ -398,7 +401,7 @@ def send_message_or_reply(node: RunningNode, effect: Send | Reply) -> None:
                 stop_node(node, EXIT_DISK, str(error))
                 return
             if message_with_data is None:
-                # Drop the message. It belongs to an old snapshot, whose file a newer snapshot has replaced.
+                # Drop this InstallSnapshot message, because its snapshot has since been replaced by a newer one.
                 return
             message = message_with_data
         node.peers.send(effect.to, message)
@@ -547,7 +550,10 @@ def stop_node(node: RunningNode, exit_code: int, reason: str) -> None:
 
 
 def stop_gracefully(node: RunningNode, reason: str) -> None:
-    """Handles SIGTERM and SIGINT. A leader first transfers its leadership (thesis 3.10), unless signalled twice."""
+    """Shuts the node down on SIGTERM or SIGINT.
+
+    A leader first transfers its leadership (thesis 3.10). A second signal stops it at once.
+    """
     if node.core.role != LEADER or not node.core.peers or node.shutdown_transfer_token is not None:
         stop_node(node, EXIT_OK, reason)
         return
@@ -567,7 +573,7 @@ def drain_and_stop(node: RunningNode, deadline_seconds: float) -> None:
 
 
 def stop_after_internal_error(node: RunningNode, error: BaseException) -> None:
-    """Stops the node because of a bug in it. The last line on standard error starts with "assertion failed"."""
+    """Stops the node after an unexpected exception. Prints the traceback, and then an "assertion failed" line."""
     if node.exit_code is not None:
         return
     node.exit_code = EXIT_ASSERTION
@@ -581,7 +587,10 @@ def stop_after_internal_error(node: RunningNode, error: BaseException) -> None:
 
 
 def on_loop_exception(node: RunningNode, context: dict[str, Any]) -> None:
-    """Handles an exception from a callback. An assertion stops the node; other errors only close one connection."""
+    """Handles an uncaught exception from an event loop callback.
+
+    An AssertionError stops the node. Any other exception only closes the affected connection.
+    """
     error = context.get("exception")
     if isinstance(error, AssertionError):
         stop_after_internal_error(node, error)
@@ -723,7 +732,7 @@ def _format_listen_address(server: asyncio.Server) -> str:
 
 
 def report_node_startup(node: RunningNode, client_address: str, peer_address: str, torn: TornTail | None) -> None:
-    """Reports the listen addresses and any torn write, both on standard error and as the first event lines."""
+    """Reports the node's listen addresses, and any torn write that recovery removed, to stderr and the event log."""
     log_line(f"{node.settings.id}: ready for clients at {client_address} and for peers at {peer_address}")
     node.events.add("ready", {"pid": os.getpid(), "client": client_address, "peer": peer_address})
     if torn is not None:
@@ -767,7 +776,7 @@ async def run_node(
 
 
 def _find_loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Returns uvloop's factory if uvloop is installed. Without it the node is slower but otherwise the same."""
+    """Returns uvloop's event loop factory, or None if uvloop is not installed. uvloop only makes the node faster."""
     if importlib.util.find_spec("uvloop") is None:
         return None
     import uvloop

@@ -63,7 +63,7 @@ def _split_part(part: bytearray, max_bytes: int) -> Iterator[bytes]:
 
 
 def _join_fragments(parts: Iterable[bytes | memoryview]) -> Iterator[bytes | bytearray | memoryview]:
-    """Reassembles the parts that `_split_part` split, and yields all other parts unchanged."""
+    """Reassembles the oversized snapshot parts that were split into fragments. Yields other parts unchanged."""
     fragments = bytearray()
     for part in parts:
         if len(part) > 1 and part[1] in {MORE, LAST}:
@@ -99,7 +99,10 @@ def _encode_pairs(kind: int, pairs: Mapping[str, Any], target_bytes: int) -> Ite
 
 
 def _append_list(value: Grown, part: bytearray) -> None:
-    """Appends the encoding of a long list to `part`. It encodes small chunks, so that it never holds the GIL long."""
+    """Appends the MessagePack encoding of a long list to `part`.
+
+    The list is encoded a chunk at a time, so that other threads never wait long for the GIL.
+    """
     part += _encode_list_header(len(value))
     for chunk in value.chunks:
         part += memoryview(_encoder.encode(chunk))[len(_encode_list_header(len(chunk))) :]
@@ -127,7 +130,7 @@ def _chunk_lists(pairs: dict[str, Any]) -> None:
 
 
 def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedStore, dict[str, SavedSession]]:
-    """Returns the data and the sessions that the parts hold. Raises ContentError if a part cannot be decoded."""
+    """Decodes a snapshot into its key-value data and client sessions. Raises ContentError if a part is invalid."""
     data = SortedStore()
     sessions: dict[str, SavedSession] = {}
     try:
@@ -136,9 +139,8 @@ def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedSt
                 sessions.update(_sessions_decoder.decode(part)[1])
             else:
                 pairs = _data_decoder.decode(part)[1]
-                # A piece of a snapshot gets this large only if it holds a huge value. A single request cannot write a
-                # huge value, so the value must be a list that grew by many appends. Store the list in chunks, so that
-                # further appends need not copy all of it.
+                # Convert huge lists to chunked form, so that later appends need not copy the whole list. An oversized
+                # snapshot part always contains such a list, because no single request can write a value that large.
                 if len(part) > MAX_PART_BYTES:
                     _chunk_lists(pairs)
                 data.add_all(pairs)
@@ -148,5 +150,5 @@ def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedSt
 
 
 def start_snapshot_digest(last_entry: Base, configuration: IndexedConfiguration) -> hashlib.blake2b:
-    """Starts the digest that identifies a snapshot. The caller then adds each part to it."""
+    """Returns a hash object seeded with a snapshot's metadata. Adding the content to it yields the snapshot's id."""
     return hashlib.blake2b(_encoder.encode((last_entry, configuration)), digest_size=DIGEST_BYTES)

@@ -178,20 +178,20 @@ class SnapshotFiles:
     # --- Reading ------------------------------------------------------------------------------------------------------
 
     def filled(self, message: InstallSnapshot) -> InstallSnapshot | None:
-        """Fills in the `data` of an outgoing InstallSnapshot message, by reading that part of the snapshot from disk.
+        """Returns a copy of an outgoing InstallSnapshot message, with its `data` read from the snapshot file.
 
-        Returns a filled copy of `message`, or `message` itself if it needs no data. Returns None if a newer snapshot
-        has replaced the file. Raises DamagedError if the part is corrupt, and OSError if the read fails.
+        A message that needs no data is returned as it is. Returns None if the snapshot has been replaced by a newer
+        one. Raises DamagedError if the data is corrupt, and OSError if the read fails.
         """
         if message.offset >= message.snapshot.frames:
-            return message  # The message only asks which part the follower needs next.
+            return message  # This message carries no data. It only asks the follower which snapshot part it needs next.
         data = self.read_part(message.snapshot.id, message.offset)
         if data is None:
             return None
         return msgspec.structs.replace(message, data=data)
 
     def read_part(self, snapshot_id: str, number: int) -> bytes | None:
-        """Returns one part of a snapshot, or None if a newer one has replaced it.
+        """Reads one part of a snapshot from disk. Returns None if that snapshot has been replaced by a newer one.
 
         Raises DamagedError if the part is corrupt, and OSError if it cannot be read.
         """

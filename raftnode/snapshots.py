@@ -1,6 +1,6 @@
 """Takes snapshots, compacts the log, and sends snapshots to followers that lag too far (paper 7, thesis 5).
 
-To take a snapshot, the node makes a shallow copy of its state. That is enough because values are never modified in
+To take a snapshot, the node makes a shallow copy of its state. A deep copy is not needed, as values never change in
 place. The server writes the copy to disk in the background. The log entries that the snapshot covers are then
 discarded, except for the newest ones, which slow followers may still need.
 
@@ -38,12 +38,13 @@ TRANSFER_GRACE_FACTOR = 4
 
 
 def maybe_take_snapshot(core: Core) -> None:
-    """Compacts the log and takes a snapshot if one is due. Runs after entries were applied, and on request."""
+    """Compacts the log, and takes a snapshot if the log has grown enough or an operator has asked for one."""
     _compact_log(core)
     if core.incoming is not None and not core.rules.should_install_snapshot(
         core.incoming.snapshot.last.index, core.commit
     ):
-        core.incoming = None  # Drop the partly received snapshot, because its entries have arrived through the log.
+        # Drop the partly received snapshot, because this node has meanwhile caught up through normal log replication.
+        core.incoming = None
     new_entries = core.applied - core.newest_snapshot_index
     if new_entries <= 0:
         core.snapshot_requested = False
@@ -104,8 +105,8 @@ def _compact_log(core: Core) -> None:
     durable_index = 0
     if core.snapshot is not None:
         durable_index = core.snapshot.last.index
-    # Never discard entries that this node has yet to apply, because it reads them from the log. The snapshot's last
-    # index alone is not a safe limit: a snapshot received from the leader can be ahead of the applied index.
+    # Compact no further than the applied index, because the node still needs the unapplied entries. This matters when a
+    # snapshot received from the leader is ahead of the applied index.
     index = min(core.rules.last_index_to_compact(durable_index, core.newest_snapshot_index), core.applied)
     log = core.log
     limits = core.limits
@@ -131,12 +132,12 @@ def _compact_log(core: Core) -> None:
 
 
 def _release_retained_entries(core: Core, base: int) -> None:
-    """Decides which followers may still delay the compaction of the log up to index `base`.
+    """Stops holding back log compaction for followers that no longer justify the delay.
 
-    A follower that catches up from a snapshot will need the entries after that snapshot, so the leader keeps them. The
-    leader stops waiting for the follower in two cases:
+    While a follower catches up from a snapshot, the leader keeps all log entries after that snapshot. It stops doing so
+    in two cases:
 
-    - The follower needs none of the entries that would be discarded.
+    - The follower needs none of the entries up to `base`, which compaction would discard.
     - The log has grown too long.
     """
     max_entries, max_bytes = _limits_during_transfer(core)
@@ -156,8 +157,8 @@ def _limits_during_transfer(core: Core) -> tuple[int, int]:
     """
     limits = core.limits
     factor = TRANSFER_GRACE_FACTOR
-    # Let the log grow further by about the size of the snapshot. For example, if the snapshot is ten times as large as
-    # the log's usual byte limit, add 10 to the multiplier for both limits.
+    # A larger snapshot takes longer to send, so also let the log grow by about the snapshot's size. For example, a
+    # snapshot that is ten times the log's usual size limit adds 10 to `factor`.
     if core.snapshot is not None:
         factor += core.snapshot.size // max(limits.snapshot_bytes, 1)
     return factor * limits.snapshot_entries, factor * limits.snapshot_bytes
@@ -167,9 +168,10 @@ def _limits_during_transfer(core: Core) -> tuple[int, int]:
 
 
 def on_install_snapshot(core: Core, message: InstallSnapshot) -> None:
-    """Handles a snapshot part, or a query for the next expected part. The caller has checked the term.
+    """Handles InstallSnapshot on a follower (Raft paper, figure 13).
 
-    See the Raft paper, figure 13.
+    The message either carries one part of a snapshot, or just asks which part this node needs next. The caller must
+    already have rejected messages with a stale term.
     """
     snapshot = message.snapshot
     if not core.rules.should_install_snapshot(snapshot.last.index, core.commit):
@@ -209,9 +211,9 @@ def on_snapshot_corrupt(core: Core) -> None:
 
 
 def _install_snapshot(core: Core, event: SnapshotReady) -> None:
-    """Replaces the state, and discards the log unless it contains the snapshot's last entry.
+    """Loads a snapshot from the leader into the state machine (Raft paper, figure 13, steps 6-8).
 
-    See the Raft paper, figure 13, steps 6-8.
+    The local log is discarded, unless it contains the snapshot's last entry.
     """
     last = event.snapshot.last
     local_term = core.log.term_at(last.index)

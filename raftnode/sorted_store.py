@@ -22,19 +22,23 @@ MAX_UNSORTED_KEYS = 4096
 """New keys are sorted into a run once there are this many. That takes a millisecond or two."""
 MAX_MERGED_RUN_KEYS = 16 * MAX_UNSORTED_KEYS
 """Runs of this length are not merged further, so that no write takes more than a few milliseconds."""
-# Deleted keys are removed from the sorted index later, in small cleanup passes. Each pass examines this many keys.
+# The number of keys that one cleanup pass examines. These passes gradually remove deleted keys from the sorted index.
 KEYS_PER_PURGE = 1024
 REMOVALS_PER_PURGE = 64
 
 
 class SortedStore(dict[str, Value]):
-    """A dict with an index of sorted keys. Change it only through `put`, `remove` and `add_all`, which update both."""
+    """A dict that also maintains a sorted index of its keys.
+
+    Modify it only through `put`, `remove` and `add_all`. The ordinary dict methods do not update the index.
+    """
 
     __slots__ = ("_purge_cursor", "_removals", "_runs", "_tombstones", "_unsorted_keys", "response_bytes")
 
     def __init__(self, items: Mapping[str, Value] | None = None) -> None:
         super().__init__()
-        # The total size of all values returned to clients. The Raft logic uses this count to limit the work per step.
+        # The total size of all values returned to clients so far. The Raft logic watches this count to limit how many
+        # entries it applies at a time.
         self.response_bytes = 0
         # The index of the keys consists of several sorted lists (`_runs`) and one unsorted list (`_unsorted_keys`).
         # Every key is in one of these lists. Deleting a key does not remove it from its list at once; that happens
@@ -52,7 +56,8 @@ class SortedStore(dict[str, Value]):
     def add_all(self, items: Mapping[str, Value]) -> None:
         """Adds key-value pairs whose keys are not in the store yet.
 
-        Pass a large amount of data in several calls. Each call sorts its keys, and sorting holds the GIL.
+        Split large inputs over several calls. Each call holds the GIL while it sorts its keys, which blocks other
+        threads.
         """
         self.update(items)
         self._add_run(sorted(items))

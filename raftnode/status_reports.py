@@ -1,6 +1,7 @@
 """Builds a node's reports about itself: its status, health, readiness, members, log and metrics.
 
-These functions only read the node's state. The server passes in the state outside the core as a `NodeStateView`.
+These functions only read the node's state. `NodeStateView` gives them the Raft state, along with facts that only the
+server knows, such as the condition of the disk.
 """
 
 from __future__ import annotations
@@ -115,7 +116,7 @@ def get_readiness(view: NodeStateView) -> bodies.Readiness:
 
 
 def get_members(core: Core, client_urls: Mapping[str, str]) -> bodies.Members:
-    """Describes the current configuration. `client_urls` supplies the URLs that the configuration lacks."""
+    """Returns the cluster's current members. A client URL missing from the configuration comes from `client_urls`."""
     configuration = core.configuration
     details = {member.id: member for member in configuration.members}
     members = []
@@ -149,7 +150,7 @@ def _format_incarnation(incarnation: int) -> str:
 
 
 def get_log_page(core: Core, first: int, limit: int) -> bodies.LogPage:
-    """Returns up to `limit` entries starting at index `first`. If `first` is 0, returns the end of the log."""
+    """Returns up to `limit` log entries starting at index `first`, or the most recent entries if `first` is 0."""
     log = core.log
     if first == 0:
         first = log.last_index - limit + 1

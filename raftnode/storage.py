@@ -44,10 +44,11 @@ TEMPORARY_SUFFIX = ".new"  # marks a file that is still being written
 STARTS_FILE = "starts"  # holds the number of times that the node was started
 # If leases are enabled, this file stores how long the node must refuse to vote after a restart.
 PATIENCE_FILE = "patience"
-# This file is created if a leader contradicts a committed entry. The node refuses to start while it exists.
+# The marker file that a node creates when a leader's log conflicts with an entry that the node has committed. The node
+# refuses to start while the file exists.
 OVERRULED_FILE = "overruled"
 NO_ENTRY = 1 << 62  # a sentinel that is greater than every log index
-# One disk write that the Raft core requested (`Persist`), in its stored form.
+# The on-disk form of a `Persist`, which is one update to the term, the vote and the log.
 _StoredPersist = tuple[int, int, str, int, tuple[Entry, ...], Base, bool]
 # This regex matches the start of a log record's payload: a MessagePack array of arrays with seven fields each.
 BATCH_START_PATTERN = rb"[\x91-\x9f]\x97|\xdc..\x97|\xdd....\x97"
@@ -93,7 +94,7 @@ class Recovered(msgspec.Struct, frozen=True):
 
 
 class _SegmentHeader(msgspec.Struct, frozen=True):
-    """The first record of a segment. The defaults allow decoding headers of an older format with fewer fields."""
+    """The first record of a log file. Some fields have defaults so that headers in an older format still decode."""
 
     format: int
     node: str
@@ -102,11 +103,12 @@ class _SegmentHeader(msgspec.Struct, frozen=True):
     record: int = 0
     term: int = 0  # the node's term when this log segment was created
     vote: str = ""
-    incarnation: int = 0  # the unique id of the data directory; a node that has lost its directory is a different node
-    # A secret random number that is mixed into record checksums, so that clients cannot forge a record inside a value.
+    incarnation: int = 0  # The unique id of the data directory. Peers use it to notice that a node has lost its disk.
+    # A secret random number that is mixed into record checksums. It stops a client from storing a value whose bytes
+    # look like a valid log record.
     #
-    # A forged record inside a torn write would look like valid data after a corrupt record. Recovery would take that
-    # for disk damage, and refuse to start.
+    # If a crash tore the write of such a value, recovery would find a valid record after a corrupt one. It would
+    # conclude that the disk is damaged, and refuse to start.
     salt: int = 0
 
 
@@ -124,28 +126,30 @@ def always_require_fsync(_batch: Sequence[Persist]) -> bool:
 
 
 def put_batch_in_one_record(batch: Sequence[Persist], _last: HardState) -> Sequence[Sequence[Persist]]:
-    """Puts the entire batch into one record, so that no part of the batch can be durable without the rest.
+    """Puts a whole batch of log writes into one record, so that a crash preserves either all of them or none.
 
-    For example, a crash cannot separate new entries from their term, or from the truncation that made room for them.
-    The term and the entries also share one file, so there is no write order between two files to get wrong.
+    For example, new entries cannot survive without the term that came with them, or without the truncation that
+    preceded them. Keeping the term in the same file as the entries also avoids having to order writes across two files.
     """
     return (batch,)
 
 
 def raise_sync_error(error: OSError, _retry: Callable[[], None]) -> None:
-    """Treats a failed fsync as fatal. The kernel may have dropped the pages, so a retry could succeed without them.
+    """Treats a failed fsync as fatal, instead of retrying it.
 
-    This problem is known as "fsyncgate".
+    The kernel may have dropped the dirty pages, so a retry could report success although the data is lost
+    ("fsyncgate").
     """
     raise error
 
 
 def is_torn_write(next_valid_offset: int | None) -> bool:
-    """Returns True if no valid record follows a corrupt record. Recovery then assumes that a crash tore the write.
+    """Returns whether a corrupt record should be treated as a write that a crash interrupted.
 
-    Recovery cannot detect two kinds of damage at the end of the log: a flipped bit in the last record, and a deleted
-    newest file. Only a later record could prove that the data was once complete. Both cases are outside the fault
-    model, and can silently lose acknowledged writes.
+    That is the case if no valid record follows it, because only a later record proves that a write was completed.
+
+    So two kinds of disk damage go unnoticed: a flipped bit in the last record, and the loss of the newest log file.
+    Both can silently lose acknowledged writes. The node is not designed to tolerate them.
     """
     return next_valid_offset is None
 
@@ -242,11 +246,12 @@ class Segment:
 
 @dataclass(slots=True)
 class _Replay:
-    """The state built from the records read so far."""
+    """The state that recovery builds up as it reads the write-ahead log, one record at a time."""
 
     header: _SegmentHeader  # the header of the last segment read, or a fresh header if none was read yet
     hard_state: HardState = HardState(0, "")  # noqa: RUF009 - a frozen struct, not shared state
-    base: Base | None = None  # the entry before `entries[0]`, or None if no log change has been read yet
+    # The log entry just before `entries[0]`, or None until a record that appends or truncates entries has been read.
+    base: Base | None = None
     entries: list[Entry] = field(default_factory=list)
     record_count: int = 0  # the number of records so far, including those in deleted segments
     checksum: int = NO_RECORD  # the checksum of the last valid record
@@ -262,7 +267,8 @@ def _replay_header(storage: Storage, replay: _Replay, data: memoryview, path: st
     if data[: len(MAGIC)] == MAGIC:
         record = read_record(storage.is_intact, data, len(MAGIC))
     if record is None:
-        # A crash cannot explain a bad header, because a segment gets its final name only after its header is durable.
+        # A bad header means disk damage, not a torn write, because a log file is renamed into place only after its
+        # header has been synced.
         raise DamagedError(f"{path} is damaged at byte 0: it does not begin with a valid log header")
     try:
         header = _header_decoder.decode(record.payload)
@@ -276,7 +282,8 @@ def _replay_header(storage: Storage, replay: _Replay, data: memoryview, path: st
             f"{path} belongs to node {header.node!r} of cluster {header.cluster!r}, "
             f"but this is node {expected.node!r} of cluster {expected.cluster!r}: give it a data directory of its own",
         )
-    # Record numbers and checksums continue across segments, which reveals a lost, duplicated or moved segment.
+    # Detect a lost, duplicated or reordered log file: each file must continue the previous file's record numbers and
+    # checksum chain.
     if replay.segments and (header.record, record.previous_checksum) != (replay.record_count + 1, replay.checksum):
         raise DamagedError(
             f"{path} is damaged at byte 0: it begins with record {header.record}, and does not go on from record "
@@ -299,7 +306,7 @@ def _replay_batch(storage: Storage, replay: _Replay, payload: memoryview, path: 
         ) from error
     for _number, term, vote, first, entries, previous_entry, replaces_log in batch:
         replay.hard_state = HardState(term, vote)
-        if first == 0:  # only the hard state changed
+        if first == 0:  # This write changed only the term or the vote.
             continue
         replay.segments[-1].lowest_index = min(replay.segments[-1].lowest_index, first)
         if replaces_log or replay.base is None or first <= replay.base.index:
@@ -319,7 +326,10 @@ def _replay_batch(storage: Storage, replay: _Replay, payload: memoryview, path: 
 def _replay_segment(
     storage: Storage, replay: _Replay, data: memoryview, path: str, *, is_newest: bool
 ) -> TornTail | None:
-    """Reads one log segment during recovery. Returns its torn last write, if any; other damage raises StorageError."""
+    """Reads one log file during recovery, and returns the torn write at its end, or None if there is none.
+
+    Raises StorageError if the file is damaged in any other way.
+    """
     _replay_header(storage, replay, data, path)
     for record in iterate_records(storage.is_intact, data, replay.valid_size, replay.checksum, replay.header.salt):
         _replay_batch(storage, replay, record.payload, path)
@@ -474,7 +484,7 @@ class WriteAheadLog:
         self.segments.append(Segment(number))
 
     def _delete_segments_up_to(self, index: int) -> None:
-        """Deletes the oldest log files, as far as that is possible without losing any entry after `index`."""
+        """Deletes the oldest log files, but keeps every file that is needed to recover the entries after `index`."""
         while len(self.segments) > 1:
             first_remaining = min(*(segment.lowest_index for segment in self.segments[1:]), self.last_index + 1)
             if first_remaining - 1 > index:
@@ -520,10 +530,10 @@ def _increment_start_count(files: Files, directory: str, *, is_log_empty: bool) 
 
 
 def _record_no_vote_period(files: Files, directory: str, patience_ns: int) -> int:
-    """Stores how long this node promises not to vote after a heartbeat. Returns the longest period ever stored.
+    """Saves how long this node promises not to vote after a heartbeat, unless a longer period is already saved.
 
-    After a restart, the node must wait for the longest period before it votes. It may have been restarted with a
-    shorter election timeout, while a leader's lease still relies on the old, longer promise.
+    Returns the longer of the two, which is how long the node must wait after a restart before it votes. The old value
+    matters if the node was restarted with a shorter election timeout, because a leader's lease may still rely on it.
     """
     path = f"{directory}/{PATIENCE_FILE}"
     stored_ns = _read_number(files, path, "for how long this node withholds its votes", may_be_missing=True)
@@ -553,9 +563,10 @@ def _require_no_committed_entry_conflict(files: Files, directory: str) -> None:
 
 
 def _read_number(files: Files, path: str, description: str, *, may_be_missing: bool) -> int:
-    """Reads a checksummed number from a file. Returns 0 for a missing file if allowed, else raises DamagedError.
+    """Reads a checksummed number from a file.
 
-    A corrupt file also raises DamagedError.
+    If the file does not exist and `may_be_missing` is true, returns 0. Otherwise a missing or corrupt file raises
+    DamagedError.
     """
     text = b""
     if files.exists(path):
@@ -656,9 +667,10 @@ def open_log(
 
 
 def read_as_it_is(files: Files, directory: str) -> Recovered:
-    """Reads the stored state from a data directory, whichever node it belongs to, without repairing or changing it.
+    """Reads the state in any node's data directory, without repairing or changing anything.
 
-    Raises the same errors as `open_log`.
+    Raises DamagedError if the data is corrupt, ForeignError if there is no log in a known format, and OSError if a read
+    fails.
     """
     names = [name for name in files.names(directory) if is_segment(name)]
     if not names:

@@ -24,10 +24,10 @@ Task = TypeVar("Task")
 
 
 class _StorageThread(Generic[Task]):
-    """A thread that processes the tasks which the event loop queues. Callbacks run in this thread.
+    """A background thread that performs disk writes for the event loop. Its callbacks run in the background thread.
 
-    `on_error` receives the exception that ended the thread. An OSError is a disk failure, and anything else is a bug.
-    `hit_failpoint` is called with the name of each failpoint that the thread reaches (see `failpoints.py`).
+    If an exception ends the thread, it is passed to `on_error`. An OSError is a disk failure, and anything else is a
+    bug. `hit_failpoint` is called with the name of each failpoint that the thread reaches (see `failpoints.py`).
     """
 
     def __init__(self, name: str, on_error: Callable[[Exception], None], hit_failpoint: Callable[[str], None]) -> None:
@@ -78,7 +78,7 @@ class LogWriterThread(_StorageThread[Persist | None]):
             self._thread.join(timeout_seconds)
 
     def _take_batch(self) -> tuple[list[Persist], bool]:
-        """Waits for an item and then drains the queue. Returns the batch, and whether `stop` was called."""
+        """Blocks until the queue is not empty. Returns all queued log writes, and whether `stop` was called."""
         batch: list[Persist] = []
         item = self._queue.get()
         while item is not None:
@@ -110,7 +110,7 @@ class LogWriterThread(_StorageThread[Persist | None]):
 class SnapshotWriterThread(_StorageThread[SaveSnapshot | KeepSnapshot]):
     """Writes snapshots one at a time, and passes each result to `on_done`.
 
-    A stopping node does not wait for this thread, because recovery ignores a snapshot that is not yet in place.
+    A stopping node need not wait for this thread, because recovery ignores a half-written snapshot.
     """
 
     def __init__(

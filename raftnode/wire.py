@@ -32,13 +32,17 @@ class FrameError(Exception):
 
 
 class Hello(msgspec.Struct, frozen=True, tag="hello"):
-    """The first frame on a connection. It is encoded as a map and not an array, so that any version can decode it."""
+    """The handshake message that opens a peer connection.
+
+    Unlike Raft messages, it is encoded with field names, so that a node with any protocol version can decode it.
+    """
 
     version: int
     cluster: str
     sender: str = msgspec.field(name="from")
     to: str
-    port: int = 0  # the port on which the sender listens for peers; its host is the connection's source address
+    # The port on which the sender listens for peers. The receiver takes the host from the connection's source address.
+    port: int = 0
 
 
 class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
@@ -55,7 +59,7 @@ _message_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Message
 
 
 def encode(message: Message | Hello | Welcome) -> bytes:
-    """Encodes one frame. Raises FrameError ("too-long") if the receiver would reject its size."""
+    """Encodes a message as one length-prefixed frame. Raises FrameError if it is larger than `FRAME_LIMIT`."""
     payload = _encoder.encode(message)
     if len(payload) > FRAME_LIMIT:
         raise FrameError("too-long", f"a frame of {len(payload)} bytes, at most {FRAME_LIMIT} are allowed")
@@ -83,7 +87,7 @@ def encode_frames(message: Message) -> Iterator[bytes]:
 
 
 def decode_message(payload: bytes | memoryview, peer: str) -> Message:
-    """Decodes a message from `peer`. Raises FrameError ("malformed", or "wrong-sender" if it names another node)."""
+    """Decodes a message from `peer`. Raises FrameError if it is malformed or claims to come from another node."""
     try:
         message: Message = _message_decoder.decode(payload)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -151,15 +155,16 @@ def _check_greeting(version: int, cluster: str, expected_cluster: str) -> None:
 
 
 class FrameReader:
-    """Splits a byte stream into frame payloads, wherever the boundaries between reads fall."""
+    """Splits a byte stream into frame payloads. A frame may be spread over several reads from the socket."""
 
     __slots__ = ("_bytes_needed", "_partial_frame", "limit")
 
     def __init__(self, limit: int = FRAME_LIMIT) -> None:
         self.limit = limit  # the largest payload, in bytes
-        # The bytes of an incomplete frame. They are always fewer than LENGTH_BYTES + limit.
+        # The bytes received so far of an incomplete frame. This buffer stays smaller than LENGTH_BYTES + limit.
         self._partial_frame = bytearray()
-        self._bytes_needed = LENGTH_BYTES  # parsing can only make progress once this many bytes are available
+        # The number of bytes needed to parse the next frame: at first just its length prefix, and then the whole frame.
+        self._bytes_needed = LENGTH_BYTES
 
     def feed(self, data: bytes) -> list[bytes]:
         """Adds received bytes, and returns the payloads of all complete frames.

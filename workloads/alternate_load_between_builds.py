@@ -78,9 +78,9 @@ class AlternatingLoad:
         return self._regular.next_invocation(now, free)
 
     def _sustainable_rate(self) -> float:
-        """Returns the operations per second for the rest of the run: a fraction of the throughput measured so far.
+        """Returns the request rate to use after the benchmark phases, in operations per second.
 
-        The rate stays below that throughput so that the cluster is not overloaded.
+        The rate is a fraction of the measured peak throughput, so that the cluster is not overloaded.
         """
         active_seconds = (1 - LATENCY_PHASE_FRACTION) * self._turns_end_ns / 2 / SECOND
         return max(MIN_OPS_PER_SECOND, REGULAR_LOAD_FRACTION * self._ok_count / active_seconds)
@@ -97,9 +97,10 @@ class AlternatingLoad:
         return idle
 
     def _owns_time_slice(self, turn: int) -> bool:
-        """Checks whether time slice number `turn` belongs to this benchmark run or to the other one.
+        """Returns True if this run may send operations in time slice number `turn`, and False if the other run may.
 
-        Each run gets one of every two slices. The order is random, so that periodic noise cannot favor either run.
+        Two benchmark runs share the machine, and each gets one of every two slices. The order within each pair of
+        slices is random, so that periodic noise cannot favor either run.
         """
         rng = Random(f"{self._seed}/turns/{turn // 2}")  # noqa: S311 - not used for cryptography
         first_run_starts = rng.random() < 0.5

@@ -31,7 +31,7 @@ LONG_TIMEOUT_CLIENT_STRIDE = 8
 
 
 class Invocation(NamedTuple):
-    """An operation that is due, with its worker and its timeouts."""
+    """An operation to start now, along with the worker (client) that should send it and the timeouts to use."""
 
     op: Op
     worker: int  # -1 selects the worker that has been idle the longest
@@ -55,7 +55,7 @@ class Load(Protocol):
         """Receives a completed operation, so that later operations can depend on its result."""
 
     def final_ops(self) -> list[Op]:
-        """Returns the reads of all keys that were used. They are invoked after all faults are healed."""
+        """Returns one final read for each key that the test used. These reads run after all faults have been healed."""
 
 
 class TimeoutSampler:

@@ -12,8 +12,9 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "bank"
-# The checker is slow on a long history, because it must guess which transfers with an unknown outcome took effect. So
-# only a few keys are in use at a time, and each is replaced by a new one after USES_PER_KEY operations.
+# The number of keys in use at a time. Each key is a separate bank, and is replaced after USES_PER_KEY operations. Both
+# numbers are small because long histories are slow to check: the checker must guess which of the transfers with an
+# unknown outcome took effect.
 ACTIVE_KEYS = 2
 USES_PER_KEY = 60
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))

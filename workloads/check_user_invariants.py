@@ -32,7 +32,7 @@ MAX_RESPONSE_LENGTH = 400
 
 
 class Violation(NamedTuple):
-    """A response that breaks an invariant, with the updates of its key that may have preceded the response."""
+    """A response that breaks an invariant. `updates` lists all updates to the same key, for use in the report."""
 
     broken: BrokenInvariant
     op: Op
@@ -57,8 +57,8 @@ class UserInvariants(Model):
         final_reads: dict[Hashable, Op] = {}
         for key, operations in _group_by_key(history).items():
             updates = _select_updates(self._declaration, operations)
-            # A key's final read must begin after all its updates have ended. If several reads qualify, take the last.
-            # An update without a response counts as ended when it was sent.
+            # Find this key's final read: the last successful read that began after all updates to the key had ended. If
+            # an update never got a response, use its start time as its end.
             last_update = max((update.returned or update.invoked for update in updates), default=-1)
             for op in operations:
                 if op.f == self._declaration.final_read.name and op.type == OK and op.invoked > last_update:
@@ -92,9 +92,9 @@ def check_invariants(declaration: InvariantWorkload, history: History, final_pos
 
 
 def evaluate_response_invariant(declaration: InvariantWorkload, op: Op) -> BrokenInvariant | None:
-    """Evaluates the invariant of a successful operation, if it has one.
+    """Checks a successful operation's response against the invariant that the user declared for it, if any.
 
-    Raises `InvariantError` if the invariant itself is faulty.
+    Returns the failed assertion, or None. Raises `InvariantError` if the invariant's own code has a bug.
     """
     operation = declaration.operations[op.f]
     if operation.invariant is None:
@@ -110,8 +110,8 @@ class _Evaluator:
     def __init__(self, declaration: InvariantWorkload, final_positions: Collection[int]) -> None:
         self._declaration = declaration
         self._final_positions = final_positions
-        # The two dicts below have at most one item per invariant. They are indexed by the name of the operation that
-        # the invariant checks, or by FINAL_INVARIANT for the invariant that is checked at the end of the run.
+        # `errors` holds the invariants that crashed, and `unevaluated` those that have not run yet. Both are keyed by
+        # the name of the operation that the invariant checks, or by FINAL_INVARIANT for the end-of-run invariant.
         self.errors: dict[str, InvariantError] = {}
         self.unevaluated = {
             name: f"the invariant of {name} was never evaluated, since no {name} succeeded"
@@ -122,7 +122,7 @@ class _Evaluator:
             self.unevaluated[FINAL_INVARIANT] = f"{FINAL_INVARIANT} was never evaluated, since no final read succeeded"
 
     def find_violations(self, operations: Sequence[Op]) -> Iterator[Violation]:
-        """Yields a violation for each response of one key that breaks an invariant."""
+        """Checks the operations on one key, and yields a violation whenever a response breaks an invariant."""
         declaration = self._declaration
         updates = _select_updates(declaration, operations)
         for op in operations:
@@ -151,7 +151,7 @@ def _group_by_key(history: History) -> dict[Hashable, list[Op]]:
 
 
 def _select_updates(declaration: InvariantWorkload, operations: Sequence[Op]) -> list[Op]:
-    """Returns the updates among the operations. Raises `InvariantError` for an operation that is not declared."""
+    """Returns the operations that may change state. Raises `InvariantError` if any operation is undeclared."""
     for op in operations:
         if op.f not in declaration.operations:
             raise InvariantError(f"the history has the operation {op.f!r}, which {declaration} does not declare")

@@ -1,8 +1,8 @@
-"""Counter workloads: clients add amounts and read the sum.
+"""Counter workloads: clients add to a counter and read its value.
 
-`g-counter` and `pn-counter` come from Maelstrom. The first only grows, and the second also gets negative amounts. In
-both, nodes may lag behind, but each node must return the sum of all amounts at the end. In `counter`, every read must
-be linearizable.
+`g-counter` and `pn-counter` come from Maelstrom. `g-counter` only increments, while `pn-counter` also decrements. Both
+allow stale reads during the run, but every node must return the correct total at the end. The `counter` workload
+requires every read to be linearizable.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from splitbrain.workloads.workload import Workload
 READ_PROBABILITY = 0.3
 ACTIVE_KEYS = 3
 USES_PER_KEY = 80
-# The checker must consider every sum that the additions with unknown outcomes could have produced. Small amounts keep
-# the number of different sums low.
+# The largest amount that one operation adds. It is small to keep checking fast: the checker must consider every total
+# that the additions with unknown outcomes could have produced.
 MAX_AMOUNT = 5
 
 

@@ -19,9 +19,9 @@ DRAIN = "drain"
 
 
 def is_read(f: str, value: Any) -> bool:
-    """Checks whether an operation leaves the state unchanged, regardless of its response.
+    """Returns whether an operation is read-only, judging by its request alone.
 
-    This includes read-only transactions and polls from an explicit offset.
+    This includes read-only transactions, and Kafka-style polls that give an explicit offset.
     """
     return f in READS or (f == "txn" and all(step[0] == "r" for step in value)) or (f == "poll" and type(value) is int)
 

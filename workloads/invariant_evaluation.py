@@ -17,7 +17,7 @@ MAX_MESSAGE_LENGTH = 300
 
 
 class InvariantError(ModelError):
-    """Raised if an invariant has a bug. That says nothing about the store."""
+    """Raised if a user-defined invariant has a bug in its own code. It does not mean that the store is faulty."""
 
 
 class BrokenInvariant(NamedTuple):
@@ -30,11 +30,11 @@ class BrokenInvariant(NamedTuple):
 
 
 def evaluate_invariant(invariant: Invariant, *arguments: Any, **named_arguments: Any) -> BrokenInvariant | None:
-    """Returns None if the invariant holds.
+    """Calls a user-defined invariant. Returns None if it holds, and a description of the failure otherwise.
 
     The invariant gets copies of the arguments, so that it cannot change the history.
 
-    Raises `InvariantError` if the invariant itself is faulty.
+    Raises `InvariantError` if the invariant's own code has a bug.
     """
     try:
         result = invariant(*copy.deepcopy(arguments), **copy.deepcopy(named_arguments))
@@ -67,7 +67,7 @@ def _describe_failed_assertion(error: AssertionError) -> BrokenInvariant:
 
 @cache
 def _find_assert_statements(file: str) -> dict[int, ast.Assert]:
-    """Maps each line of a file that belongs to an `assert` statement to that statement."""
+    """Returns the `assert` statements in a source file, keyed by every line number that they span."""
     try:
         tree = ast.parse("".join(linecache.getlines(file)))
     except SyntaxError:  # The file was edited after it had been loaded.
@@ -100,7 +100,7 @@ def _locate_function(invariant: Invariant) -> str:
 
 
 def _locate_error(invariant: Invariant, error: BaseException) -> str:
-    """Returns the innermost line of the invariant's file that led to the error."""
+    """Returns "file:line" for the deepest traceback frame that is in the invariant's own source file."""
     _, *frames = traceback.extract_tb(error.__traceback__)
     if not frames:
         return _locate_function(invariant)

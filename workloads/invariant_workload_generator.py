@@ -11,19 +11,19 @@ import msgspec
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.invariants import UNIQUE, InvariantWorkload
 
-# While requests are waiting to be sent again, this is the probability that the next operation is one of them. It is
-# below 1 so that new reads are still sent during an outage.
+# The probability that the next operation is a retry, if any retries are queued. It is below 1 so that retries cannot
+# crowd out new reads during an outage.
 RESEND_PROBABILITY = 0.5
 MAX_RESENDS = 8
 ARGUMENT_ENCODER = msgspec.json.Encoder(decimal_format="number")
 
 
 class InvariantGenerator:
-    """Generates the operations of a user-defined workload. Can retry an update if its outcome is unknown.
+    """Generates the operations of a user-defined workload, and can retry updates whose outcome is unknown.
 
-    Each key is used for a fixed number of operations, and is then replaced by a new key. The generator counts an
-    operation when it completes, not when it is generated. This matters while all clients are blocked: operations are
-    still generated but never sent, and counting them could use up a key that no client has touched.
+    Each key is replaced by a new one after a fixed number of operations. Only completed operations count. While all
+    clients are blocked, operations are generated but never sent, and counting those could retire a key that was never
+    used.
     """
 
     def __init__(self, seed: int, declaration: InvariantWorkload) -> None:
@@ -62,7 +62,8 @@ class InvariantGenerator:
         request = Op(op.workload, op.f, op.key, op.value)
         identity = msgspec.json.encode(request)
         resend_count = self._resend_counts.get(identity, 0)
-        # If a retry fails, the first request may still have taken effect. The outcome is still unknown, so retry again.
+        # A failed retry does not settle the outcome, because the original request may have taken effect. So keep
+        # retrying.
         is_outcome_unknown = op.type == "info" or resend_count > 0
         if is_outcome_unknown and resend_count < MAX_RESENDS:
             self._resend_counts[identity] = resend_count + 1

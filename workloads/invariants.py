@@ -21,11 +21,11 @@ from typing import Any
 Invariant = Callable[..., object]
 
 WORKLOAD_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
-# Users may not give their operations these names. Splitbrain assumes that such operations are its built-in ones, and
-# expects their arguments in a fixed form.
+# The names that user-defined operations may not have. Splitbrain would mistake such an operation for its built-in one
+# of the same name, and expect that operation's argument format.
 RESERVED_OPERATION_NAMES = frozenset({"cas", "drain", "receive", "transact", "txn"})
-# Users may not give an update one of these names, because Splitbrain treats operations with these names as reads. An
-# update with an unknown outcome would then be wrongly recorded as "had no effect".
+# The names that user-defined updates may not have, because Splitbrain treats operations with these names as reads. If
+# such an update timed out, it would wrongly be recorded as having had no effect.
 RESERVED_READ_NAMES = frozenset({"read", "get", "contains", "peek"})
 RESERVED_ARGUMENT_NAMES = frozenset({"key", "node"})
 
@@ -76,7 +76,7 @@ class Operation:
                 raise TypeError(f"{self}: the function for `{name}` needs a parameter, as in `lambda rng: ...`")
 
     def _list_invariant_parameters(self) -> tuple[str, ...]:
-        """Returns the names of the arguments that the invariant takes after the response."""
+        """Returns the names of the extra arguments, such as `key`, to pass to the invariant along with the response."""
         if self.invariant is None:
             return ()
         _, *parameters = _list_parameters(self.invariant, f"{self}: `invariant`")
@@ -91,7 +91,7 @@ class Operation:
 
 
 class Read(Operation):
-    """Declares an operation that changes nothing. `arguments` and `invariant` are as for `Update`."""
+    """Declares a read-only operation. See `Update` for the meaning of the parameters."""
 
     def __init__(
         self, name: str, /, *, invariant: Invariant | None = None, weight: float = 1, **arguments: Any

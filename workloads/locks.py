@@ -19,8 +19,8 @@ ACTIVE_KEYS = 5
 USES_PER_KEY = 60
 RELEASE_PROBABILITY = 0.5  # the probability of releasing a lock that is or may be held
 REACQUIRE_PROBABILITY = 0.4  # the probability that the holder of a reentrant lock acquires it again
-# At the end of a run, every lock is acquired once more to find out whether it is still held. This is the holder id for
-# that last acquire. All other holder ids are 1 or higher.
+# The holder id for the final acquire of each lock, which tests at the end of a run whether the lock is still held. All
+# other holder ids are 1 or higher.
 FINAL_HOLDER = 0
 
 

@@ -12,7 +12,10 @@ from splitbrain.workloads.workload import Workload
 
 
 class WorkloadMix:
-    """A generator that combines workloads with disjoint keys, and routes each completion back to its workload."""
+    """Mixes the operations of several workloads, and passes each result back to the workload that it belongs to.
+
+    The workloads must not share any keys.
+    """
 
     def __init__(self, workloads: Sequence[Workload], seed: int) -> None:
         self._rng = Random(f"{seed}/workload/mix")  # noqa: S311 - not used for cryptography
@@ -42,7 +45,7 @@ class WorkloadMix:
         self._generators[op.workload].observe(op)
 
     def observe_dropped(self, op: Op) -> None:
-        """Reports an unsent operation to the generator that created it. Generators need not support this call."""
+        """Tells the generator that created `op` that it was never sent, if the generator has `observe_dropped`."""
         generator = self._generators[op.workload]
         if hasattr(generator, "observe_dropped"):
             generator.observe_dropped(op)
@@ -58,7 +61,10 @@ class WorkloadMix:
         return ops
 
     def _final_ops_of(self, name: str) -> Iterable[Op]:
-        """Returns one workload's final operations. A user-defined generator may supply them with `final_ops`."""
+        """Returns the operations, usually reads, that one workload sends at the end of the run.
+
+        A generator can override the default ones by defining a `final_ops` method.
+        """
         generator = self._generators[name]
         if hasattr(generator, "final_ops"):
             custom_ops: Iterable[Op] = generator.final_ops()

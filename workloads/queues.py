@@ -13,7 +13,8 @@ from splitbrain.workloads.generator import DRAIN, Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
-# Operations are spread over several queues, because clients that take from the same queue compete for the same element.
+# The number of queues in use at a time. Having several reduces contention, because all clients that take from one queue
+# compete for the same element.
 ACTIVE_KEYS = 6
 USES_PER_KEY = 60
 PUT_PROBABILITY = 0.55

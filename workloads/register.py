@@ -6,7 +6,7 @@ key. So concurrent cas operations compete, and about half of all cas operations 
 The variants are:
 
 - `hot-key` makes all clients compete for one key.
-- `cas` uses cas for almost all updates. Each value then follows from the previous one, so one wrong cas is noticed.
+- `cas` uses cas for almost all updates. The values then form a chain, which even a single wrong cas breaks.
 - `stale` reads a node's local state, without contacting other nodes.
 - `kv` uses many keys and also deletes them.
 - `pair` stores each register in two keys, which transactions write and read together. If a transaction is only partly
@@ -25,7 +25,8 @@ NAME = "register"
 ACTIVE_KEYS = 5
 USES_PER_KEY = 200
 READ_PROBABILITY = 0.45
-WRITE_PROBABILITY = 0.30  # The remaining operations are compare-and-sets.
+# The fraction of operations that are writes. Operations that are neither reads nor writes are compare-and-sets.
+WRITE_PROBABILITY = 0.30
 
 
 class RegisterGenerator(KeyedGenerator):

@@ -23,7 +23,7 @@ NO_PROCESS = -2
 
 
 class PlannedOp(msgspec.Struct, frozen=True):
-    """An operation with the time, worker and timeouts of its invocation."""
+    """An operation to replay, along with when to send it, which worker sends it, and which timeouts to use."""
 
     at: int  # nanoseconds since the start of the run; the operation is delayed if its worker is busy
     worker: int

@@ -1,8 +1,8 @@
 """Set workloads: clients add elements and read the whole set, or add, remove and look up single elements.
 
-Two of them come from Maelstrom and are checked in the same way. `g-set` adds elements to a set, and `broadcast` sends
-messages that must reach every node. Nodes may lag behind during the run, but each node must hold every element at the
-end.
+The `g-set` and `broadcast` workloads come from Maelstrom. `g-set` adds elements to a set, and `broadcast` sends
+messages that must reach every node. Both are checked in the same way: nodes may lag behind during the run, but every
+node must have every element at the end.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ from splitbrain.workloads.generator import Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
-READ_PROBABILITY = 0.5  # This matches Maelstrom, so that users can compare the number of messages per operation.
+# The fraction of operations that are reads. It is the same as in Maelstrom, so that both tools report comparable
+# numbers of messages per operation.
+READ_PROBABILITY = 0.5
 ACTIVE_KEYS = 3
 USES_PER_KEY = 300
 DISTINCT_ELEMENTS = 4  # the number of different elements that the `elements` workload uses
@@ -78,7 +80,10 @@ SET = Workload(
 
 
 class ElementGenerator(KeyedGenerator):
-    """Uses only a few distinct elements, so that operations on the same element often overlap."""
+    """Generates adds, removes and lookups on sets.
+
+    It uses only a few distinct elements, so that concurrent operations often touch the same one.
+    """
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed, "elements", "e", ACTIVE_KEYS, USES_PER_KEY)

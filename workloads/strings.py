@@ -1,6 +1,7 @@
 """String workloads: clients put, get and delete strings.
 
-`big` uses keys and values near the size limits of a store. Stores often transmit and persist those differently.
+The `big` workload uses very long keys and values, because stores often have separate code paths for sending and storing
+large data.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from splitbrain.workloads.workload import Workload
 ACTIVE_KEYS = 4
 USES_PER_KEY = 120
 READ_PROBABILITY = 0.5
-WRITE_PROBABILITY = 0.4  # The remaining 10 % of the operations are deletes.
+# The fraction of operations that are puts. Operations that are neither gets nor puts are deletes.
+WRITE_PROBABILITY = 0.4
 MAX_PADDING_CHARS = 64 * 1024
-LONG_KEY = "b" * 480  # The built-in store accepts keys of up to 512 bytes.
+LONG_KEY = "b" * 480  # A key prefix that is close to the built-in store's limit of 512 bytes per key.
 LARGE_VALUE_INTERVAL_NS = 50_000_000  # the minimum time between large values, regardless of the rate of operations
 
 

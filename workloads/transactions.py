@@ -1,8 +1,8 @@
-"""Transactional workloads, as in Elle: each transaction reads several keys and appends to them or writes them.
+"""Transactional workloads, as in Elle: each transaction reads, appends to or writes several keys.
 
-A read of a list shows the order of all appends to its key, and therefore the order of their transactions. Registers
-reveal less, but more stores have them. `long-fork` writes each key once and checks that no two readers observe two
-writes in opposite orders.
+Lists are the most revealing, because one read shows the order of all appends to a key, and so the order of their
+transactions. Registers reveal less, but more stores support them. The `long-fork` workload writes each key once, and
+checks that no two readers observe two writes in opposite orders.
 """
 
 from __future__ import annotations
@@ -17,22 +17,22 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "txn-list-append"
-# A placeholder for `Op.key`, which every operation must have. A transaction's real keys are in its steps, in
+# The dummy `Op.key` of every transaction. The keys that a transaction really uses are in its micro-operations, in
 # `Op.value`.
 KEY = "txn"
 ACTIVE_KEYS = 6
 USES_PER_KEY = 80
 MAX_STEPS = 4
 UPDATE_PROBABILITY = 0.5
-MAX_FINAL_READS = 48  # the most keys that one transaction reads at the end of a run
+MAX_FINAL_READS = 48  # The maximum number of keys per transaction when all keys are read at the end of a run.
 
 KEYS_PER_FORK_GROUP = 3
 READS_PER_FORK_GROUP = 8
 
 ACTIVE_PAIRS = 2
 USES_PER_PAIR = 150
-# The `multi` workload writes values from 1 to this number. Values need not be unique, because the checker for this
-# workload searches for a valid order of the transactions. It does not have to match each read to one write.
+# The number of different values that the `multi` workload writes. Values may repeat, because this workload's checker
+# searches for a valid order of the transactions instead of matching each read to one write.
 DISTINCT_VALUES = 5
 
 Step = list[Any]
@@ -50,7 +50,7 @@ def list_keys_in_transactions(transactions: Iterable[Sequence[Step]]) -> list[st
 
 
 def list_key_prefixes_in_transactions(transactions: Iterable[Sequence[Step]]) -> list[str]:
-    """Returns the groups of keys that the transactions use. For example, "m3-a" and "m3-b" form the group "m3"."""
+    """Returns the distinct key prefixes in the transactions. For example, `m3` is the prefix of the key `m3-a`."""
     return list(dict.fromkeys(key.rpartition("-")[0] for key in list_keys_in_transactions(transactions)))
 
 
@@ -62,7 +62,7 @@ def split_reads_into_transactions(keys: Sequence[str]) -> list[list[Step]]:
 
 
 def make_long_fork_key_names(groups: Iterable[str]) -> list[str]:
-    """Returns all keys in the given groups of the `long-fork` workload, such as "f0-0", "f0-1" and "f0-2" for "f0"."""
+    """Expands key prefixes into the keys of the `long-fork` workload, such as `f0` into `f0-0`, `f0-1` and `f0-2`."""
     return [f"{group}-{number}" for group in groups for number in range(KEYS_PER_FORK_GROUP)]
 
 
@@ -114,10 +114,10 @@ class ForkGenerator(KeyedGenerator):
 
 
 class GroupGenerator(KeyedGenerator):
-    """Generates transactions that read and write the keys of one fixed pair.
+    """Generates transactions that each read and write within one pair of keys.
 
-    No transaction touches two pairs, so each pair can be checked separately. Each pair has so few transactions that the
-    checker can search through their possible orders.
+    The pairs do not overlap, so each can be checked separately. Each pair gets few enough transactions for the checker
+    to search through their possible orders.
     """
 
     def __init__(self, seed: int) -> None:

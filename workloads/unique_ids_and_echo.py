@@ -1,4 +1,4 @@
-"""Stateless workloads from Maelstrom: `unique-ids` requests identifiers, and `echo` expects its text back."""
+"""Two simple workloads from Maelstrom: `unique-ids` requests unique ids, and `echo` has nodes send a text back."""
 
 from __future__ import annotations
 

@@ -25,9 +25,9 @@ from splitbrain.workloads.workload import Workload
 WATCH_GUARANTEES = "ordered and complete watches"
 KEY_PREFIX = "watched."
 WATCHERS = (STEADY_WATCHER, RESUMING_WATCHER, JUMPING_WATCHER) = (0, 1, 2)
-# Use many keys, and change each only a few times. Some stores keep only the latest change of each key. For such a
-# store, the checker must accept a missing event if the key has changed again since. If keys changed often, that would
-# apply to most events, and the checker would rarely catch a lost one.
+# The number of keys in use at a time. There are many keys, each changed only a few times, so that lost events stay
+# detectable. Some stores report only the latest change of a key, so the checker must excuse a missing event if its key
+# changed again later. If keys changed often, nearly every missing event would be excused.
 ACTIVE_KEYS = 12
 USES_PER_KEY = 4
 WATCH_PROBABILITY = 0.35

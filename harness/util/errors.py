@@ -1,4 +1,4 @@
-"""Defines the errors that all parts of the harness share: wrong usage, and failures of the host."""
+"""Defines the exceptions that the whole harness shares: usage errors, and failures of the machine it runs on."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ class UsageError(Exception):
 
 
 class HostError(Exception):
-    """The kernel refused a request, or a helper process has ended. The message says what to do about it."""
+    """The kernel refused a request, or one of the harness's own subprocesses exited.
+
+    The error message tells the user how to fix the problem.
+    """
 
 
 def require_known_name(kind: str, name: str, known_names: Collection[str], listed: Collection[str] = ()) -> str:

@@ -52,10 +52,10 @@ def format_path_as_valid_unicode(path: Path | str) -> str:
 
 @contextlib.contextmanager
 def lock_folder(folder: Path, *, wait: bool) -> Iterator[bool]:
-    """Takes an exclusive flock(2) on a folder's lock file, and yields whether the caller may proceed.
+    """Locks a folder for the duration of a `with` block, by taking an exclusive flock(2) on a lock file.
 
-    Yields False only if another process has the lock and `wait` is off. On a file system without locks, every caller
-    gets True. The kernel releases the lock if its process dies.
+    Yields False if another process holds the lock and `wait` is False. Otherwise yields True, even if the file system
+    does not support locks. The kernel releases the lock if the process that holds it dies.
 
     Raises:
         OSError: The folder does not exist, or the lock file cannot be created.

@@ -17,14 +17,14 @@ docs/mac-and-windows.md has the details."""
 
 
 def explain_why_splitbrain_cannot_start() -> str | None:
-    """Returns a message for the user if not even the checker and the simulator run on this system, or else None."""
+    """Returns an error message if no part of Splitbrain can run on this operating system, and None otherwise."""
     if platform.system() != "Windows":
         return None
     return f"Splitbrain does not run directly on Windows.\n{CONTAINER_INSTRUCTIONS}"
 
 
 def explain_why_real_clusters_cannot_run() -> str | None:
-    """Returns a message for the user if this system cannot run any cluster but the simulator, or else None."""
+    """Returns an error message if this operating system cannot run real (non-simulated) clusters, or None if it can."""
     system = platform.system()
     if system == "Linux":
         return None

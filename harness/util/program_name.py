@@ -1,4 +1,4 @@
-"""Defines Splitbrain's name and version, and the shell command that messages show for starting Splitbrain."""
+"""Defines Splitbrain's name and version, and the command that starts it, for use in help texts and hints."""
 
 from __future__ import annotations
 

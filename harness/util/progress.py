@@ -15,9 +15,9 @@ from rich.text import Text
 
 from splitbrain.harness.util.text import escape_for_terminal
 
-# If stderr is not a terminal, a progress line is printed this often. In a simulation, these are simulated seconds.
+# The interval between progress lines when stderr is not a terminal. A simulated run measures it in simulated time.
 LINE_INTERVAL_SECONDS = 5.0
-# A simulation can be much slower than real time, so a progress line is also printed after this much real time.
+# The longest wall-clock interval between progress lines. It matters when a simulation runs much slower than real time.
 MAX_SILENCE_SECONDS = 10.0
 SECONDS_BAR_FORMAT = "{task.completed:4.1f} of {task.total:g} s {task.description}"
 

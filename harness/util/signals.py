@@ -20,7 +20,8 @@ STDOUT_AND_STDERR_FDS = (1, 2)
 class _InterruptState:
     defer_depth: int = 0
     is_pending: bool = False
-    # The file descriptors of the terminal are noted at start-up, because isatty() returns False after a hangup.
+    # Records which of stdout and stderr are terminals. This is checked at start-up, because isatty() returns False once
+    # the terminal has hung up.
     terminal_fds: tuple[int, ...] = ()
 
 
@@ -28,9 +29,11 @@ _state = _InterruptState()
 
 
 def install_signal_handlers() -> None:
-    """Makes each stop signal raise `KeyboardInterrupt`, unless the process was started to ignore it, as under nohup.
+    """Makes SIGINT, SIGTERM and SIGHUP raise `KeyboardInterrupt`.
 
-    The `./splitbrain` launcher blocks these signals while Python starts. A signal that arrived in that time is
+    A signal that is already ignored, like SIGHUP under nohup, stays ignored.
+
+    The `./splitbrain` launcher blocks these signals while Python starts. Any signal that arrived during that time is
     delivered now.
     """
     _state.terminal_fds = tuple(fd for fd in STDOUT_AND_STDERR_FDS if os.isatty(fd))

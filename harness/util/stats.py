@@ -29,7 +29,9 @@ class Estimate(msgspec.Struct, frozen=True):
 
 
 def wilson_interval(hits: int, tries: int) -> Estimate:
-    """Returns the rate `hits / tries` with its Wilson score interval, which is also valid for 0 of 5 and 5 of 5.
+    """Returns the rate `hits / tries` with its Wilson score confidence interval.
+
+    Unlike the normal approximation, this interval works for extreme results, such as 0 hits or 5 hits in 5 tries.
 
     See E. B. Wilson, "Probable inference, the law of succession, and statistical inference", JASA 22 (1927).
     """

@@ -50,7 +50,10 @@ def escape_markdown(text: str) -> str:
 
 
 def format_markdown_code(text: str) -> str:
-    """Returns untrusted text as inline code, fenced by more backticks than the text itself has in a row."""
+    """Formats untrusted text as Markdown inline code.
+
+    The delimiter is longer than any run of backticks in the text, so the text cannot close the code span early.
+    """
     fence = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))
     padding = " " if "`" in text else ""
     return f"{fence}{padding}{_collapse_to_one_line(text)}{padding}{fence}"

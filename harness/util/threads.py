@@ -11,8 +11,8 @@ from typing import Any
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 BARRIER_POLL_SECONDS = 0.01
-# Two processes that meet at a barrier both continue this long after the later one has arrived. The earlier process only
-# polls for that arrival, so without a delay it would continue slightly after the other one.
+# The delay between the second process reaching a barrier and both processes continuing. The first process polls for the
+# second, so it notices the arrival a little late. The delay lets both continue at the same moment anyway.
 BARRIER_RELEASE_DELAY_NS = 100 * MILLISECOND
 
 
@@ -26,7 +26,7 @@ def map_in_threads(function: Callable[[Any], Any], items: Sequence[Any]) -> list
 
 
 def wait_at_file_barrier(local_marker: Path, peer_marker: Path, timeout_seconds: float) -> bool:
-    """Waits for another process that calls this function with the two marker files swapped.
+    """Synchronizes two processes: each creates its own marker file, and then waits for the other's to appear.
 
     Both processes return True at the same moment. Returns False if the other process does not arrive in time.
     """

@@ -1,4 +1,4 @@
-"""Defines units of time in nanoseconds, which is how the harness counts time."""
+"""Defines time units, such as `SECOND`, as numbers of nanoseconds. The harness measures time in nanoseconds."""
 
 MICROSECOND = 1_000
 MILLISECOND = 1_000_000

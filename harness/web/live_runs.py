@@ -1,4 +1,4 @@
-"""Finds the runs and campaigns in a results folder that are still in progress, and estimates how far they have come."""
+"""Finds the unfinished runs and campaigns (batches of runs) in a results folder, and estimates their progress."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from splitbrain.harness.reports.run_index import UNFINISHED, RunIndex, RunIndexR
 from splitbrain.harness.util.files import JSON_READ_ERRORS
 from splitbrain.harness.util.units import SECOND
 
-# An unfinished run that has written nothing for this long is assumed to have been killed.
+# The longest time that an unfinished run may go without writing to its files before it is presumed killed.
 MAX_IDLE_SECONDS = 20.0
-# The last complete event of a history is expected within this many bytes of the end of the file.
+# The number of bytes to read from the end of a history file to find its last complete event.
 HISTORY_TAIL_BYTES = 8192
 
 
 class WorkInProgress(msgspec.Struct, frozen=True):
-    """A run or a campaign that is still running."""
+    """The progress of an unfinished test run or campaign (a batch of runs)."""
 
     name: str
     status: str = msgspec.field(name="says")

@@ -87,7 +87,10 @@ def _parse_page_number(text: str) -> int:
 
 
 def _group_recent_runs_by_build(runs: list[RunIndexRow]) -> dict[str, list[RunIndexRow]]:
-    """Returns the latest runs of each build in chronological order. The most recently tested build comes first."""
+    """Groups the most recent runs by the build of the store that they tested.
+
+    The most recently tested build comes first. Each build's runs are in chronological order.
+    """
     newest_first: dict[str, list[RunIndexRow]] = {}
     for run in sorted(runs, key=lambda run: run.name, reverse=True):
         newest_first.setdefault(run.build, []).append(run)
