@@ -7,7 +7,10 @@ from enum import StrEnum
 
 
 class Outcome(StrEnum):
-    """The result of one run or of a batch of runs. The members go from worst to best, and the worst one counts."""
+    """The result of one run or of a batch of runs.
+
+    The values are listed from worst to best. If several apply, the worst one is the overall result.
+    """
 
     VIOLATION = "violation"  # The run has proved that the store is wrong.
     INFRASTRUCTURE = "infrastructure"  # The host, the adapter or the harness failed.
@@ -16,7 +19,7 @@ class Outcome(StrEnum):
 
 
 class Check(StrEnum):
-    """Names the check that contributed to a run's outcome. The strings of this enum are saved in files."""
+    """Identifies which check produced a finding about a run. The string values are saved in files."""
 
     HISTORY = "history"  # A workload's history breaks the consistency model of the store.
     INVARIANT = "invariant"  # A node broke an invariant of Raft.

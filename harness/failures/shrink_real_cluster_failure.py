@@ -65,17 +65,17 @@ from splitbrain.workloads.scripted import extract_operations_to_replay
 SMALL_CLIENT_COUNT = 6
 SMALL_NODE_COUNT = 3
 MAX_TOP_SUSPECTS = 3
-# An update may be lost long before a read notices the loss. So the faults closest in time to the update are suspects
-# too. This many of them are rerun, one at a time, to see whether one alone causes the failure.
+# The maximum number of faults from around the time of a lost update that are each rerun alone. A read may notice the
+# loss only much later, so the cause may be a fault near the update rather than near the read.
 MAX_EARLY_SUSPECTS = 2
 FAULT_REPETITIONS = 3
 LONG_RUN_SECONDS = 30.0
 # A shortened run is worth trying only if it lasts less than this fraction of the current run.
 MAX_SHORTENED_SHARE = 0.8
-# Starting and stopping the cluster and checking the history take about this long in each run.
+# The estimated time that each run needs to start the cluster, stop it, and check the history.
 ESTIMATED_OVERHEAD_SECONDS = 6.0
-# A node that exits with an error often cannot start again. While shrinking such a failure, each run therefore waits
-# only this long for the cluster to recover.
+# How long a trial run waits for the cluster to recover, if the failure being shrunk is a node exiting with an error.
+# Such a node often cannot start again, so a longer wait would waste time.
 SHORT_RECOVERY_SECONDS = 6.0
 
 MEASUREMENT_RUNS = 8
@@ -86,7 +86,8 @@ MAX_REPRODUCTION_ATTEMPTS = 8
 # infrastructure error, or stops early at a different violation than the one being reproduced.
 MAX_ATTEMPTS_PER_RUN = 3
 MAX_FAULTS_IN_SUMMARY = 6
-# This folder name is short, because a Unix socket in a node's data folder may have a path of at most 107 characters.
+# The name of the folder for the shrinker's trial runs. It must be short, because nodes may create Unix sockets below
+# this folder, and a socket's path is limited to 107 characters.
 CANDIDATE_RUNS_FOLDER = "r"
 
 
@@ -152,7 +153,8 @@ def describe_scenario_settings_and_faults(scenario: Scenario) -> tuple[str, ...]
 def find_or_reproduce_failed_run(source: ReplaySource, results_folder: Path, progress: ProgressReporter) -> Path:
     """Returns the folder of a failed run to shrink.
 
-    If the source is only a scenario file, the scenario is run until it fails. Raises `UsageError` if it never does.
+    If the user gave a scenario file instead of a run folder, this function runs the scenario until it fails. Raises
+    `UsageError` if it has not failed after `MAX_REPRODUCTION_ATTEMPTS` runs.
     """
     if source.scenario.failure is None:
         raise UsageError(f"{source.scenario_path} did not fail: name a run that ended as a violation")
@@ -173,9 +175,9 @@ def find_or_reproduce_failed_run(source: ReplaySource, results_folder: Path, pro
 def _is_same_violation(expected: Finding, actual: Finding) -> bool:
     """Returns whether two violations probably come from the same bug.
 
-    They must break the same rule. For stale reads, it also matters which kind of node served them. For
-    example, a bug in followers can explain stale reads from a deposed leader, but not from an established leader.
-    `EXPLAINED_ROLES` lists the kinds of nodes that go together.
+    Both must break the same rule. Two stale reads must also have been served by nodes in related roles, as listed in
+    `EXPLAINED_ROLES`. For example, a bug that lets followers serve stale reads can also affect a deposed leader, but
+    not an established leader.
     """
     if error_signature := node_error_signature(expected):
         return node_error_signature(actual) == error_signature
@@ -286,8 +288,8 @@ class _RealShrinker:
         if suspects:
             yield self._candidate_with_repeated_fault(suspects[0], small_load)
 
-        # An early `crash` or compound fault may have caused damage that showed only at the end of the run. So try each
-        # such fault alone, even if it was far from the violation.
+        # A multi-step fault (of type `crash` or `compound`) can do damage that stays hidden until the end of the run.
+        # So try each multi-step fault alone, even if it ran long before the violation.
         for fault in filter(is_scripted_fault, suspects[MAX_TOP_SUSPECTS:]):
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
         yield build_short_scenario(self.best, suspects, violation_ns)
@@ -301,8 +303,8 @@ class _RealShrinker:
     def _candidates_with_one_exclusive_fault(self, small_load: dict[str, Any]) -> Iterator[Scenario]:
         """Yields scenarios that each contain a single multi-step fault from around the time of the violation.
 
-        Such a fault creates the situation that it needs, for example by making a node lag before crashing it. So it
-        often causes the failure without any other fault.
+        A multi-step fault often causes the failure without any other fault, because it sets up its own preconditions.
+        For example, it may first make a node lag, and then crash that node.
         """
         violation_ns = self._violation_end_ns
         scripted_faults = [fault for fault in self._suspects[:MAX_TOP_SUSPECTS] if is_scripted_fault(fault)]
@@ -460,9 +462,12 @@ class _RealShrinker:
         return replace_scenario_fields(candidate, recovery_seconds=recovery_seconds)
 
     def _reproduces_violation(self, scenario: Scenario, status: str, budget_share: float) -> bool:
-        """Returns whether a run of the scenario has the original violation. Repeats a run that gives no clear result.
+        """Runs the scenario, and returns whether the original violation occurs again. Retries inconclusive runs.
 
-        Raises `ShrinkBudgetExceeded`, `KeyboardInterrupt`, or `ClusterError` if no scenario can run on this machine.
+        Raises:
+            ShrinkBudgetExceeded: There is no time left for another run.
+            KeyboardInterrupt: The user has interrupted the run.
+            ClusterError: No scenario can run on this machine.
         """
         for attempt in range(1, MAX_ATTEMPTS_PER_RUN + 1):
             result = self._run_within_budget(scenario, status, budget_share)

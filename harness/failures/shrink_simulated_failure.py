@@ -47,9 +47,9 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
-# A smaller scenario must fail as often as the original when its random timing varies. It is simulated with 12 random
-# seeds first, to reject most scenarios cheaply. The test then grows to 36 seeds, so that no scenario is accepted by
-# luck.
+# The number of random seeds in each of the two stages that test a smaller scenario. Each seed gives a different timing,
+# and the scenario must fail with at least as many seeds as the original did. The first stage rejects most scenarios
+# cheaply. The second guards against accepting a scenario by luck.
 #
 # 12 seeds alone are too few. In one measurement, shrinking with 12 seeds lowered the failure rate from 25 % to 6 %.
 # With 36 seeds, the rate stayed at 25 %.
@@ -63,8 +63,8 @@ FRAGILE_BELOW_SHARE = 0.25
 
 # Each worker process gets this many scenarios queued in advance, so that it is never idle.
 CANDIDATES_AHEAD_PER_WORKER = 4
-# Each task that is sent to a worker process simulates this many timing seeds. One simulation takes only tens of
-# milliseconds, which is too little to be worth a task of its own.
+# The number of simulations, each with a different random seed, that a worker process runs per task. One simulation
+# takes only tens of milliseconds, which is too short to be worth a task of its own.
 SALTS_PER_TASK = 3
 PROGRESS_INTERVAL_SECONDS = 0.5
 
@@ -77,7 +77,7 @@ class ShrinkBudgetExceeded(Exception):
 
 
 class ShrinkEnd(StrEnum):
-    """Says why shrinking has ended. `shrink --json` prints the values."""
+    """The reason why shrinking ended, as it appears in the output of `shrink --json`."""
 
     COMPLETED = ""
     BUDGET = "budget"
@@ -125,7 +125,7 @@ def reproduces_failure(scenario: Scenario, failure: Failure, salt: int | None = 
 
 
 def check_reproduction_per_timing_seed(scenario: Scenario, failure: Failure, salts: Sequence[int]) -> list[bool]:
-    """Simulates the scenario with each timing seed in `salts`, and returns for each whether the failure occurred."""
+    """Simulates the scenario once per random seed in `salts`, and returns whether each run reproduced `failure`."""
     return [reproduces_failure(scenario, failure, salt) for salt in salts]
 
 
@@ -246,7 +246,7 @@ class _PendingCandidate(NamedTuple):
 
 
 class _SimulatedShrinker:
-    """Applies the shrink passes to one scenario, and keeps the best scenario so far."""
+    """Shrinks a failing simulated scenario step by step, and remembers the smallest version that still fails."""
 
     def __init__(self, original: Scenario, failure: Failure, pool: _SimulationPool) -> None:
         self.best = original
@@ -273,8 +273,9 @@ class _SimulatedShrinker:
         status = "measuring how often it fails with other delays and disks"
         results = self._simulate_salts(self.best, ACCEPTANCE_SALTS, status)
         self.required_rates = tuple(FailureRate(sum(results[:count]), count) for count in SALT_COUNTS)
-        # Try the seeds that made the original scenario fail first, because that saves simulations. But keep seeds 1 to
-        # 12 ahead of all others. A smaller scenario is first compared with the original on exactly those twelve seeds.
+        # Choose the order in which random seeds are tried on each smaller scenario. Seeds 1 to 12 come first, because
+        # the first comparison with the original scenario uses exactly those seeds. The other seeds follow. Within both
+        # groups, start with the seeds that made the original fail, so that fewer simulations are needed to decide.
         self._salt_order = sorted(ACCEPTANCE_SALTS, key=lambda salt: (salt > SALT_COUNTS[0], not results[salt - 1]))
         self._accept_first_candidate([prune_unused_scenario_data(self.best)])
         self._run_removal_passes()
@@ -296,7 +297,7 @@ class _SimulatedShrinker:
         self._minimize_items(shrink_passes.planned_operations(self.best), shrink_passes.restrict_scenario_to_operations)
 
     def _run_removal_and_simplification_passes(self) -> None:
-        """Removes all that the failure does not need from the scenario, and then simplifies what remains."""
+        """Removes the parts of the scenario that are not needed to reproduce the failure, and simplifies the rest."""
         self._repeat_until_unchanged(self._run_removal_passes)
         self._apply_acceptable_edits(shrink_passes.propose_default_sim_parameters(self.best))
         self._apply_acceptable_edits(shrink_passes.propose_edits_to_simplify_faults(self.best))
@@ -323,9 +324,10 @@ class _SimulatedShrinker:
                 return
 
     def _minimize_items(self, items: Sequence[Item], keep_only: Callable[[Scenario, list[Item]], Scenario]) -> None:
-        """Removes as many items as possible by delta debugging: in ever smaller chunks, starting with the last items.
+        """Uses delta debugging to remove as many of `items` (faults, for example) from the scenario as possible.
 
-        `keep_only(scenario, remaining)` must return the scenario with only the remaining items.
+        It tries to remove ever smaller chunks, starting at the end of the list. `keep_only(scenario, remaining)` must
+        return the scenario with only the remaining items.
         """
         base = self.best
         remaining = list(items)

@@ -11,9 +11,10 @@ from splitbrain.harness.process.pdeathsig import die_with_parent
 
 
 def create_worker_pool(process_count: int) -> ProcessPoolExecutor:
-    """Returns a pool whose workers end with this process, even if it is killed with SIGKILL.
+    """Returns a process pool whose workers die when the parent process dies, even if the parent gets SIGKILL.
 
-    The workers are forked, because the caller has imported everything already and holds no threads or locks.
+    The workers are forked, so they need not import anything again. Forking is safe, because the caller has no other
+    threads and holds no locks.
     """
     return ProcessPoolExecutor(
         process_count, mp_context=get_context("fork"), initializer=_initialize_worker, initargs=(os.getpid(),)

@@ -85,7 +85,10 @@ class ScenarioProblem(NamedTuple):
 
 
 def validate_scenario(scenario: Scenario, source_name: str) -> Scenario:
-    """Loads the scenario's workload files and returns the scenario. Raises `UsageError` for its first invalid value."""
+    """Validates the scenario, loads the workload files that it names, and returns the scenario.
+
+    Raises `UsageError` at the first invalid value.
+    """
     register_user_workloads(scenario.plan)
     if problem := next(find_scenario_problems(scenario), None):
         raise UsageError(
@@ -161,7 +164,7 @@ def find_scenario_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
             yield from _expect_one_of(f"faults[{index}].family", fault.family, FAULT_TYPES)
         yield from _find_fault_problems(f"faults[{index}]", fault, scenario.plan.node_ids, fault_ids)
         yield from _find_role_problems(f"faults[{index}].parameters", fault, scenario.plan)
-    # A workload's model checks all operations on a key, so two workloads cannot share a key.
+    # Two workloads must not share a key, because all operations on a key are checked against a single data model.
     workload_by_key: dict[str, str] = {}
     for index, operation in enumerate(scenario.operations or ()):
         yield from _find_operation_problems(f"operations[{index}]", operation, scenario.plan)
@@ -264,7 +267,7 @@ def _find_role_problems(path: str, fault: Fault, plan: Plan) -> Iterator[Scenari
 
 
 def _find_common_parameter_problems(path: str, fault: Fault, nodes: Collection[str]) -> Iterator[ScenarioProblem]:
-    """Checks the parameters that several fault types share, and those that are optional."""
+    """Validates a fault's optional parameters, and the parameters that are common to several fault types."""
     parameters, node_list = fault.parameters, ", ".join(nodes)
     order = parameters.get("order")
     min_count, quantity = (2, "at least two") if fault.kind == "leaders-apart" else (1, "some")

@@ -54,8 +54,8 @@ MAX_SEED = 2**31
 def can_corrupt_arbitrary_file(fault: Fault) -> bool:
     """Returns whether a file corruption fault may hit any of the node's files, instead of only the largest one.
 
-    Schedules that earlier releases saved contain bit flips without the parameter `file`. To replay as they ran, these
-    always hit the largest file.
+    Older releases always flipped a bit in the largest file, and saved the fault without a `file` parameter. Faults in
+    that old format still hit the largest file, so that their replay matches the original run.
     """
     return "file" in fault.parameters or fault.kind in REAL_ONLY_KINDS
 
@@ -76,7 +76,8 @@ def _flip_bit_in_largest_file(lifecycle: FaultLifecycle, ctx: FaultContext, node
             await_start_or_exit(lifecycle, node)
             bit_flip.undo()
             record_node_files_as_synced(ctx, node.name)
-            # The damage may have made the node exit. This call marks it as down, which lets `start` below restart it.
+            # The node may have exited because of its corrupted file. If so, mark the node as down, so that
+            # `node.start()` below restarts it.
             node.claim_unexpected_exit()
         node.forbid_exit(lifecycle.fault.id)
         node.start()
@@ -100,7 +101,10 @@ def _flip_bit_in_largest_file(lifecycle: FaultLifecycle, ctx: FaultContext, node
 
 
 def _plan_flip_in_largest_file(node: ClusterNode, place: float) -> FileDamage | None:
-    """Plans a bit flip at the given fraction of the largest file's size. Returns None if all files are too small."""
+    """Plans a bit flip in the node's largest file. Returns None if all files are too small.
+
+    `place` is the position in the file: 0 is the start, and 1 is the end of the data.
+    """
     sizes = {path: file_size_without_trailing_zeros(path) for path in list_regular_files(node.folder / "data")}
     largest = max(sizes, key=sizes.__getitem__, default=None)
     if largest is None or sizes[largest] < LARGE_FILE_BYTES:
@@ -157,8 +161,8 @@ BIT_ROT = FaultType(
     real=RealImplementation(_run_real_bit_rot, can_target=lambda node: not node.is_down),
     simulated=SimulatedImplementation(_inject_simulated_bit_rot, _heal_simulated_bit_rot),
     schedule_policy=SchedulePolicy(
-        # In the simulator, a damaged node never comes back, so a run must not have a second file corruption. A gap of a
-        # whole day between these faults guarantees that only the first one fits into the run.
+        # A simulated run must have at most one file corruption, because the damaged node never comes back. So the gap
+        # between two corruptions is set to a whole day, which puts the second one after the end of the run.
         FaultTimeRanges(
             duration_seconds=(2.0, 3.0),
             gap_seconds=(86_400, 86_400),

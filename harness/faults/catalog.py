@@ -104,7 +104,7 @@ TIMED_SIM_CHAOS_TYPES = tuple(name for name in SIM_CHAOS_TYPES if name != MEMBER
 
 
 def parse_fault_type_from_name(name: str) -> str:
-    """Returns the fault type of a name in `--faults`, for example `kill` for both `kill` and `kill:leader`."""
+    """Returns the fault type that a `--faults` entry names, for example `kill` for both `kill` and `kill:leader`."""
     return name.partition(":")[0]
 
 
@@ -120,7 +120,10 @@ def expand_short_fault_name(name: str) -> str:
 
 
 def list_default_fault_variants(fault_type: str) -> tuple[str, ...]:
-    """Returns the variants, such as the `leader` of `kill:leader`, that run if the user names only the fault type."""
+    """Returns the variants that run if the user names only the fault type, as in `--faults kill`.
+
+    A variant is the part after the colon, such as `leader` in `kill:leader`.
+    """
     policy = FAULT_TYPES[fault_type].schedule_policy
     if policy is None:
         return ()
@@ -155,11 +158,11 @@ def get_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> Schedul
 
 
 def any_fault_needs_fsync_interception(fault_types: Collection[str]) -> bool:
-    """Returns whether any of the fault types needs the nodes' fsync calls to be intercepted from their first start."""
+    """Returns whether any of these fault types requires intercepting fsync calls from the nodes' first start."""
     if COMPOUND.name in fault_types:
-        # Some compound faults block fsync calls, so the calls must be intercepted. The type `compound` still does not
-        # set `needs_sync_tracking`. On a machine that cannot intercept fsync, that flag would disable all compound
-        # faults, even those that never touch the disk.
+        # Some compound (multi-step) faults block fsync calls, so they need interception. Other fault types declare this
+        # with the flag `needs_sync_tracking`, but `compound` cannot. On a machine that cannot intercept fsync, the flag
+        # would disable all compound faults, even those that never touch the disk.
         return True
     implementations = [FAULT_TYPES[name].real for name in fault_types]
     return any(real and real.needs_sync_tracking for real in implementations)
@@ -183,9 +186,9 @@ def list_links_affected_by_fault(
 def describe_fault(fault: Fault, *, has_leader: bool = True, leader_substitute: str | None = None) -> str:
     """Describes a fault in a few words, for progress lines and the report's timeline.
 
-    If there is no leader, a fault that targets the leader hits another node. Pass that node as `leader_substitute`, and
-    the description names it instead of saying "leader". For a store that never has a leader, this function finds the
-    node by itself.
+    If there is no leader, a fault that targets the leader hits another node. Pass that node as `leader_substitute` to
+    show its name instead of "leader". For a leaderless store, pass `has_leader=False` instead. The node's name is then
+    taken from the fault's parameters.
     """
     if leader_substitute is None and not has_leader:
         leader_substitute = next(iter(fault.parameters.get("order", ())), None)

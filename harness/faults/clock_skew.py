@@ -45,15 +45,17 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 SKEW_KINDS = ("rate", "jump", "freeze")
 STROBE = "strobe"
-# A strobing clock alternates between running fast and standing still, and each state lasts this long.
+# The time between two switches of a strobing clock, which alternates between running fast and standing still.
 STROBE_PERIOD_NS = 100 * MILLISECOND
 CLOCK_TARGETS = ("leader", "one", "minority")
 # Slowing a clock down by one million parts per million stops it.
 FROZEN_RATE_PPM = -1_000_000
 DAY_SECONDS = 86_400
-# A process's clock functions cannot be patched while one of its threads is inside them, so the patch is retried.
+# The maximum number of retries for patching the clock functions of a process. Patching is not possible while one of the
+# process's threads is executing those functions.
 MAX_PATCH_RETRIES = 100
-# A restart gives a node the true time again. The fault polls at this interval to skew restarted nodes anew.
+# How often a clock fault checks for restarted nodes. A restart removes the clock skew, so the fault must apply it
+# again.
 RESTART_POLL_INTERVAL_NS = 50 * MILLISECOND
 
 Result = TypeVar("Result")
@@ -136,7 +138,7 @@ class _RealClockSkew:
     def read_offsets_ms(self) -> Evidence:
         """Returns how far each node's monotonic clock is ahead of the true time.
 
-        Nodes are included only while the process that this fault skewed is still running.
+        A node is left out if the process whose clock was skewed has since exited.
         """
         return {
             node.name: round(_read_monotonic_offset_ns(node) / MILLISECOND, 3) for node in self._running_skewed_nodes()

@@ -43,7 +43,8 @@ class FaultContext(msgspec.Struct, frozen=True):
     newest_update_sent_at: Callable[[], float] = lambda: 0.0
     # `is_under_load` returns whether the clients are still sending updates.
     is_under_load: Callable[[], bool] = lambda: True
-    # `is_ready` returns whether a starting node that accepts connections also passes its readiness checks.
+    # Given a node's name, this function returns whether the node passes its readiness checks. It is called during the
+    # node's startup, once the node's port accepts connections.
     is_ready: Callable[[str], bool] = lambda _node: True
     # Each role (a named group of nodes) has its own admin client, which looks for a leader only among those nodes.
     admin_by_role: dict[str, ClusterOperator] = {}
@@ -61,12 +62,18 @@ class FaultContext(msgspec.Struct, frozen=True):
 
     @property
     def disks(self) -> Disks:
-        """Returns the interface to the nodes' disks. It must exist, since disk faults start only if it does."""
+        """Returns the object that controls the nodes' disks. Requires a cluster whose fsync calls can be intercepted.
+
+        Disk faults can rely on this property, because they never start on any other cluster.
+        """
         assert self.optional_disks is not None
         return self.optional_disks
 
     def restrict_to_role(self, role: str, nodes: Collection[str]) -> FaultContext:
-        """Returns a copy that lets a fault see only `nodes`, and sends admin requests to the node group `role`."""
+        """Returns a copy of this context that is limited to one role (a named group of nodes).
+
+        The copy contains only `nodes`, and uses the admin client of that role.
+        """
         return msgspec.structs.replace(
             self,
             nodes={name: node for name, node in self.nodes.items() if name in nodes},
@@ -83,8 +90,8 @@ class FaultContext(msgspec.Struct, frozen=True):
         if port == NO_PORT:
             return not self.nodes[node].is_down and self.nodes[node].runtime.exit_status() is None
         if partitions := self.optional_partitions:
-            # Connect from the address of this node's own clients, because faults never cut a node off from those
-            # clients.
+            # Each node's clients have their own source address, which network faults never cut off from that node.
+            # Connect from that address, so that a partition does not make the port look closed.
             return partitions.network.can_connect(partitions.client_addresses[node], address, port) is True
         if ":" not in address:
             address = f"{address}:{port}"

@@ -63,7 +63,7 @@ def _run_real_reset(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
         return {"listening": serving}
 
     def probe_other_nodes_if_targets_down() -> Evidence | None:
-        """Checks that the other nodes accept connections, if the nodes whose connections were reset are all down."""
+        """Confirms recovery when all of the fault's target nodes are down, by connecting to the other nodes."""
         if any(ctx.nodes[name].is_serving for name in targets.nodes):
             return None
         return probe_nodes_listening(ctx.nodes)

@@ -62,8 +62,8 @@ from splitbrain.harness.faults.power_cut import (
 from splitbrain.harness.faults.prepare_node_for_crash import CrashScript, list_node_states_to_crash_in
 from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
 
-# A kind of crash is left out if the user has excluded one of the fault types listed for it here. For example,
-# `crash:error` fails a disk call and then drops unsynced writes, so excluding `disk` or `power` also excludes it.
+# Maps each kind of crash to the fault types that it involves. Excluding one of those types also excludes that kind of
+# crash. For example, `crash:error` fails a disk call and then drops unsynced writes, so it involves `disk` and `power`.
 REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
 # Crash kinds are drawn from this list. Out of 15 crashes, 9 are kills, 4 are power cuts, 1 is an I/O error and 1 is a
 # stall.
@@ -103,8 +103,8 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     series = CrashSeries(lifecycle, ctx, script)
     victim = script.victim
     lifecycle.resolved["nodes"] = [victim.name]
-    # Record when the node is to be crashed, such as "while catching up", so that a replay can do the same. Do so right
-    # away. The preparation alone, such as making the node lag, may trigger a bug before the crash ever happens.
+    # Record the situation chosen for the crash, such as "while catching up", so that a replay can recreate it. Record
+    # it now rather than after the crash, because the setup alone (making the node lag, for example) may trigger a bug.
     lifecycle.resolved["parameters"] = {"phase": choice.phase.value}
     if "point" not in fault.parameters:
         # Record 0 crashes until one really happens. A replay must not crash the node if this run never did.
@@ -142,10 +142,10 @@ def _disarm_traps_and_start_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, 
 
 
 def _report_effect_without_crash(lifecycle: FaultLifecycle, script: CrashScript) -> None:
-    """Reports that the fault took effect through its preparation alone, although the node was never crashed.
+    """Reports a crash fault as having taken effect when its setup steps ran, but the crash itself never happened.
 
-    To prepare the crash, the fault has restarted the node or run an action such as a compaction. That alone may expose
-    a bug. A replay drops faults that were reported as never started, so without this report it would miss those steps.
+    The setup restarts the node or runs an action such as a compaction, which can expose a bug by itself. A replay skips
+    faults that are reported as never started, so without this report it would skip the setup too.
     """
     if script.phase not in RESTART_PHASES:
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=TRAP_MECHANISM)
@@ -169,10 +169,10 @@ def _report_first_start_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targ
 
 
 def _choose_phase_and_points(lifecycle: FaultLifecycle, ctx: FaultContext) -> CrashChoice | None:
-    """Chooses when to crash the node: in which phase, such as restarting, and at which file system calls.
+    """Chooses when to crash the node: during which activity (its "phase"), and at which file system calls.
 
-    The fault's parameters may name both. Otherwise the least tried ones are chosen. Returns None if the named phase is
-    impossible in this cluster.
+    Restarting is an example of a phase. If the fault's parameters do not specify the phase and the calls, this function
+    picks those that have been tried least often. Returns None if the specified phase cannot occur in this cluster.
     """
     fault = lifecycle.fault
     parameters = fault.parameters

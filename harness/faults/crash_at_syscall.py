@@ -43,34 +43,33 @@ CRASH_METHODS = {
 
 TRAP_MECHANISM = "a trap on the node's file system calls"
 
-# A node is blocked in its file system call for this long before it is killed. That gives a buggy store time to
+# How long a node stays blocked in a file system call before it is killed. The delay gives a buggy store time to
 # acknowledge updates that are not on disk yet.
 DISK_FREEZE_SECONDS = 0.3
-# A node that is to be killed after a system call gets at most this long to finish the call.
+# How long to wait for a system call to finish, when the node is to be killed right after that call.
 SYSCALL_TIMEOUT_SECONDS = 2.0
 STALL_DURATION_SECONDS = 2.0
-# After an injected I/O error, the node may run for this long before it is killed. That gives a buggy store time to
-# ignore the error and carry on.
+# How long a node may keep running after an injected I/O error before it is killed. The delay gives a buggy store time
+# to ignore the error and carry on.
 ERROR_REACTION_SECONDS = 0.5
-# The node may never make the system call at which it should crash. It is then crashed at its next file system call, if
-# one comes within this time.
+# The timeout for a fallback crash. If a node never makes the system call that was chosen for its crash, the fault waits
+# for any file system call, and crashes the node there.
 ANY_POINT_TIMEOUT_SECONDS = 1.0
-# A compaction or similar action may continue in the background after its request has returned. So the fault keeps
-# waiting this long for the system call at which to crash the node.
+# How long to keep waiting for the system call chosen for a crash, after an admin request such as a compaction has
+# returned. The store may still be doing the work in the background.
 BACKGROUND_MAINTENANCE_SECONDS = 0.5
 
-# A restarted node that has caught up only repeats its earlier file system calls, such as log appends. To detect this,
-# the harness checks the node's calls at intervals, and counts the checks (polls) that find only repeated calls. A new
-# kind of call resets the count. This many polls indicate that the node has caught up.
+# The number of polls that must find only familiar file system calls before a restarted node counts as caught up. A node
+# that has caught up just repeats its earlier calls, such as log appends. A new kind of call resets the count.
 #
-# A poll counts once, however many calls it finds. Otherwise a node that is still starting could reach the count with
-# one quick burst of repeated calls.
+# We count polls rather than calls. Otherwise a node that is still starting could reach the limit with one quick burst
+# of repeated calls.
 STEADY_STATE_POLL_COUNT = 15
-# A lagging node counts as caught up once it makes no new kinds of file system calls. But it also makes none while it
-# waits for the leader's snapshot. So the harness requires at least this long without a new kind of call.
+# The minimum time that a lagging node must go without a new kind of file system call before it counts as caught up.
+# Without this minimum, a node that is merely waiting for the leader's snapshot would seem to have caught up.
 MIN_STEADY_SECONDS_BY_PHASE = {NodePhase.CATCH_UP: 1.0}
-# While a node catches up, it makes file system calls that it has not made since its restart, for example to save a
-# snapshot. If no such call appears for this long, the node is assumed to have caught up.
+# The time without any new kind of file system call after which a restarted node is assumed to have caught up. A node
+# that is still catching up keeps making new kinds of calls, for example to save a snapshot.
 QUIET_PERIOD_SECONDS = 2.0
 # This is the timeout for a starting node's first file system call. It is generous, because some stores open their port
 # long before they touch a file.
@@ -80,10 +79,10 @@ FIRST_POINT_TIMEOUT_SECONDS = 5.0
 def build_syscall_breakpoint_for_crash(
     choice: CrashChoice, kind: str, startup: frozenset[str] = frozenset()
 ) -> TrapSpec:
-    """Returns a breakpoint that stops a node at the file system calls in `choice`, where it is to be crashed.
+    """Returns a breakpoint that stops a node at any of the file system calls in `choice`, so that it can be crashed.
 
-    `startup` lists calls that the node also makes while it starts. The breakpoint lets those pass until the node
-    accepts connections. Otherwise a crash that is meant for later would happen during the start.
+    `startup` lists calls that the node also makes during startup. The breakpoint ignores those until the node accepts
+    connections. Otherwise the node would crash during startup, earlier than planned.
     """
     modes = {point: CRASH_METHODS[kind][method] for point, method in choice.methods.items()}
     return TrapSpec(None, choice.avoid, modes=modes, startup=startup)
@@ -109,8 +108,8 @@ class CrashSeries:
         self._is_pinned = "point" in self._parameters
         self._methods = list(CRASH_METHODS[self._kind])
         self._last_maintenance_action: str | None = None
-        # These are the file system calls of a normal start. They are ignored until the node accepts connections, so
-        # that a crash planned for later does not happen during the start.
+        # The file system calls that the node makes during a normal startup. They do not trigger a crash until the node
+        # accepts connections. Otherwise the node would crash during startup, earlier than planned.
         self._startup_points: frozenset[str] = frozenset()
 
     def run_first_crash(self, choice: CrashChoice) -> bool:
@@ -161,9 +160,9 @@ class CrashSeries:
             choice = self._choose_next_recovery_crash(phase)
             point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
             method = choice.method_at(point) if point else None
-            # If the node made none of the calls at which it should crash, record them as missed. Do so only after a
-            # plain restart. A node that was expected to catch up may not have been behind, and then had no reason to
-            # make those calls.
+            # If the node made none of the system calls chosen for the crash, record those calls as missed, but only if
+            # the crash was planned for a plain restart. If it was planned for catching up, the miss proves nothing: the
+            # node may not have been behind, and so had no reason to make those calls.
             missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
             attempt = CrashAttempt(
                 phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
@@ -174,10 +173,10 @@ class CrashSeries:
             self._apply_and_report_crash(Crash(phase, method, point, listening=point in self._startup_points))
 
     def repeat_maintenance(self) -> None:
-        """Runs the store's maintenance actions again, after the node was crashed during one of them and has restarted.
+        """Repeats the store's maintenance actions, such as compaction, after a crash has interrupted one of them.
 
-        The interrupted action may have left unfinished files behind, and this tests whether the store copes with them.
-        This time, the node's file system calls are only recorded, and the node is not crashed.
+        The interrupted action may have left unfinished files behind, and this tests whether the restarted node copes
+        with them. This time, the node's file system calls are only recorded, and the node is not crashed.
         """
         _, passed_points = self._run_phase_under_trap(_observe_without_crashing(NodePhase.MAINTENANCE))
         attempt = CrashAttempt(NodePhase.MAINTENANCE, self._methods[0], None, passed_points, follow_up=True)
@@ -196,9 +195,9 @@ class CrashSeries:
     def _choose_next_recovery_crash(self, phase: NodePhase) -> CrashChoice:
         """Chooses at which file system calls the node is crashed again while it recovers from the previous crash."""
         crash_count = len(self.crashes)
-        # In the phase `QUORUM`, the node is crashed only once. The aim is to let clients see any damage from that
-        # crash, by making the majority depend on this node's data. More crashes would give the previous leader time to
-        # repair the damage, and so hide the bug.
+        # Do not crash the node again in the `QUORUM` phase. That phase makes the majority depend on the crashed node's
+        # data, so that clients see any damage from the first crash. More crashes would give the previous leader time to
+        # repair the damage, which would hide the bug.
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return _observe_without_crashing(phase)
         if self._is_pinned:
@@ -215,7 +214,8 @@ class CrashSeries:
     ) -> tuple[str | None, tuple[str, ...]]:
         """Lets the node work until it reaches one of the file system calls at which it should crash.
 
-        The work depends on `choice.phase`: the node restarts, serves clients or runs maintenance. Returns two values:
+        Depending on `choice.phase`, the node restarts, serves clients, or runs a maintenance action such as a
+        compaction. Returns two values:
 
         - The call at which the node is now stopped, or None if it reached none of them.
         - All distinct file system calls that the node made on the way.
@@ -236,11 +236,11 @@ class CrashSeries:
         return self._disks.close_trap(node), self._disks.trap_state(node).seen
 
     def _list_startup_points(self, phase: NodePhase) -> frozenset[str]:
-        """Returns the file system calls at which the node must not be crashed until it has finished starting.
+        """Returns the file system calls that must not trigger a crash until the node has finished starting.
 
-        For example, a node may rewrite its log when it starts, and again when it installs a snapshot. To crash the node
-        while it catches up, we must let the first rewrite pass and stop it at the second. For crashes in any other
-        phase, the result is empty.
+        The set is empty unless the node should crash while it catches up. For example, a node may rewrite its log once
+        at startup, and again when it installs a snapshot. Only the second rewrite is part of catching up, so the first
+        must be ignored.
         """
         if phase is not NodePhase.CATCH_UP:
             return frozenset()
@@ -280,7 +280,7 @@ class CrashSeries:
         self._script.wait_until(has_caught_up_or_stopped, STEP_TIMEOUT_SECONDS)
 
     def _run_maintenance_until_trapped(self) -> None:
-        """Calls the adapter's maintenance actions in order, until the node is stopped at a chosen file system call."""
+        """Runs admin actions, such as compaction, in turn until the node reaches a system call chosen for its crash."""
         admin = self._ctx.admin
         for action in admin.maintenance_actions:
             self._last_maintenance_action = action

@@ -44,15 +44,15 @@ from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-# This is the default position of the damage in a file: 0 is the start of its data, and 1 is the end.
+# The default position at which a file is corrupted: 0 is the start of the file's data, and 1 is the end.
 DEFAULT_PLACE = 0.3
-# A restarted node gets this long to either detect the damage or start serving.
+# How long to wait for a node that was restarted with a corrupted file to either exit or start serving.
 START_TIMEOUT_SECONDS = 15.0
 START_POLL_INTERVAL_NS = 50 * MILLISECOND
-# A node with a damaged file may start normally, and stop only once it hears from the leader. So it is watched for this
-# long after it has started.
+# How long to keep watching a node after it has started with a corrupted file. The node may start normally, and exit
+# only once it hears from the leader.
 WATCH_AFTER_START_NS = SECOND
-# One kind of damage reverts a block of a file to its earlier content. That content is at least this old.
+# The minimum age of the old content, when a fault reverts one block of a file to an earlier version.
 OLD_BLOCK_AGE_NS = SECOND
 
 NO_NEWER_UPDATE = "the other nodes acknowledged no update without it, so the damage might have cost the only copy"
@@ -93,7 +93,7 @@ def _lock_membership(lifecycle: FaultLifecycle, ctx: FaultContext) -> Iterator[N
 
 
 class _DamageScript:
-    """The steps of one fault on one node."""
+    """Runs one file corruption fault: kills a node, damages a file, restarts the node, and repairs it if needed."""
 
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, node: ClusterNode, copies_folder: Path) -> None:
         self._lifecycle, self._ctx, self._node = lifecycle, ctx, node
@@ -113,7 +113,7 @@ class _DamageScript:
 
     def run(self) -> None:
         lifecycle, node = self._lifecycle, self._node
-        # A file such as a snapshot may appear only after a while.
+        # Wait until there is a file to corrupt. The store creates some files, such as snapshots, only after a while.
         if not lifecycle.poll_until(lambda: bool(self._find_files())):
             raise DamageSkippedError(self._describe_missing_file())
         earlier_copy = self._copy_running_node() if self._request.kind is DamageKind.OLD_BLOCK else None
@@ -141,7 +141,7 @@ class _DamageScript:
         return f"{self._node.name} has written data to {files} in its data folder"
 
     def _copy_running_node(self) -> DataFolderCopy:
-        """Returns a copy of the node's files, after letting the node write for a while longer.
+        """Copies the node's files, lets the node keep writing for a while, and returns the now outdated copy.
 
         The copy supplies the old content for a fault that reverts one block of a file.
         """
@@ -152,13 +152,13 @@ class _DamageScript:
         return copy
 
     def _choose_harmless_damage(self, earlier_copy: DataFolderCopy | None) -> ChosenDamage:
-        """Chooses how to damage the killed node's files, such that a correct store loses no acknowledged update.
+        """Chooses how to corrupt the killed node's files without making a correct store lose acknowledged updates.
 
-        Some damage makes the node forget its latest log entries, so the other nodes must have those entries. To be sure
-        of that, this method waits until the others commit a new entry. A node that stores the new entry also stores all
-        entries before it.
+        Some corruption makes the node forget its latest log entries. That is safe only if the other nodes have those
+        entries. So this method first waits until the other nodes commit a new entry, which proves that they have all
+        earlier committed entries too.
 
-        Raises `DamageSkippedError` if no file is suitable, or if no safe damage is possible.
+        Raises `DamageSkippedError` if no file can be corrupted in the requested way, or if doing so would be unsafe.
         """
         tries = self._ctx.crash_coverage.count_damaged_files(self._request.kind)
         chooser = DamageChooser(self._find_files(), tries, earlier_copy)
@@ -224,7 +224,7 @@ class _DamageScript:
         node, is_killed_by_other_fault = self._node, False
         try:
             if self._damage is not None and node.start_count > self._start_count_at_kill:
-                # Another fault may have just restarted the node.
+                # Another fault may have just restarted the node, so wait to see whether it comes up or exits.
                 await_start_or_exit(self._lifecycle, node)
                 is_killed_by_other_fault = node.is_down and node.await_exit() == SIGKILL_EXIT_STATUS
                 if is_killed_by_other_fault:
@@ -246,10 +246,9 @@ class _DamageScript:
         start_count = node.start_count
         if node.call_while_down(partial(self._undo_damage, damage)):
             repair = "the damage was undone"
-        # The damage cannot be undone, so restore the whole data folder from the backup. The node then forgets every
-        # entry that it stored since the backup, so a majority must have those entries without it. To be sure of that,
-        # first wait until the other nodes commit a new entry. A node that stores the new entry also stores all before
-        # it.
+        # The corruption cannot be undone, so restore the whole data folder from the backup. The node then forgets the
+        # entries that it has stored since the backup, which is safe only if a majority still has them. So first wait
+        # until the other nodes commit a new entry. That proves that they have all earlier committed entries too.
         elif self._await_newer_update() and node.call_while_down(
             lambda: node.start_count == start_count and self._restore_backup()
         ):

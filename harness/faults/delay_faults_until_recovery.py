@@ -18,17 +18,18 @@ MIN_AVAILABLE_TIME_SHARE = 1 / 3
 # No new fault starts while the store's throughput is below 20 % of what it was before the faults. A run needs 10 % to
 # pass, so this leaves a safety margin.
 MIN_THROUGHPUT_SHARE = 0.2
-# New faults are normally delayed while the cluster is unavailable. That rule does not apply for this long after the
-# faults begin, so that the first faults can overlap as planned.
+# The initial period during which faults start on schedule even if the cluster is unavailable. This lets the first
+# faults overlap as planned. Afterwards, new faults wait for the cluster to recover.
 INITIAL_GRACE_NS = 4 * SECOND
 # Fault schedules assume that the cluster is unavailable for about this long after a fault.
 EXPECTED_OUTAGE_NS = 2 * SECOND
-# To pass, a run needs a minimum average throughput, and every outage lowers that average. So a store that recovers
-# slowly gets time to serve extra updates before the next fault. The extra updates must make up for this many outages.
-# One would not be enough, because overlapping faults can cause several elections in a row.
+# A safety margin for stores that recover slowly, counted in outages. A run needs a minimum average throughput to pass,
+# and every outage lowers the average. So the next fault waits until the store has served enough extra updates to make
+# up for this many future outages. A margin of one would be too small, because overlapping faults can cause several
+# elections in a row.
 RESERVE_OUTAGE_COUNT = 3
-# A pause between updates is an outage if it is this many times longer than usual, and exceeds `MIN_OUTAGE_NS`.
-# A fixed limit alone would not do, because long pauses between updates are normal at low request rates.
+# A pause between updates counts as an outage if it exceeds both `MIN_OUTAGE_NS` and the usual pause multiplied by this
+# factor. A fixed limit alone would not work, because long pauses are normal at low request rates.
 OUTAGE_GAP_FACTOR = 5
 MIN_OUTAGE_NS = SECOND // 4
 

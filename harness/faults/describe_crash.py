@@ -22,7 +22,7 @@ class Crash(msgspec.Struct, frozen=True, omit_defaults=True):
     late: bool = False
     # `listening` is True if the node may be crashed only after it has started to accept connections.
     listening: bool = False
-    # For a crash during maintenance, this field names the maintenance action that was running.
+    # If the node was crashed during a maintenance action, such as a compaction, this is the name of that action.
     action: str | None = None
 
 
@@ -52,7 +52,10 @@ FIRST_START_ADVICE = (
 
 
 def parse_crashes_from_fault_parameters(parameters: Mapping[str, Any]) -> list[Crash]:
-    """Returns the crashes that a fault's parameters describe, in order. The list is empty if none is chosen yet."""
+    """Returns the crashes that a `crash` fault's parameters specify, in order.
+
+    The list is empty if the parameters do not yet name a system call to crash at.
+    """
     try:
         return msgspec.convert([dict(parameters), *parameters.get("again", ())], list[Crash])
     except (msgspec.ValidationError, TypeError):

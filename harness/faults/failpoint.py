@@ -33,7 +33,7 @@ from splitbrain.harness.sim.env.host import SimulatedFailpoint
 BEFORE_VOTE = "before-vote"
 SNAPSHOT_FAILPOINTS = ("in-snapshot", "after-snapshot")
 FAILPOINTS = ("after-sync", "before-write", BEFORE_VOTE, *SNAPSHOT_FAILPOINTS)
-# Maps each failpoint action to the verb with which reports describe it.
+# Maps each failpoint action to the verb that reports use for it.
 FAILPOINT_ACTIONS = {"crash": "crashes", "stall": "stalls", "fail": "fails"}
 FAILPOINT_DESCRIPTIONS = {
     "after-sync": "after a write is on its disk, before others know",
@@ -43,11 +43,10 @@ FAILPOINT_DESCRIPTIONS = {
     "after-snapshot": "after a snapshot, before its log is shortened",
 }
 FAILPOINT_METHODS = frozenset({"arm_failpoint", "fired_failpoints", "transfer_leadership", "take_snapshot"})
-# A failpoint in the write path fires at the n-th write. n is random, and this is its maximum.
+# The upper limit for the random number of writes that it takes to fire a failpoint in the write path.
 MAX_WRITES_BEFORE_FIRING = 40
-# Votes and snapshots are rare, so a failpoint in that code might never be reached. The harness therefore keeps
-# requesting an election or a snapshot while it polls whether the failpoint has fired. It repeats the request every 20
-# polls.
+# The number of polls between two requests for an election or a snapshot, while the harness waits for a failpoint to
+# fire. Votes and snapshots are rare, so without these requests a failpoint in that code might never be reached.
 POLLS_PER_REQUEST = 20
 
 

@@ -18,9 +18,10 @@ from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.units import SECOND
 
 POLL_INTERVAL_SECONDS = 0.05
-# A restarted node needs about a second to recover, but up to ten seconds on a busy machine.
+# How long to wait for the cluster to recover after a fault. A restarted node usually needs about a second, but up to
+# ten seconds on a busy machine.
 RECOVERY_TIMEOUT_SECONDS = 18.0
-# A fault that has had no effect by its planned end, say because its nodes were down, gets this much extra time.
+# The extra time for a fault that has not taken effect by its planned end, for example because its nodes were down.
 EFFECT_GRACE_SECONDS = 10.0
 
 ALL_TARGETS_DOWN = "all of its nodes were down until its end"
@@ -85,7 +86,7 @@ class FaultLifecycle:
             self.report_phase(FaultPhase.STEP, action=action, nodes=[node.name for node in nodes])
 
     def wait_for_heal_request(self, timeout_seconds: float | None = None) -> bool:
-        """Waits until the fault is asked to heal or the timeout expires, and returns whether it was asked."""
+        """Waits until `request_heal` is called to end the fault. Returns False if the timeout expires first."""
         if timeout_seconds == 0:
             # `Event.wait(0)` is slow, and this check runs hundreds of times a second, so `is_set` is used instead.
             is_requested = self._heal_requested.is_set()
@@ -103,8 +104,8 @@ class FaultLifecycle:
     ) -> Result | None:
         """Calls `attempt` until it returns something other than None, and returns that result.
 
-        Polling continues for as long as this fault lasts, plus `grace_seconds`. After that, the result is None. The
-        extra time gives the fault a chance if its nodes were down, for example because another fault had killed them.
+        Gives up and returns None once the fault is past its planned end by `grace_seconds`. The extra time lets a fault
+        still take effect if its target nodes were down, for example because another fault had killed them.
         """
         if grace_seconds is None:
             grace_seconds = EFFECT_GRACE_SECONDS
@@ -119,11 +120,11 @@ class FaultLifecycle:
         return result
 
     def poll_until(self, condition: Callable[[], bool], grace_seconds: float | None = None) -> bool:
-        """Polls until `condition` holds. Gives up and returns False `grace_seconds` after the fault is due to end."""
+        """Polls until `condition` holds. Returns False if the fault outlasts its planned end by `grace_seconds`."""
         return self.poll_for_result(lambda: condition() or None, grace_seconds) is not None
 
     def await_effect(self, probe: EvidenceProbe, grace_seconds: float | None = None, **evidence_if_none: str) -> bool:
-        """Polls `probe` for evidence that the fault took effect, reports the result, and returns whether it did."""
+        """Polls `probe` for evidence that the fault took effect, and reports the result. Returns True on success."""
         evidence = self.poll_for_result(probe, grace_seconds)
         if evidence is None:
             self.report_phase(FaultPhase.NO_EFFECT, **evidence_if_none)

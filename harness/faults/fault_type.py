@@ -42,7 +42,7 @@ VARIANT_PARAMETER = "card"
 
 
 class SampledFault(NamedTuple):
-    """The randomly chosen parts of a fault."""
+    """The randomly chosen subtype, targets and parameters of one fault."""
 
     # `kind` is the subtype, such as "halves" for a partition. It is None if the fault type has no subtypes.
     kind: str | None
@@ -53,8 +53,8 @@ class SampledFault(NamedTuple):
 class FaultTimeRanges(msgspec.Struct, frozen=True):
     """Holds (minimum, maximum) ranges for the duration of one type of fault, and for the gaps between such faults.
 
-    The first fault is delayed by `first_delay_seconds`. In a short run that delay is capped: it may use only the
-    fraction `max_first_delay_share` of the time that the run has for faults.
+    The first fault is delayed by `first_delay_seconds`. In a short run, `max_first_delay_share` caps that delay. For
+    example, 0.4 limits it to 40 % of the time available for faults.
     """
 
     duration_seconds: tuple[float, float]
@@ -81,11 +81,13 @@ class SchedulePolicy(msgspec.Struct, frozen=True):
     # `sample_variant(variant, rng, number)` chooses the targets and parameters of one fault. For example, if the second
     # kill of a run is `kill:leader`, then `variant` is "leader" and `number` is 2.
     sample_variant: Callable[[str, Random, int], SampledFault] = _use_variant_as_target
-    # These variants run first, so that even a short run includes them. For `kill`, "leader" stands for `kill:leader`.
+    # The variants of the fault that run first, so that even a short run includes them. A variant is the part after the
+    # colon, such as `leader` in `kill:leader`.
     opening_variants: tuple[str, ...] = ("leader",)
-    # This variant is used when a run needs a fault that affects the leader.
+    # The variant to use when a run needs a fault that hits the leader, such as `isolate-leader` for partitions.
     leader_variant: str = "leader"
-    # These faults are normally scheduled only after each fault in `variants` has run once, so mostly in long runs.
+    # Extra variants of the fault that mostly appear in long runs. They are normally scheduled only after every entry of
+    # `variants` has run once.
     long_run_variants: tuple[str, ...] = ()
     # Opt-in variants run only if the user names them, because some correct stores do not survive them.
     opt_in_variants: tuple[str, ...] = ()
@@ -153,7 +155,7 @@ class RealImplementation(msgspec.Struct, frozen=True):
     # `run` injects the fault, heals it, and waits for the recovery.
     # `run` may raise infrastructure errors, or `FaultAbandonedError` if the cluster shuts down.
     run: Callable[[FaultLifecycle, FaultContext, FaultTargets], None]
-    # `unsupported_reason` tests whether the fault can be injected into this cluster. It returns why not, or None.
+    # This function returns the reason why the fault cannot be injected into a given cluster, or None if it can.
     unsupported_reason: Callable[[FaultContext], str | None] = lambda _ctx: None
     # `before_load` is called once, just before the first client operation.
     before_load: Callable[[FaultContext], None] | None = None
@@ -197,7 +199,7 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     sample_for_chaos: Callable[[Random, tuple[str, ...]], SampledFault] | None = None
     # `select_edges` returns the network links that a fault affects. It is None if the fault leaves the network alone.
     select_edges: EdgeSelector | None = None
-    # `targets_nodes` is True if the fault affects whole nodes or all their traffic, and False for selected links.
+    # True if the fault targets nodes, as a kill does. False if it targets network links, as a partition does.
     targets_nodes: bool = True
     parameters: tuple[NumberParameter | ChoiceParameter, ...] = ()
     # If `valid_kinds` is not empty, a scenario file may use only these subtypes of the fault.
@@ -212,7 +214,7 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     exclusive: bool = False
     # `to_real_fault` translates a simulated fault, so that a failure from the simulator can be tried on real nodes.
     to_real_fault: RealFaultTranslator = lambda fault: (fault, None)
-    # The label appears in progress lines and in the report's timeline.
+    # This function returns a fault's short label, which appears in progress lines and in the report's timeline.
     format_label: Callable[[Fault], str] = lambda fault: fault.kind
     describe_start: FaultDescriber = lambda _fault, _nodes, _resolved: None
     describe_end: FaultDescriber = lambda _fault, _nodes, _resolved: None

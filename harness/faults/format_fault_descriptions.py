@@ -15,7 +15,7 @@ def format_nodes(nodes: Sequence[str]) -> str:
 
 
 def choose_is_or_are_by_count(nodes: Sequence[str]) -> str:
-    """Returns the form of "to be" that agrees with the number of nodes."""
+    """Returns "is" or "are", depending on the number of nodes."""
     return "is" if len(nodes) == 1 else "are"
 
 
@@ -24,9 +24,9 @@ def format_as_ms(duration_ns: int) -> str:
 
 
 def describe_crash_within_raft_step(fault: Fault) -> str:
-    """Describes how soon a simulated node crashes, counted in actions ("effects") such as sending a message.
+    """Returns a phrase that says how many more actions, such as sends, a simulated node performs before it crashes.
 
-    The text is meant to be appended to a sentence. It is "" if the node crashes at once.
+    The phrase is meant to be appended to a sentence. It is "" if the node crashes at once.
     """
     effects = fault.parameters.get("effects", 0)
     if not effects:

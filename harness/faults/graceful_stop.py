@@ -51,8 +51,9 @@ def _stop_and_restart_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, target
 
     with lifecycle.heal_on_exit(lambda: map_in_threads(ClusterNode.start, list_stopped_nodes())):
         _signal_once_serving(lifecycle, nodes, pids)
-        # The pass criteria credit this fault with elections since the last SIGTERM. An earlier election may have
-        # another cause, such as a fault that kept the node frozen and thereby delayed the signal.
+        # Record how long ago the last SIGTERM was sent. When the run is evaluated, only elections after that signal
+        # count as caused by this fault. An earlier election may have another cause, such as a fault that froze the node
+        # and so delayed the signal.
         signal_seconds = lifecycle.now_seconds() - max(node.shutdown_requested_at for node in list_stopped_nodes())
         lifecycle.report_phase(
             FaultPhase.INSTALLED, mechanism="SIGTERM", pids=dict(pids), signal_seconds=round(signal_seconds, 4)
@@ -92,7 +93,7 @@ def _await_shutdown(
     overdue = [node.name for node in nodes if node.name not in shutdown_seconds]
     for name in overdue:
         ctx.nodes[name].kill_unless_replaced(pids[name])
-    # Another fault, such as a disk error, may have restarted a node already. Its exit status is then lost.
+    # Skip nodes that another fault, such as a disk error, has already restarted. Their exit status is lost.
     statuses = {node.name: node.await_exit() for node in nodes if node.pid == pids[node.name]}
     evidence: Evidence = {"exit_status": statuses, "shutdown_seconds": shutdown_seconds}
     if overdue:

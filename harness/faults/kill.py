@@ -60,8 +60,10 @@ def kill_and_restart_nodes(
 ) -> None:
     """Kills the target nodes, and restarts them when the fault ends.
 
-    The kill is confirmed by exit statuses and closed ports, and the recovery by new processes that accept connections.
-    `while_down` is called with the nodes that have exited. Its result is added to the fault's report.
+    To confirm the kill, this function checks the exit statuses and that the ports are closed. To confirm the recovery,
+    it waits until the new processes accept connections.
+
+    `while_down` is called with the names of the nodes that have exited. Its result is added to the fault's report.
     """
     nodes = [ctx.nodes[name] for name in targets.nodes]
     killed_pids: dict[str, int] = {}
@@ -112,8 +114,8 @@ def _kill_once_running(
 
     def kill_running_nodes() -> bool:
         for node in nodes:
-            # Read `may_exit` before the kill as well as after it. The flag is True while a fault such as a disk error
-            # is active on the node, and that fault can end at any moment.
+            # `may_exit` is True while another fault, such as a disk error, gives the node a valid reason to exit. That
+            # fault can end at any moment, so read the flag both before and after the kill.
             was_allowed_to_exit = node.may_exit
             if node.name in killed_pids or not (pid := node.kill_if_running()):
                 continue
@@ -179,7 +181,10 @@ def await_exit_of_killed_nodes(ctx: FaultContext, killed_nodes: Sequence[Cluster
 
 
 def inject_simulated_kill(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> None:
-    """Kills the target nodes, `stagger_ns` apart. If the fault's type is `power`, they also lose unsynced data."""
+    """Kills the simulated target nodes one after another, with a delay of `stagger_ns` between two kills.
+
+    If the fault is a power cut, the nodes also lose their unsynced data.
+    """
     stagger_ns = active_fault.fault.parameters.get("stagger_ns", 0)
     for index, node in enumerate(active_fault.nodes):
         ctx.down_reasons.setdefault(node, []).append(active_fault.fault.id)
@@ -260,7 +265,11 @@ def _sample_kill_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> SampledFa
 
 
 def _translate_kill_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
-    """Turns a simulated kill in the middle of a Raft step into a plain kill, which is all that real nodes support."""
+    """Converts a simulated kill into one that can run on real nodes.
+
+    The simulator can kill a node at an exact action, such as sending a message. On real nodes, this becomes a plain
+    kill.
+    """
     if fault.parameters.get("effects"):
         return copy_fault_without_parameters(fault, "effects"), "kill during a step happens between two steps"
     return fault, None

@@ -1,7 +1,7 @@
-"""Makes sure that file corruption and later data loss all hit the same node.
+"""Makes sure that once a node's file has been corrupted, faults destroy data only on that node.
 
 Two faults destroy data: `rot` corrupts a file, and `replace` wipes a node. After the first corruption, both may hit
-only the corrupted node. A store with several roles (groups of nodes) may have one such node per role.
+only the corrupted node. A store with several roles (groups of nodes) may have one corrupted node per role.
 
 The limit is one node even in a cluster of five, because a store may keep only three copies of its data. The limit lasts
 for the whole run, because the harness cannot see whether the store has repaired the damage.

@@ -51,14 +51,15 @@ from splitbrain.harness.util.units import MILLISECOND
 
 REMOVAL_TARGETS = ("leader", "one", "minority")
 SHRINK, HASTY = "shrink", "hasty"
-# To test overlapping membership changes, `members:hasty` sends a second change this long after the first.
+# The delay between the two membership changes that the fault `members:hasty` sends. It is short, so that the changes
+# overlap.
 SECOND_CHANGE_DELAY_NS = 3 * MILLISECOND
 MEMBERSHIP_METHODS = frozenset({"cluster_members", "change_members"})
 MEMBERSHIP_CONTRACT = (
     "after change_members, cluster_members must return the new members as settled, with a higher index"
 )
-# `reconcile_membership` succeeds only once the committed configuration is newer than a given log index. Pass this value
-# as that index if an older configuration with the right members is good enough.
+# A log index that is lower than any real one. `reconcile_membership` accepts only a configuration that was committed
+# after a given index. Pass this value to accept any committed configuration that has the right members.
 ANY_CONFIGURATION_INDEX = -1
 
 

@@ -1,4 +1,7 @@
-"""Says how many nodes a fault needs, so that a correct store survives it and a run can meet its pass criteria."""
+"""Defines the minimum cluster size for each fault.
+
+In a smaller cluster, even a correct store might not survive the fault, or the run could not meet its pass criteria.
+"""
 
 from __future__ import annotations
 
@@ -20,5 +23,5 @@ def min_nodes_for_fault(name: str) -> int:
 
 
 def fault_fits_cluster(name: str, node_count: int) -> bool:
-    """Returns whether a cluster of this size can have the named fault type or variant."""
+    """Returns whether the cluster has enough nodes for the named fault, such as `kill` or `kill:followers`."""
     return node_count >= min_nodes_for_fault(name)

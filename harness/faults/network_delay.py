@@ -34,11 +34,12 @@ from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.net.partitions import PROBE_TIMEOUT_SECONDS, PartitionTracker
 
 DELAY_KINDS = ("slow-leader", "slow-one", "slow-all")
-# A delayed message must still arrive within an election timeout. So the largest delay plus the largest jitter stays
-# below that timeout.
+# The (minimum, maximum) injected delay. Even with the largest jitter added, the delay must stay below the election
+# timeout.
 DELAY_RANGE_MS = (60, 120)
 JITTER_RANGE_MS = (0, 40)
-# A link's baseline latency is the lowest of this many probes, because a busy machine can slow down any single probe.
+# The number of test packets that measure a link's normal latency. The fastest one counts, because a busy machine can
+# slow down any single packet.
 BASELINE_PROBE_COUNT = 3
 
 LatenciesMs = dict[AddressPair, float]
@@ -62,7 +63,7 @@ class _DelayProber:
             self._update_lowest_latencies(self._lowest_before_ms)
 
     def probe_links_delayed(self) -> Evidence | None:
-        """Confirms that the delay works: returns the measured latencies if each is at least the delay, or else None.
+        """Returns the measured latencies if every probed link is at least as slow as the injected delay, else None.
 
         A link that is slow for another reason would pass this test too. To rule out a link that is always slow, the
         links are measured again after the delay is removed.

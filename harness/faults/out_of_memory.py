@@ -36,7 +36,7 @@ from splitbrain.harness.process.memory_limits import (
     kill_largest_process,
 )
 
-# Allocations fail for this long before the node's largest process is killed.
+# How long a node's memory allocations fail before its largest process is killed.
 OOM_KILL_DELAY_SECONDS = 0.5
 
 
@@ -91,7 +91,8 @@ def _run_real_out_of_memory(lifecycle: FaultLifecycle, ctx: FaultContext, target
         return {"exit_status": statuses, "killed": killed_pids}
 
     def has_exited_or_recovered(node: ClusterNode) -> bool:
-        # A node need not exit when one of its processes is killed, because many stores restart their own workers.
+        # Check that the killed process is gone, rather than that the node has exited. Many stores keep running and
+        # restart their own workers.
         if killed_pids.get(node.name) in node.runtime.process_ids():
             return False
         return node.runtime.exit_status() is not None or ctx.accepts_connections(node.name)

@@ -57,7 +57,7 @@ IMPAIRMENT_KINDS = ("loss", "burst-loss", "duplicate", "reorder", "corrupt", "ba
 
 PROBES_PER_BURST = 40
 BURST_TIMEOUT_SECONDS = 0.6
-# The size of a probe includes its headers.
+# The size of one test packet, including its headers.
 PROBE_BYTES = 250
 # A link counts as healthy if it loses at most this fraction of the test packets. A busy machine can lose a few even
 # without a fault.
@@ -65,11 +65,12 @@ TOLERATED_LOSS_SHARE = 0.02
 
 TOTAL_LOSS = {"loss": 1.0}
 SUPPORT_CHECK_PROBE_COUNT = 10
-# Before it drops packets, a run tests that dropping works. The test waits this long for its probes.
-# The timeout can be short, because a probe that is not dropped arrives within a millisecond.
+# The timeout for the test packets that check whether packet loss can be injected on this machine. It can be short,
+# because a packet that is not dropped arrives within a millisecond.
 SUPPORT_CHECK_TIMEOUT_SECONDS = 0.05
 
-# The simulator models a bandwidth limit as the delay that a message of this average size would have.
+# The assumed size of an average message. The simulator models a bandwidth limit by delaying every message by the time
+# needed to transmit this many bytes.
 MEAN_MESSAGE_BYTES = 300
 
 
@@ -121,7 +122,7 @@ def build_packet_impairment_settings(fault: Fault) -> Impairment:
 
 
 class ProbeCounts(msgspec.Struct):
-    """The combined results of the probe bursts on several links."""
+    """The results of sending bursts of test packets, combined over several links."""
 
     probes: int = 0
     lost: int = 0
@@ -236,9 +237,9 @@ def _bandwidth_delay_ns(fault: Fault) -> int:
 
 def _count_affected_messages(active_fault: SimulatedFault) -> int:
     """Returns how many messages on the fault's links have been affected by this kind of impairment so far."""
-    # A delay or a bandwidth limit affects every message, so return the number of all messages sent during such faults.
-    # Duplication uses that number too, because a simulated TCP link never delivers duplicates, and so has none to
-    # count.
+    # For these faults, count every message that was sent while the link was impaired. A delay or a bandwidth limit
+    # really does affect every message. For duplication there is nothing better to count, because a simulated TCP link
+    # never delivers duplicates.
     if active_fault.fault.family == "delay" or active_fault.fault.kind in {"bandwidth", "duplicate"}:
         return sum(link.impaired_path_count for link in active_fault.links)
     return sum(link.disturbed_count for link in active_fault.links)

@@ -46,7 +46,7 @@ TARGET_BY_ISOLATION_KIND = {"isolate-leader": "leader", "isolate-one": "one", "i
 ROLLING_TYPES = frozenset({RESTART.name, VERSION.name})
 DATA_LOSING_TYPES = NODE_KILLING_TYPES | {DISK.name}
 LEADER_WORDS = frozenset({"leader", "leaders", "follower", "followers"})
-# Which nodes these faults hit depends on the current leader, although their names do not contain "leader".
+# Faults whose targets depend on which node is the leader, even though their names do not contain "leader".
 KINDS_FOLLOWING_LEADER = frozenset({(RESTART.name, SUCCESSION), (MEMBERS.name, SHRINK)})
 
 
@@ -76,7 +76,7 @@ def _list_aims(topology: Topology) -> list[str]:
 
 
 def find_role_by_role_or_node_name(aim: str, topology: Topology) -> RoleLayout:
-    """Returns the role that has this name, or the role of the node that has this name."""
+    """Returns the role (a named group of nodes) called `aim`. Given a node's name, returns that node's role."""
     return topology.role_of(aim) if aim in topology.node_ids else topology.role_named(aim)
 
 
@@ -186,10 +186,11 @@ def _expand_partition_between_sides(name: FaultName, topology: Topology) -> list
 
 
 def _list_variants_for_aim(fault_type: str, kinds: Sequence[str], aim: str, topology: Topology) -> list[str]:
-    """Returns those of the fault subtypes in `kinds` that are possible on the node or group of nodes `aim`.
+    """Returns the fault subtypes from `kinds` that can run on a target, each prefixed with the target's name.
 
-    For example, `aim="app"` and `kinds=["one", "all"]` give `["app:one", "app:all"]`. If there is only one app node,
-    both mean the same, so only `app:one` is returned. A subtype that is listed twice is returned twice.
+    The target, `aim`, is a node or a group of nodes. For example, `aim="app"` and `kinds=["one", "all"]` give
+    `["app:one", "app:all"]`. If there is only one app node, both mean the same, so only `app:one` is returned. A
+    subtype that is listed twice is returned twice.
     """
     kind_by_effect: dict[_Effect, str] = {}
     variants = []
@@ -224,7 +225,7 @@ def _predict_effect(fault_type: str, kind: str, aim: str, topology: Topology) ->
 
 
 def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> str | None:
-    """Returns why this kind of fault is impossible on the role or node that `aim` names, or None if it is possible."""
+    """Returns why this fault cannot run on the node or group of nodes named `aim`, or None if it can."""
     role, nodes = find_role_by_role_or_node_name(aim, topology), list_nodes_by_role_or_node_name(aim, topology)
     definition = FAULT_TYPES[fault_type]
     is_administrative = bool(definition.real and definition.real.adapter_methods)
@@ -235,15 +236,15 @@ def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> 
     if follows_leader and nodes != role.nodes:
         return f"{aim} is one node, which need not be the leader"
     if follows_leader and kind == SUCCESSION and role.limits_outages:
-        # Reject this fault, because it could exceed the limit on nodes that are down. It kills each new leader even if
-        # the previous one has not restarted yet.
+        # Reject `restart:succession`, because it could take down more nodes at once than this group of nodes allows. It
+        # kills each new leader even if the previous one has not restarted yet.
         return _describe_outage_limit(role)
     if _reaches_other_roles(fault_type, kind):
         other_count = len(topology.node_ids) - (len(nodes) if kind == "isolate-all" else 1)
         return None if other_count else f"{aim} has no links to other nodes"
-    # Check that there are enough nodes for this fault. A partition or a multi-step fault takes place among the targeted
-    # nodes, so only those count. For other faults, the target's whole group counts: `kill` on one of three db nodes
-    # counts as three nodes.
+    # Check that there are enough nodes for this fault. A partition or a multi-step fault involves only the targeted
+    # nodes, so count those. For other faults, count the whole group that the target belongs to. For example, when one
+    # of three db nodes is killed, the count is three.
     node_count = len(nodes) if fault_type in {PARTITION.name, COMPOUND.name} else len(role.nodes)
     if not fault_fits_cluster(f"{fault_type}:{kind}", node_count):
         return f"{aim} has only {format_count(node_count, 'node')}"
@@ -277,8 +278,8 @@ def _describe_outage_limit(role: RoleLayout) -> str:
 
 def _explain_no_variant(fault_type: str, kinds: Sequence[str], aim: str, topology: Topology) -> str:
     aims = [aim] if aim else [role.name for role in topology.roles]
-    # All subtypes of the fault, such as `leader` and `one`, are impossible here, but the message explains only one of
-    # them. Use the last, which is the most general. The first targets the leader, so its explanation might be just "has
-    # no leader".
+    # None of the fault's subtypes (such as `leader` and `one`) can run here. Report the reason for the last subtype,
+    # which is the most general. The first subtype targets the leader, so its reason might be an unhelpful "has no
+    # leader".
     reasons = [_find_obstacle(fault_type, kinds[-1], name, topology) or f"{name} is not durable" for name in aims]
     return "; ".join(reasons)

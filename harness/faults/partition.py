@@ -80,7 +80,7 @@ SYMMETRIC_PARTITION_KINDS = frozenset(
 ONE_WAY_DIRECTIONS = ("deaf", "mute")
 # A flapping link goes up and down at about the pace of election timeouts, so that it keeps interrupting elections.
 FLAP_PERIOD_RANGE_MS = (150, 600)
-# In this share of the partitions that split the cluster into two halves, the leader is on the minority side.
+# The probability that a `halves` partition puts the leader on the minority side.
 LEADER_IN_MINORITY_SHARE = 0.75
 DROPS_NOT_COUNTED = "not counted by this kernel: it is older than 5.7"
 EXTERNAL_PARTITION_METHODS = frozenset({"cut", "heal", "can_receive_from"})
@@ -90,9 +90,8 @@ def _select_blocked_edges(fault: Fault, leader: str, order: Sequence[str], previ
     half = len(order) // 2
     match fault.kind:
         case "halves" | "majority-minority":
-            # Split the node list in two, with the minority first. A target node, such as the leader, belongs in the
-            # minority. A fault without a target is meant to leave the leader with its majority, so the leader goes into
-            # the second part.
+            # The front of `order` becomes the minority, and the rest becomes the majority. If the fault has a target
+            # node, move that node into the minority. Otherwise move the leader into the majority.
             if targets := resolve_targets(fault, leader, order):
                 order = _swap_node_to_index(order, targets[0], 0)
             else:
@@ -170,7 +169,10 @@ def partition_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def select_initially_reachable_pairs(partitions: PartitionTracker, pairs: Sequence[AddressPair]) -> list[AddressPair]:
-    """Keeps only the address pairs that were connected before any fault, since probes prove nothing on the others."""
+    """Returns the address pairs that could reach each other before any fault was injected.
+
+    On any other pair, a lost test packet would not prove that a fault is working.
+    """
     return [pair for pair in pairs if pair in partitions.probeable_pairs]
 
 
@@ -308,7 +310,7 @@ def inject_simulated_partition(ctx: SimulatedFaultContext, active_fault: Simulat
 
 
 def _adjust_link_blocking(link: SimulatedLink, fault: Fault, delta: int) -> None:
-    """Adds (1) or removes (-1) one block on a link. Blocks are counted, because faults can overlap."""
+    """Adds one block to a simulated link, or removes one. Blocks are counted, because partitions can overlap."""
     if fault.parameters.get("hold"):
         link.adjust_impairments(clogs=delta)
     else:

@@ -24,8 +24,8 @@ from splitbrain.harness.util.text import join_with_and
 def _run_real_pause(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     """Pauses the target nodes with SIGSTOP until the fault ends, and checks that the kernel shows them as stopped.
 
-    A target may be down at first. If it restarts while this check is still going on, it is paused too. If it restarts
-    after the check, it is left running.
+    A target node may be down when the fault starts. That node is paused too if it comes back before the pause has been
+    confirmed. If it comes back later, it is left running.
     """
     nodes = [ctx.nodes[name] for name in targets.nodes]
     stopped_pids: dict[str, int] = {}
@@ -82,7 +82,8 @@ def _inject_simulated_pause(ctx: SimulatedFaultContext, active: SimulatedFault) 
 
 def _heal_simulated_pause(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
     for node, paused_epoch in active.saved_state.items():
-        # `epoch` changes if the node is killed during the pause. Its new process is not paused, and needs no resume.
+        # Resume the node only if it was not killed during the pause, which would have changed its `epoch`. A process
+        # that started after such a kill was never paused.
         if ctx.hosts[node].epoch == paused_epoch:
             resume_host(ctx.hosts[node])
     return {"stopped": list(active.saved_state)}

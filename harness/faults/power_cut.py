@@ -40,8 +40,8 @@ from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import SECOND
 
 POWER_CUT_MECHANISM = "SIGKILL, then unsynced writes are removed from the data"
-# A power cut must know exactly which data was synced. So for at least this long beforehand, the harness saves a copy of
-# a file whenever the node syncs it.
+# The minimum preparation time before a power cut. During this time the harness copies each file that the node syncs, so
+# that it knows exactly which data must survive.
 PREPARATION_NS = SECOND // 2
 MAX_SURVIVAL_SEED = 2**31
 # `power:unsynced-names` cuts the power of all nodes, and also loses changes to directories that were not synced. For

@@ -23,18 +23,18 @@ from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.threads import map_in_threads
 
 POLL_INTERVAL_SECONDS = 0.02
-# After killing or starting nodes, the crash fault checks that the cluster works by waiting for this many updates.
+# The number of acknowledged updates that show that the cluster still works after nodes were killed or started.
 FEW_UPDATES = 5
-# After a crashed node has restarted, the fault may force it to become the leader. The fault then waits until clients
-# have completed this many updates. During that time they are served from the node's data, and can notice any loss.
+# The number of updates to wait for after a previously crashed node was forced to become the leader. Meanwhile clients
+# are served from that node's data, so they can notice if the crash lost anything.
 UPDATES_AS_LEADER = 25
 # This many updates are enough to trigger a snapshot, if the store's snapshot threshold is set low.
 MANY_UPDATES = 150
 MANY_UPDATES_TIMEOUT_SECONDS = 4.0
-# Before a crash is injected, a node that is restarting after an unexpected exit gets this long to come back.
+# How long a crash fault waits, before it begins, for a node that exited unexpectedly to come back.
 HEALTH_TIMEOUT_SECONDS = 2.0
-# A node counts as healthy only if its last unexpected exit is at least this long ago. An open port is not enough,
-# because a node in a crash loop also listens briefly.
+# The time that must pass after a node's last unexpected exit before the node counts as healthy. An open port does not
+# prove health, because a node in a crash loop also listens briefly.
 MIN_STABLE_SECONDS = 3.0
 # The crash fault waits at most this long for a node to start or for an election to finish.
 STEP_TIMEOUT_SECONDS = 10.0
@@ -56,9 +56,10 @@ def list_node_states_to_crash_in(ctx: FaultContext, *, has_leader: bool, spares_
 
 
 class CrashScript:
-    """Kills, starts and pauses nodes around one crash. The node that crashes is called the victim.
+    """Kills, starts and pauses nodes to set up one crash, and afterwards to expose any damage from it.
 
-    Methods block, and raise `FaultAbandonedError` if the cluster shuts down meanwhile.
+    The node that crashes is called the victim. Methods block, and raise `FaultAbandonedError` if the cluster shuts down
+    meanwhile.
     """
 
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, phase: NodePhase, preferred: str) -> None:
@@ -85,7 +86,7 @@ class CrashScript:
     def await_healthy_cluster(self) -> bool:
         """Waits until all nodes are up and the cluster acknowledges an update. Returns False after a timeout.
 
-        The update is not required if the cluster has never acknowledged one.
+        If no update has been acknowledged in the whole run so far, this method waits only for the nodes.
         """
         nodes = self._ctx.nodes.values()
         timeout_seconds = HEALTH_TIMEOUT_SECONDS + MIN_STABLE_SECONDS
@@ -142,7 +143,7 @@ class CrashScript:
         self.start_nodes([self.victim, *self._others[: self._minority_size]])
 
     def promote_victim(self) -> None:
-        """Makes the node that was crashed and restarted the leader, so that clients can see any damage to its data.
+        """Forces the election of the node that was crashed earlier, so that clients can see any damage to its data.
 
         In many stores, clients see only the leader's data. For example, to make n1 take over from n2:
 

@@ -70,7 +70,7 @@ def _run_real_replacement(lifecycle: FaultLifecycle, ctx: FaultContext, targets:
 
 
 def _restart_with_empty_disk(ctx: FaultContext, node: ClusterNode) -> int:
-    """Restarts the node as one that waits to join the cluster, and returns how many of its files were deleted."""
+    """Wipes the node's data and restarts it, ready to join the cluster. Returns the number of deleted files."""
     program = ctx.get_program(node.name, JOINING_NODE)
     with node.kill_then_restart():
         node.runtime.set_program(program)
@@ -84,7 +84,7 @@ def _inject_simulated_replacement(ctx: SimulatedFaultContext, active: SimulatedF
 
 
 def _replace_disk_once_removed(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
-    """Replaces the disk once the node's removal is committed. Until then, keeps requesting the removal."""
+    """Keeps asking the cluster to remove a simulated node, and wipes its disk once the removal is committed."""
     if active.is_healed:
         return
     node = active.nodes[0]

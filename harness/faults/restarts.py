@@ -46,7 +46,7 @@ TARGET_BY_KIND = {"rolling": "all", SUCCESSION: "all", "crash-loop": "one"}
 RESTART_KINDS = tuple(TARGET_BY_KIND)
 DOWNTIME_NS = 100 * MILLISECOND
 POLL_INTERVAL_NS = 20 * MILLISECOND
-# A node in a crash loop is killed again after a time from this (minimum, maximum) range.
+# The (minimum, maximum) time that a node in a crash loop runs before it is killed again.
 CRASH_LOOP_UPTIME_SECONDS = (0.05, 0.6)
 
 
@@ -104,7 +104,7 @@ def _restart_each_new_leader(
 def _restart_nodes_in_turn(
     lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], restart_node: Callable[[ClusterNode], None]
 ) -> None:
-    """Restarts each node once the previous one serves again, and stops early if the fault is healed."""
+    """Restarts the nodes one by one, and waits for each to serve again. Stops early if the fault ends."""
     for node in nodes:
         restart_node(node)
         while not node.is_serving:

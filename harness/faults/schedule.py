@@ -37,15 +37,15 @@ from splitbrain.harness.util.units import SECOND
 
 
 class KillDuringPartition(msgspec.Struct, frozen=True):
-    """Says during which kinds of partition a kill should happen, and at what point in the partition."""
+    """A rule that times a kill to happen during a partition: which kinds of partition, and how far into one."""
 
     partition_kinds: tuple[str, ...]
     # The delay from the start of the partition to the kill is drawn from this (minimum, maximum) range.
     offset_seconds: tuple[float, float]
-    # The partition must outlast the restart of the killed nodes by at least this long. A negative value such as -0.3
+    # The minimum time from the restart of the killed nodes to the end of the partition. A negative value such as -0.3
     # lets the partition end up to 0.3 s before the restart.
     partition_margin_seconds: float
-    # The next kill starts no sooner than this long after the end of the partition.
+    # The minimum time from the end of the partition to the next kill.
     cooldown_seconds: float = 0.0
 
 
@@ -59,18 +59,20 @@ PARTITION_RULE_BY_KILL_VARIANT = {
     # the followers come back, both leaders can reach them, but the two leaders cannot reach each other.
     "followers": KillDuringPartition(("leaders-apart",), (1.3, 1.6), -0.3),
 }
-# Some kills are delayed so that they happen during a partition. The delay is at most this fraction of the period in
-# which faults are injected.
+# The longest that a kill may be postponed to make it coincide with a partition, as a fraction of the time available for
+# faults.
 MAX_KILL_WAIT_SHARE = 0.25
 
 FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
-# Every schedule begins with the same faults, so very short runs would all test the same thing. For variety, a short run
-# picks the last fault of each type by its seed instead.
+# The thresholds below which a run counts as short, measured as the time available for faults. The second threshold
+# applies to a fault type that fits into the run only once.
 #
-# A run counts as short if it has less than 9 s for faults. For a type that fits in only once, it is less than 12 s.
+# Every schedule begins with the same faults, so short runs would all test the same thing. For variety, a short run uses
+# its seed to pick the last fault of each type.
 VARY_LAST_FAULT_BELOW_NS = 9 * SECOND
 VARY_ONLY_FAULT_BELOW_NS = 12 * SECOND
-# Node-killing faults of different types are at least this far apart, so that the cluster can elect a leader.
+# The minimum gap between two node-killing faults of different types, such as a kill and a power cut. It gives the
+# cluster time to elect a leader.
 GAP_BETWEEN_OUTAGES_NS = SECOND
 # `leaders-apart` starts the moment that `isolate-leader` ends. First the old leader is cut off from all nodes, and then
 # only from the new leader. With no gap in between, the old leader never hears from the new one.
@@ -129,8 +131,9 @@ def generate_schedule(
         faults.extend(_generate_timeline(settings, fault_type, _select_partitions(faults), outages))
     killing_types = [fault_type for fault_type in fault_types if fault_type in NODE_KILLING_TYPES]
     if not set(killing_types) <= {fault.family for fault in faults}:
-        # Faults that kill nodes must not overlap. So the types that were scheduled first, such as `kill`, have left no
-        # room for a later type, such as `power`. Schedule all these faults again, and let the types take turns.
+        # One of the node-killing fault types, such as `power`, got no place in the schedule. Faults that kill nodes
+        # must not overlap, and the types that were scheduled first used up all the time. So schedule these faults
+        # again, with the types taking turns.
         faults = [fault for fault in faults if fault.family not in NODE_KILLING_TYPES]
         faults += _generate_outages_round_robin(settings, killing_types, _select_partitions(faults))
     return tuple(sorted(faults, key=lambda fault: (_start_time_ns(fault), fault.id)))
@@ -145,9 +148,9 @@ def generate_extra_fault_for_coverage(
     at_ns: int,
     time_scale: float = 1.0,
 ) -> Fault:
-    """Returns one more fault, for a run in which too few faults have taken effect to count as a real test.
+    """Returns an extra fault for a run that cannot pass yet, because too few of its faults have taken effect.
 
-    The fault targets the leader, because most of the criteria for a real test ask for faults that hit the leader.
+    The fault targets the leader, because most of the pass criteria require faults that hit the leader.
     """
     rng = Random(f"{seed}/nemesis/{fault_type}/further/{number}")  # noqa: S311 - not used for security
     order = shuffled_copy(rng, node_ids)
@@ -156,7 +159,7 @@ def generate_extra_fault_for_coverage(
 
 
 def postpone_faults(faults: Sequence[Fault], delay_ns: int) -> tuple[Fault, ...]:
-    """Returns the faults with their fixed times shifted by `delay_ns`. Triggers stay unchanged."""
+    """Returns the faults with their fixed times shifted by `delay_ns`. Event-based starts and ends do not change."""
     return _map_fault_times(faults, lambda time_ns: time_ns + delay_ns)
 
 
@@ -219,10 +222,10 @@ def _generate_outages_round_robin(
 def _generate_timeline(
     settings: _ScheduleSettings, fault_type: str, partitions: Sequence[Fault], outages: Sequence[Fault]
 ) -> Iterator[Fault]:
-    """Yields the faults of one type in order of time.
+    """Yields the faults of one type in chronological order.
 
-    If this type kills nodes, `outages` lists the other faults that do, sorted by start. The new faults never overlap
-    those, because a node that is down cannot be killed.
+    For a fault type that kills nodes, `outages` lists the node-killing faults that are already scheduled, sorted by
+    start time. The new faults never overlap those, because a node that is down cannot be killed.
     """
     rng = Random(f"{settings.seed}/nemesis/{fault_type}")  # noqa: S311 - not used for security
     policy = build_scheduling_rules_for_fault_type(fault_type, settings.fault_names, settings.topology)
@@ -276,9 +279,9 @@ def _last_variant_of_short_run(
     if number > 1 and settings.period_ns < VARY_LAST_FAULT_BELOW_NS:
         return variants[(seed + number - 2) % len(variants)]
     if number == 1 and settings.period_ns < VARY_ONLY_FAULT_BELOW_NS:
-        # Only one fault of this type fits into the run, so vary it with the seed. One run in three gets the fault that
-        # hits the leader, and one in three keeps the planned fault. The remaining runs go through all possible faults
-        # of this type in turn.
+        # Only one fault of this type fits into the run, so let the seed decide which one. A third of all seeds pick the
+        # fault that hits the leader, and a third keep the planned fault. The remaining seeds cycle through all faults
+        # of this type.
         candidates = (policy.leader_variant, planned_variant, variants[(seed // 3 + 1) % len(variants)])
         return candidates[seed % 3]
     return None

@@ -100,8 +100,8 @@ def _aim_at_nodes(fault: Fault, aim: str, topology: Topology) -> Fault:
         parameters[ROLE_PARAMETER] = role.name
     affects_all_links = is_isolation or (fault.family != PARTITION.name and FAULT_TYPES[fault.family].select_edges)
     if fault.family == CRASH.name:
-        # Besides the node that it crashes, this fault may kill other nodes to set up the crash. It picks them from its
-        # parameter `order`. So limit that list to the node or group that the user has named.
+        # A crash fault may kill other nodes to set up the crash, and picks those nodes from its parameter `order`. So
+        # limit `order` to the node or group that the user has named.
         parameters["order"] = nodes
         if role.limits_outages:
             parameters |= MINORITY_PARAMETERS

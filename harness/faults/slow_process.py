@@ -27,14 +27,18 @@ from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault
 from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-# A real node is slowed down by pausing it again and again with SIGSTOP. It runs for this long between two pauses.
+# How long a slowed-down node runs between two pauses. A real node is slowed down by pausing it again and again with
+# SIGSTOP.
 RUN_INTERVAL_SECONDS = 0.005
-# The fault has taken effect once each target node has been stopped this many times.
+# The number of confirmed pauses that each target node needs before the slowdown counts as having taken effect.
 MIN_STOP_COUNT = 3
 
 
 def _run_real_slowdown(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Stops the target nodes repeatedly until the fault is healed. The kernel's process state confirms each stop."""
+    """Slows down the target nodes by pausing them repeatedly with SIGSTOP until the fault ends.
+
+    Each pause is confirmed by reading the state of the process from the kernel.
+    """
     nodes = [ctx.nodes[name] for name in targets.nodes]
     stop_duration_ns = lifecycle.fault.parameters["turn_ns"]
     stop_counts: dict[str, int] = dict.fromkeys(targets.nodes, 0)
@@ -43,8 +47,8 @@ def _run_real_slowdown(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fa
         with node.suspend_temporarily() as is_serving:
             # The process state is read after the sleep, because the kernel may take a moment to stop the process.
             lifecycle.sleep_ns(stop_duration_ns)
-            # Count this stop as proof that the slowdown works, but only if we caused it. A node that a `pause` fault
-            # has frozen would look stopped anyway, and `is_up` is False for such a node.
+            # Count this SIGSTOP as evidence that the slowdown works. Do not count it if a `pause` fault has frozen the
+            # node (`is_up` is then False), because that node would look stopped anyway.
             if is_serving and node.is_up and node.runtime.is_stopped():
                 stop_counts[node.name] += 1
 

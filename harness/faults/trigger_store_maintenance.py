@@ -30,8 +30,8 @@ from splitbrain.harness.util.threads import map_in_threads
 TARGET_BY_KIND = {"leader": "leader", "follower": "followers", "all": "all"}
 NO_MAINTENANCE_ACTIONS = "the adapter declares no `maintenance` actions"
 NO_ACTION_APPLIES = "every action returned False, because it does not apply to these nodes"
-# A maintenance action, such as a compaction, may force an election. So after each action, the harness waits up to this
-# long for the store to acknowledge an update.
+# How long to wait for an acknowledged update after each maintenance action, such as a compaction. The update can take a
+# while, because the action may force an election.
 UPDATE_TIMEOUT_SECONDS = 2.0
 MAX_SHUFFLE_SEED = 2**31
 
@@ -73,7 +73,10 @@ def _run_real_maintenance(lifecycle: FaultLifecycle, ctx: FaultContext, targets:
 
 
 def _select_maintenance_actions(fault: Fault, declared: tuple[str, ...]) -> list[str]:
-    """Returns the fault's actions in order. Raises `ClusterError` if it names one that the adapter lacks."""
+    """Returns the maintenance actions, such as compaction, that this fault should run, in order.
+
+    Raises `ClusterError` if the fault names an action that the store's adapter does not define.
+    """
     if "action" in fault.parameters:
         action = fault.parameters["action"]
         if action not in declared:

@@ -29,9 +29,11 @@ from splitbrain.harness.faults.targets import affected_nodes, resolve_event_depe
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
 CLIENT_EVENT_KINDS = frozenset({"op-invoked", "op-ok"})
-# A fault can wait for this event to mean "my own start". For example, it can end 200 ms after it was injected.
+# The name of the event that stands for a fault's own start. It lets a fault end, for example, 200 ms after it was
+# injected.
 OWN_START_EVENT = FaultPhase.INSTALLED.value
-# A trigger can wait for another fault to reach one of these phases, as in `f3:healed`.
+# The stages of one fault that can start or end another fault. For example, a fault with the trigger `f3:healed` waits
+# until the fault f3 is healed.
 TRIGGERING_FAULT_PHASES = frozenset({FaultPhase.INSTALLED.value, FaultPhase.HEALED.value})
 NO_TIME_LEFT = "earlier faults and the recovery from them took longer than planned, and no time was left"
 
@@ -71,7 +73,7 @@ SchedulerAction = StartFault | EndFault | MissedFault
 
 @dataclass(slots=True)
 class _PendingTrigger:
-    """A trigger that waits for its event in order to start or end a fault."""
+    """A fault's start or end that is still waiting for an event, such as an election."""
 
     fault: Fault
     trigger: Trigger
@@ -92,8 +94,8 @@ class _EventCounter:
 class FaultScheduler:
     """Decides when the faults of one run start and end.
 
-    A fault may wait for an event, such as an election. Even a late event never makes it start or end after
-    `faults_end_ns`.
+    A fault may wait for an event, such as an election. However late that event comes, the fault never starts or ends
+    after `faults_end_ns`.
     """
 
     def __init__(self, schedule: Sequence[Fault], faults_end_ns: int) -> None:
@@ -142,7 +144,11 @@ class FaultScheduler:
             self._count_event((kind, node), node, at_ns)
 
     def record_fault_progress(self, progress: FaultProgress) -> None:
-        """Records the progress of a fault, which may fire triggers or let the next fault of the same type start."""
+        """Records that a fault has reached a new stage, such as installed or healed.
+
+        This may start or end other faults that were waiting for that stage, or let the next fault of the same type
+        start.
+        """
         if progress.resolved:
             self._nodes_by_fault[progress.fault] = affected_nodes(progress.resolved)
         if progress.phase in TRIGGERING_FAULT_PHASES:
@@ -152,7 +158,7 @@ class FaultScheduler:
             self._schedule_start(self._sequencer.start_time_or_enqueue(fault, 0) or 0, fault, None)
 
     def pop_due_actions(self, now_ns: int) -> list[SchedulerAction]:
-        """Returns what the main loop must do now, and removes it from the queues.
+        """Removes all actions that are due from the queues, and returns them for the main loop to carry out.
 
         Faults to start come first, then reports of awaited events that never came, and then faults to end.
         """
@@ -184,7 +190,7 @@ class FaultScheduler:
         self._suspended_until_ns = max(self._suspended_until_ns, until_ns)
 
     def timed_faults_due_by(self, now_ns: int) -> list[Fault]:
-        """Returns the timed faults that `pop_due_actions` would start now."""
+        """Returns the faults with a fixed start time that are due at `now_ns`, without starting them."""
         if not self._start_heap or self._start_heap[0][0] > now_ns:
             return []
         return [
@@ -234,7 +240,8 @@ class FaultScheduler:
         deadline_ns = min(trigger.within or self._faults_end_ns, self._faults_end_ns)
         pending = _PendingTrigger(fault, trigger, is_end_trigger, deadline_ns)
         sequence_number = next(self._sequence_numbers)
-        # Events from before a fault's start must not end the fault, so a trigger always waits for a future event.
+        # Always wait for an event that has not happened yet. Otherwise an event from before the fault's start could end
+        # the fault.
         awaited_count = max(trigger.nth, counter.count + 1)
         heapq.heappush(counter.pending, (awaited_count, sequence_number, pending))
         heapq.heappush(self._deadline_heap, (deadline_ns, sequence_number, pending))
@@ -266,8 +273,8 @@ class FaultScheduler:
         if bound_fault is None:
             return MissedFault(fault.id, f"{', '.join(fault.targets)} refers to a fault that has affected no node yet")
         delay_ns = 0 if trigger_event else self._sequencer.delay_ns_by_type[fault.family]
-        # Earlier delays may have pushed this fault so far back that it would end too late in the run. If so, skip it. A
-        # fault such as `crash` ends whenever its steps are done, so it is skipped only if it would start too late.
+        # Skip the fault if earlier delays have postponed it so much that it would end too late in the run. A multi-step
+        # fault such as `crash` has no fixed end, so it is skipped only if it would start too late.
         last_planned_time = fault.at if FAULT_TYPES[fault.family].exclusive else fault.until
         if delay_ns and isinstance(last_planned_time, int) and last_planned_time + delay_ns > self._faults_end_ns:
             return MissedFault(fault.id, NO_TIME_LEFT)
@@ -286,9 +293,9 @@ class FaultScheduler:
         return [EndFault(fault_id)]
 
     def _expire_trigger(self, pending: _PendingTrigger) -> list[SchedulerAction]:
-        """Handles the timeout of a fault's wait for an event, and reports that the event never came.
+        """Reports that the event that a fault was waiting for did not occur in time.
 
-        If the fault was waiting for the event in order to end, the fault is ended now.
+        If that event was meant to end the fault, the fault is ended now.
         """
         fault_id = pending.fault.id
         has_fault_ended = pending.is_end_trigger and fault_id not in self.active_faults
@@ -352,7 +359,10 @@ def _fault_ids_in_targets(fault: Fault) -> set[str]:
 
 
 def warn_if_trigger_delay_too_short(schedule: Sequence[Fault], event_latency_ns: int) -> str | None:
-    """Returns a warning if a trigger's delay is shorter than the time that the cluster needs to report an event."""
+    """Returns a warning if a fault is planned too soon after an event for the harness to react in time.
+
+    For example, a fault cannot start 0.1 ms after an election if the cluster takes 1 ms to report the election.
+    """
     # The simulator reports events instantly. Local and Docker clusters take 0.5 to 1 ms at the median, and under 5 ms
     # for 99 % of events.
     late_faults = [

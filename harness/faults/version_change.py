@@ -40,7 +40,7 @@ from splitbrain.harness.util.units import MILLISECOND
 TARGET_BY_KIND = {"upgrade": "all", "mixed": "minority", "downgrade": "all"}
 VERSION_CHANGE_KINDS = tuple(TARGET_BY_KIND)
 POLL_INTERVAL_NS = 20 * MILLISECOND
-# The simulator waits this long between switching one node and the next.
+# The simulated time between the restarts of two consecutive nodes in a rolling upgrade or downgrade.
 SIMULATED_SWITCH_INTERVAL_NS = 200 * MILLISECOND
 
 
@@ -50,7 +50,7 @@ def _check_other_build_exists(ctx: FaultContext) -> None:
 
 
 def _should_run_other_build(kind: str, *, runs_other_build: bool) -> bool:
-    """Returns True if the node should switch to the store version from `--other-build`, or False for the main one."""
+    """Returns True if the node should restart with the `--other-build` version, and False for the primary build."""
     if kind == "mixed":
         return not runs_other_build
     return kind == "upgrade"

@@ -1,1 +1,1 @@
-"""The interface of a run's network, and the partitions that are installed on it."""
+"""Defines the interface to the test cluster's network, and tracks the partitions that are active on it."""

@@ -23,7 +23,7 @@ from splitbrain.harness.util.errors import HostError
 
 
 class NetworkProcessHandle:
-    """Implements `ProcessHandle` for a process that a network daemon has started."""
+    """A handle for a process that was started by the network daemon, rather than by the harness itself."""
 
     def __init__(self, pid: int, exit_status: Future[int]) -> None:
         self.pid = pid
@@ -68,7 +68,7 @@ class LocalNetwork(DaemonProcess):
             raise
 
     def address(self, last_octet: int) -> str:
-        """Returns the address of this network that ends in `last_octet`, whether or not it is in use."""
+        """Returns the IP address in this subnet that ends in `last_octet`, whether or not it is in use."""
         return f"{self._subnet_prefix}.{last_octet}"
 
     def add_address(self, address: str) -> None:

@@ -11,7 +11,8 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
-# The first node's address ends in .11 and its clients' address in .101. Further nodes count up from there.
+# The last octets of the first node's IP address (.11) and of the address that its clients use (.101). The second node
+# gets .12 and .102, and so on.
 FIRST_NODE_OCTET = 11
 FIRST_CLIENT_OCTET = 101
 
@@ -38,7 +39,10 @@ def is_port_open(address: str, timeout_seconds: float) -> bool:
 
 
 class Network(Protocol):
-    """Partitions, impairs and probes the network of one run. Methods are thread-safe and raise `HostError`."""
+    """Injects partitions and packet faults into the network of one run, and tests its links.
+
+    Methods are thread-safe, and raise `HostError` on failure.
+    """
 
     @property
     def mechanism(self) -> str:
@@ -46,11 +50,14 @@ class Network(Protocol):
         ...
 
     def install_partition(self, pairs: Collection[AddressPair]) -> None:
-        """Blocks all traffic of address pairs that are not blocked yet. Their drop counters start at 0."""
+        """Blocks all traffic on these (source, target) address pairs, which must not be blocked already.
+
+        Each pair's count of dropped packets starts at 0.
+        """
         ...
 
     def heal_partition(self, pairs: Collection[AddressPair]) -> None:
-        """Unblocks address pairs, all of which must be blocked."""
+        """Unblocks these (source, target) address pairs. Each of them must currently be blocked."""
         ...
 
     def dropped_packet_counts(self) -> dict[AddressPair, int]:
@@ -69,11 +76,14 @@ class Network(Protocol):
         ...
 
     def probe_reachability(self, pairs: Collection[AddressPair]) -> dict[AddressPair, bool]:
-        """Returns whether a probe arrived, for each pair whose addresses both exist. Takes well under a second."""
+        """Sends a test packet over each link, and returns for each link whether the packet arrived.
+
+        A link is left out if one of its addresses does not exist. The call takes well under a second.
+        """
         ...
 
     def probe_latencies_ms(self, pairs: Collection[AddressPair], timeout_seconds: float) -> dict[AddressPair, float]:
-        """Returns the one-way latency of a probe, for each pair whose probe arrived before the timeout."""
+        """Measures the one-way latency of each link with a test packet. Links that time out are left out."""
         ...
 
     def can_connect(self, source: str, target: str, port: int) -> bool | None:
@@ -97,9 +107,10 @@ class LossyNetwork(Network, Protocol):
         ...
 
     def stop_dropping_responses(self) -> dict[AddressPair, int]:
-        """Ends `drop_responses`, after which TCP retransmits the dropped data.
+        """Stops dropping responses. TCP then retransmits the data that was dropped.
 
-        Returns the number of data packets that each address pair sent in the meantime, or {} if they are not counted.
+        Returns the number of data packets that each address pair has sent since `drop_responses` was called, or {} if
+        this network cannot count them.
         """
         ...
 
@@ -123,7 +134,9 @@ class LossyNetwork(Network, Protocol):
 class ProcessHandle(Protocol):
     """Refers to a process that a cluster has started."""
 
-    pid: int  # The id is valid in the harness's PID namespace. It is also the id of the session and the process group.
+    # The process id as seen from the harness's PID namespace. The process leads its own session and process group, so
+    # this is their id too.
+    pid: int
 
     def poll(self) -> int | None:
         """Returns the exit status, or None if the process still runs. A status of -N means death by signal N."""

@@ -1,4 +1,4 @@
-"""The RPC client for a network that a daemon or a sidecar container controls."""
+"""Controls the test network by RPC, when a daemon or a sidecar container owns that network."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ class PartitionTracker:
         ports: Mapping[str, int],
         network: Network,
     ) -> None:
-        """Creates the tracker. All three mappings are keyed by node name."""
+        """Creates the tracker. `node_addresses`, `client_addresses` and `ports` are all keyed by node name."""
         self.node_addresses = node_addresses
         self.client_addresses = client_addresses
         self.ports = ports
@@ -90,15 +90,15 @@ class PartitionTracker:
             self._fault_counts.subtract(blocked_pairs)
 
     def filter_unpartitioned(self, pairs: Iterable[AddressPair]) -> list[AddressPair]:
-        """Returns those of the given pairs that no fault blocks."""
+        """Returns the given address pairs, except those that a partition currently blocks."""
         with self._lock:
             return [pair for pair in pairs if not self._fault_counts[pair]]
 
     def check_partition_support(self) -> str | None:
-        """Tests partitions by briefly blocking one link. Returns None if that works.
+        """Tests whether partitions work, by briefly blocking one link. Returns None if they do.
 
         Returns an error message if packets pass during the partition, or do not pass afterwards. Raises `HostError` if
-        a network call fails. The link can stay blocked only if the call that unblocks it fails.
+        the network cannot be changed or probed. Even after an error, this method tries to unblock the link.
         """
         source, target, *_ = self.node_addresses.values()
         pair = (source, target)

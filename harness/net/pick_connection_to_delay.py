@@ -8,10 +8,10 @@ SAMPLED_MESSAGES = 12
 
 
 class ConnectionPicker:
-    """Guesses which of the TCP connections between two nodes replicates data, so that a fault can delay just it.
+    """Guesses which TCP connection between two nodes carries replication traffic, so that a fault can delay it.
 
-    It looks at the first few messages, and picks the connection that carried the largest. The other connections most
-    likely carry only heartbeats, which are small.
+    The picker looks at the first few messages, and picks the connection with the largest message. The other connections
+    most likely carry only heartbeats, which are small.
     """
 
     def __init__(self) -> None:

@@ -24,9 +24,10 @@ Result = TypeVar("Result")
 
 EXIT_TIMEOUT_SECONDS = 10.0
 CRASH_SIGNALS = frozenset({signal.SIGSEGV, signal.SIGABRT, signal.SIGBUS, signal.SIGILL, signal.SIGFPE})
-# File times come from this clock, which lags behind the exact time by up to one timer tick; see clock_gettime(2).
+# The id of the clock that the kernel uses for file timestamps. It lags behind the exact time by up to one timer tick;
+# see clock_gettime(2).
 CLOCK_REALTIME_COARSE = 5
-EVENTS_FILE = "events.jsonl"  # The standard output of a node that writes protocol events goes to this file.
+EVENTS_FILE = "events.jsonl"  # If a node reports Raft events on its standard output, that output is saved in this file.
 
 # The next three constants name the ways in which a node can be started:
 # 1. With the version of the store that is under test.
@@ -38,14 +39,14 @@ JOINING_NODE = "to join"
 
 
 class NodeProgram(msgspec.Struct, frozen=True):
-    """The command line, environment, address and folder with which a node is started."""
+    """The command line, environment, address and folder used to start a node."""
 
     name: str
     address: str
     command: tuple[str, ...]
     environment: Mapping[str, str]
     folder: Path  # The node's folder holds its logs and the subfolder `data`.
-    output: str  # The node's standard output goes to the file of this name in `folder`.
+    output: str  # The name of the file in `folder` that receives the node's standard output.
     image: Image | None = None  # Only a node in a container has an image.
     run_as: str = ""  # The user that runs the node. If it is empty, the node runs as the user of the harness.
     role: str = ""
@@ -67,10 +68,10 @@ class NodeRuntime(Protocol):
 
     @property
     def is_pid_visible(self) -> bool:
-        """Returns whether the node's pid refers to the node's process on this machine.
+        """Returns whether the node's pid is valid on this machine.
 
-        If the node runs on another machine, the same pid could belong to an unrelated process, so faults must not use
-        it.
+        If it is not, faults must not use the pid. For example, the pid of a node on another machine could belong to an
+        unrelated process here.
         """
         ...
 
@@ -91,7 +92,7 @@ class NodeRuntime(Protocol):
         ...
 
     def process_ids(self) -> set[int]:
-        """Returns the ids of the store's processes, including daemons, or none if this machine cannot see them."""
+        """Returns the ids of the node's processes, including daemons. The result is empty if they are not visible."""
         ...
 
     def exit_status(self) -> int | None:
@@ -123,7 +124,7 @@ class ClusterNode:
         self.folder = folder
         self.runtime = runtime
         self.output = NodeOutput(folder)
-        # A node is down from the moment when it is killed, terminated or found dead until its next start.
+        # True from the moment that the node is killed, terminated or found dead, until it is started again.
         self.is_down = True
         self.program_variant = PRIMARY_BUILD
         self.start_count = 0
@@ -173,11 +174,11 @@ class ClusterNode:
         return bool(self._faults_allowing_exit)
 
     def allow_exit(self, fault_id: str, *, excuse_log: bool = True) -> None:
-        """Declares that the fault `fault_id` can make a correct node exit, so that exits do not count as failures.
+        """Stops counting this node's exits as failures, because the fault `fault_id` can cause a correct node to exit.
 
-        With `excuse_log`, the errors that the node logs from now on do not count either.
+        With `excuse_log`, errors that the node logs from now on are not counted as failures either.
 
-        Exits count again once `forbid_exit` has been called for every such fault.
+        Exits count again once `forbid_exit` has been called for every fault that allowed them.
         """
         self._faults_allowing_exit.add(fault_id)
         if excuse_log:
@@ -191,8 +192,8 @@ class ClusterNode:
     def claim_unexpected_exit(self) -> bool:
         """Checks whether the node has exited, and marks it as down if so. Returns True if no fault explains the exit.
 
-        The lock is held while noticing the exit and while looking for a fault that explains it. Otherwise that fault
-        could end in between (see `forbid_exit`), and the exit would wrongly count as unexpected.
+        The check for an exit and the check for an active fault happen under one lock. Otherwise the fault could end
+        between the two (see `forbid_exit`), and the exit would wrongly count as unexpected.
         """
         with self._lock:
             if self.is_down or self.runtime.exit_status() is None:
@@ -230,10 +231,10 @@ class ClusterNode:
                 self.start()
 
     def repair_files(self) -> None:
-        """Undoes the damage that faults have done to the files of a node that is down, as far as that is possible."""
+        """Repairs the files that faults have corrupted, as far as possible. The node must be down."""
         while self.file_repairs:
-            # If a damaged file cannot be restored, leave it. The analysis of the run already expects this node to be
-            # damaged.
+            # If a corrupted file cannot be restored, leave it as it is. The analysis of the run already takes into
+            # account that a fault has corrupted this node's files.
             with suppress(OSError):
                 self.file_repairs.pop()()
 
@@ -253,7 +254,7 @@ class ClusterNode:
                 self.output.mark_serving()
 
     def mark_down(self) -> None:
-        """Marks the node as down on purpose, so that the exit of its process is not reported as a crash."""
+        """Records that the node is being taken down on purpose, so that its exit is not reported as a crash."""
         with self._lock:
             self.is_down = True
 
@@ -285,7 +286,7 @@ class ClusterNode:
                 self.start()
 
     def wipe_data(self) -> int:
-        """Deletes all data files of a node that is down, and returns their number."""
+        """Deletes all of the node's data files, and returns how many there were. The node must be down."""
         data_files = [path for path in (self.folder / "data").rglob("*") if not path.is_dir()]
         for path in data_files:
             path.unlink()
@@ -294,7 +295,10 @@ class ClusterNode:
         return len(data_files)
 
     def record_data_loss(self) -> None:
-        """Adds a `disk-replaced` event if the node writes Raft events, so that the analysis expects a loss of data."""
+        """Appends a `disk-replaced` event to the node's Raft event log, if the node has such a log.
+
+        The event tells the later analysis that a fault, and not a bug, made the node lose data.
+        """
         if (events_path := self.folder / EVENTS_FILE).exists():
             event = {"v": 1, "t": time.monotonic_ns(), "node": self.name, "kind": "disk-replaced"}
             with events_path.open("ab") as file:
@@ -326,7 +330,7 @@ class ClusterNode:
             return pid
 
     def kill_unless_replaced(self, pid: int) -> None:
-        """Kills the node, unless a new process has taken the place of the process `pid`."""
+        """Kills the node if `pid` is still its current process. Does nothing if the node has been restarted since."""
         with self._lock:
             if pid == self.pid:
                 self.kill()

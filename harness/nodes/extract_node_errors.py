@@ -15,7 +15,8 @@ from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR, PYTHON_FRAME
 from splitbrain.harness.nodes.log_scanner import find_log_errors
 
 STDOUT, STDERR = "stdout.log", "stderr.log"
-# A log may have gigabytes, so only its tail is read. The stack traces that follow a panic fit into this size.
+# How much of the end of a log is read, since a whole log can be gigabytes long. This is enough to hold a panic and the
+# stack traces that follow it.
 TAIL_BYTES = 1 << 20
 TAIL_LINES = 20
 QUOTED_LINES = 3
@@ -52,7 +53,10 @@ class OutputSpan(msgspec.Struct, frozen=True):
 
 
 class NodeOutput:
-    """Reads the output files of a node, which all its processes append to. Methods may be called from any thread."""
+    """Reads a node's stdout and stderr files, which collect its output across restarts.
+
+    Methods may be called from any thread.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -60,8 +64,9 @@ class NodeOutput:
         self._earlier_spans: list[OutputSpan] = []
         # The following attributes describe the node's current process.
         self._start_offsets = {STDERR: 0, STDOUT: 0}
-        # Some faults, such as disk errors, make even a correct node log errors. This dict maps each such fault to the
-        # sizes of the output files when the fault began. Output after the first such fault is not scanned for bugs.
+        # Maps each fault that can cause harmless error messages, such as an injected disk error, to the sizes of the
+        # node's output files when the fault began. Output written after the earliest of these faults is not scanned for
+        # bugs.
         self._excused_offsets_by_fault: dict[str, dict[str, int]] = {}
         self._has_served = False
 
@@ -95,8 +100,8 @@ class NodeOutput:
     def unexcused_spans(self) -> list[OutputSpan]:
         """Returns the byte ranges of the node's output in which a logged error would indicate a bug.
 
-        Some faults, such as disk errors, make even a correct node log errors. So anything that a process wrote after
-        such a fault is left out.
+        After some faults, such as an injected disk error, even a correct node reports errors. So anything that a
+        process wrote after one of those faults began is left out.
         """
         with self._lock:
             return self._earlier_spans + self._unexcused_spans_of_current_process(self._read_file_sizes())
@@ -121,7 +126,7 @@ class NodeOutput:
         return "", []
 
     def exit_details(self) -> dict[str, Any]:
-        """Returns the node's last output lines, its first error and that error's stack frame, to explain an exit."""
+        """Collects clues to why the node exited: its last output, its first error, and where that error occurred."""
         details: dict[str, Any] = {"last_lines": self.last_lines()[1]}
         for name in (STDERR, STDOUT):
             lines = self._read_tail_of_current_process(name)
@@ -188,7 +193,10 @@ def _join_error_message_lines(lines: Sequence[str], index: int) -> str:
 
 
 def _find_java_root_cause(lines: Sequence[str], start: int) -> str | None:
-    """Returns the last cause in the Java stack trace at `start`. The outer exception often says nothing specific."""
+    """Returns the last "Caused by" exception of the Java stack trace at `start`.
+
+    That root cause is usually more specific than the outer exception.
+    """
     cause = None
     for index in range(start, len(lines)):
         if lines[index].startswith("Caused by: "):

@@ -1,8 +1,10 @@
 """The default patterns for finding bugs in node logs: how language runtimes report panics and failed assertions.
 
-A pattern belongs here only if a correct store does not print it under faults. Logged I/O errors, logged Python
-tracebacks and crashes of single Erlang processes are routine in a partition, so no pattern matches them. Patterns are
-anchored at the start of a line or require a stack trace, so that a value which a store logs does not match.
+A pattern belongs here only if it never matches the output of a correct store, even under faults. Logged I/O errors,
+logged Python tracebacks and crashes of single Erlang processes are routine in a partition, so no pattern matches them.
+
+A store may also log user data that looks like an error. To avoid matching such data, patterns are anchored at the start
+of a line or require a stack trace.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Finds the error reports in a part of a node's log, which may be huge or binary."""
+"""Finds panics, failed assertions and similar errors in a byte range of a node's log, which may be huge or binary."""
 
 from __future__ import annotations
 
@@ -27,8 +27,7 @@ MAX_LINE_BYTES = 4096
 MAX_REPORT_BYTES = 8192
 MAX_QUOTE_LENGTH = 400
 JAVA_CAUSE_PREFIX = b"Caused by: "
-# A Java stack trace usually follows a log message that introduces it. The scanner searches this many lines back for
-# that message.
+# How many lines to search backwards for the log message that introduces a Java stack trace.
 MAX_HEADING_LINES = 5
 ANSI_COLOUR_CODE = re.compile(r"\x1b\[[\d;]*m")
 
@@ -36,7 +35,7 @@ ANSI_COLOUR_CODE = re.compile(r"\x1b\[[\d;]*m")
 class LogError(msgspec.Struct, frozen=True):
     """Describes an error report in a log."""
 
-    offset: int  # `offset` is the byte of the log at which the report's first line starts.
+    offset: int  # The byte offset in the log at which the error's first line starts.
     message: str
     frame: str | None = None  # `frame` names the function or file in which the error occurred.
     may_be_deliberate: bool = False

@@ -20,10 +20,11 @@ import msgspec
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 from splitbrain.harness.util.units import SECOND
 
-# Each node's folder has this file of log sizes. Its lines are [log path, cluster time in ns, size in bytes].
+# The file in each node's folder that records how the node's logs grew over time. Each line is [log path, cluster time
+# in ns, size in bytes].
 LOG_TIMES_FILE = "log-times.jsonl"
-# The harness watches the log files grow, to learn when each line was written. It emits an event with this name when it
-# starts watching. The event's field `clock` holds the start time.
+# The name of the event that the harness emits when it starts to watch the log files grow. (Watching them tells it when
+# each line was written.) The event's field `clock` holds the start time.
 LOG_TIMES_START_EVENT = "notes-begin"
 
 LOG_FILE_NAME = re.compile(r"\blogs?\b|\.(log|out|err)$", re.IGNORECASE)
@@ -34,14 +35,14 @@ BINARY_CHECK_BYTES = 4096
 
 MAX_SEARCHED_DATA_FILES = 2_000
 MAX_LOGS_IN_DATA_FOLDER = 8
-# A change of the data folder's mtime triggers a search for new log files. But creating a file in a subfolder does not
-# change that mtime, so a search also runs at this interval.
+# The interval between routine searches for new log files. A search also runs when the data folder's mtime changes, but
+# that alone would miss files that are created in subfolders.
 PERIODIC_SEARCH_INTERVAL_NS = 2 * SECOND
-# Searching for new log files is slow if a store creates a file for each write. To limit the cost, the pause after a
-# search is this many times the search's duration.
+# The pause after a search for new log files, as a multiple of the time that the search took. This limits the cost of
+# searching, which is high if a store creates a file for each write.
 SEARCH_PAUSE_FACTOR = 500
-# The longer a search for new log files takes, the longer the pause before the next search. The pause is capped, because
-# on a busy machine one slow search could otherwise delay the next for too long.
+# The upper limit for the pause between two searches for new log files. The pause grows with the duration of the last
+# search, so without a limit, one slow search on a busy machine could delay the next for too long.
 MAX_SEARCH_PAUSE_NS = 2 * SECOND
 
 
@@ -144,7 +145,10 @@ class LogTimeIndex:
         self._samples_by_log = _read_size_samples(node_folder)
 
     def time_of_byte(self, log: str, offset: int) -> int | None:
-        """Returns when the harness first saw the byte at `offset` in the log, by the cluster's clock, or None."""
+        """Returns when the harness first saw the log's byte at `offset`, or None if it never saw that byte.
+
+        The time is in nanoseconds on the cluster's clock.
+        """
         return _first_time_at_size(self._samples_by_log.get(log, []), offset + 1)
 
 

@@ -1,1 +1,1 @@
-"""Linux process handling: init, process trees, seccomp, RPC to daemons, and fake time."""
+"""Manages Linux processes: an init process, process trees, seccomp filters, RPC to daemons, and fake clocks."""

@@ -36,11 +36,12 @@ class RecordedProcess(msgspec.Struct, frozen=True):
 
 
 class LedgerRecord(msgspec.Struct):
-    """Holds the content of a run's ledger file, which lists the run's processes for a clean-up after a crash."""
+    """The content of the file that lists a run's processes, so that they can be killed if the harness crashes."""
 
     run: str
-    # The pids in this record are valid only in this PID namespace. Another machine or container may see the file
-    # through a shared home folder, and must not kill its own processes with the same pids.
+    # The PID namespace in which this record's pids are valid. A harness on another machine or in another container may
+    # read this file through a shared home folder. It must not kill unrelated processes that happen to have the same
+    # pids.
     pid_namespace: str = msgspec.field(name="machine")
     owner: RecordedProcess
     children: list[RecordedProcess] = []
@@ -66,8 +67,9 @@ def pid_namespace_id() -> str:
 
 
 def _namespace_temp_folder_prefix() -> str:
-    # A temporary folder is deleted once the pid in its name no longer exists. Containers may share /tmp without seeing
-    # each other's pids, so the name also says which PID namespace the pid belongs to.
+    # Put the PID namespace into the folder's name. A temporary folder is deleted once the pid in its name no longer
+    # exists. Containers may share /tmp without seeing each other's pids, so they could otherwise delete each other's
+    # folders.
     namespace_hash = hashlib.sha256(pid_namespace_id().encode()).hexdigest()[:8]
     return f"{TEMP_FOLDER_PREFIX}{namespace_hash}-"
 

@@ -25,17 +25,20 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import (
 
 ANY_CALL = TrapSpec(TrapMode.BEFORE)
 ANY_SYNC = TrapSpec(TrapMode.BEFORE, pattern="sync *")
-# With this setting, the node's file system calls are only recorded, and never blocked.
+# A rule for intercepting a node's file system calls that records them, but blocks none.
 RECORD_ONLY = TrapSpec(None)
 
 LOG_SYNC_SAMPLE_COUNT = 3
 UPDATES_PER_SAMPLE = 2
-# Polling faster would slow the node down, because the disk daemon handles both the polls and the node's system calls.
+# How often to ask the disk daemon whether a node is blocked in a system call. Polling faster would slow the node down,
+# because the same daemon also handles the node's intercepted system calls.
 TRAP_POLL_SECONDS = 0.005
 
-# A restarted node makes file system calls while it starts, and then goes quiet until its election timer fires. So the
-# first call after a long pause marks the start of an election. The pause must last at least this fraction of a leader
-# failover. That is meant to be longer than any pause during startup, but shorter than an election timeout.
+# How long a restarted node must be idle before its next file system call counts as the start of an election. The value
+# is a fraction of the leader failover time.
+#
+# A node makes file system calls during startup, and then goes quiet until its election timer fires. So this time should
+# be longer than any pause during startup, but shorter than an election timeout.
 IDLE_SHARE = 1 / 5
 # A disk is stalled for this fraction of the time that the cluster needs to replace a leader. The stall then lasts
 # several heartbeats, but less than an election timeout.

@@ -1,4 +1,4 @@
-"""Defines multi-step faults that block or fail syncs, to reach states that normally last only a millisecond.
+"""Defines multi-step faults that make fsync block or fail, to reach states that normally last only a millisecond.
 
 These faults combine slow or failing disks with kills, power cuts and partitions. A correct store must survive all of
 those in any order. So the faults cause no false alarms, even if a step does not go as planned.
@@ -29,8 +29,8 @@ from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_fo
 from splitbrain.harness.faults.compound.run_on_real_nodes import RealControls, get_real_node_controller
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 
-# A leader that is cut off gets just under one election timeout to append entries that it can never commit. The value is
-# a fraction of the time that a leader failover takes.
+# How long a cut-off leader is left running, so that it appends entries that it can never commit. The value is a
+# fraction of the leader failover time, and amounts to just under one election timeout.
 TAIL_SHARE = 0.4
 
 ELECTION_FAULT_TYPES = frozenset({"partition", "kill", "pause", "power", "stall"})
@@ -62,8 +62,9 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     outage = script.kill(*voters)
     await script.wait_for_updates(2, script.failover_seconds)
     rival_outage = script.kill(rival)
-    # Keep both candidates from requesting votes yet. A candidate first saves its vote for itself, so block that write.
-    # In a store with pre-vote, a candidate does not even get that far, because the killed voters do not respond.
+    # The two candidates must not request votes yet. A candidate persists its own vote before it sends any request, so
+    # blocking that disk write holds it back. With pre-vote, the candidates are held back even earlier, because the
+    # voters are down and cannot grant a pre-vote.
     campaigns = [CampaignBlocker(script, rival), CampaignBlocker(script, favorite)]
     for node in bystanders:
         script.kill(node)
@@ -108,13 +109,13 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
 
 
 async def reenact_raft_figure_8(script: Script) -> None:
-    """Follows figure 8 of the Raft paper: entries of an old term reach a majority, and are overwritten all the same."""
+    """Reproduces figure 8 of the Raft paper: entries of an old term reach a majority, but are still overwritten."""
     first = await script.wait_for_stable_leader()
     script.controls.prepare_power_cut(script.other_nodes(first))
     log_sync = await identify_log_fsync(script)
 
-    # Figure 8 (a) of the Raft paper: the first leader accepts updates that reach no other node.
-    # In figure 8 (b) of the Raft paper, a second leader is elected, and dies before its first entry is replicated.
+    # Reproduce the first two steps of figure 8 in the Raft paper. In step (a), the first leader accepts updates that
+    # reach no other node. In step (b), a second leader is elected, and dies before its first entry is replicated.
     isolation = script.isolate(first)
     # The sleep lets the followers sync the entries that they have already received, before their syncs get blocked.
     await script.sleep(STALL_SHARE * script.failover_seconds)
@@ -131,7 +132,8 @@ async def reenact_raft_figure_8(script: Script) -> None:
     # Figure 8 (c) of the Raft paper: the first leader is reelected, and replicates only entries from its old term. It
     # must not send an entry of its new term along with them. So hold it up just as it writes that entry, by blocking
     # its log syncs.
-    script.controls.prepare_power_cut(voters)  # The voters lose power again in step (d) below.
+    # Prepare now for the voters' second power cut, which comes further below.
+    script.controls.prepare_power_cut(voters)
     await script.wait_until_serving([first, *voters])
     first_blocker, *voter_blockers = [SyncBlocker(script, node, log_sync) for node in (first, *voters)]
     if await release_syncs_one_by_one_until_elected(script, [first_blocker, *voter_blockers]) is not first_blocker:
@@ -152,8 +154,8 @@ async def reenact_raft_figure_8(script: Script) -> None:
     script.undo(*(blocker.active_injection for blocker in voter_blockers), outage, second_outage)
     await script.wait_until_serving([second, *voters])
     if await script.wait_for_leader(script.other_nodes(first)) != second:
-        # In figure 8 (d) of the Raft paper, the second leader is reelected and overwrites the voters' entries. Here it
-        # has lost the election instead, because the voters have a newer entry. So there is nothing left to test.
+        # The second leader was not reelected, because the voters have a newer entry. It therefore cannot overwrite
+        # their entries as in figure 8 (d) of the Raft paper, and there is nothing left to test.
         return
     await script.wait_for_updates()
     script.undo(pause, *bystander_outages)
@@ -205,9 +207,9 @@ async def cut_leader_power_during_sync(script: Script) -> None:
     """Finds leaders that count themselves toward a majority before they have synced the entry."""
     leader = await script.wait_for_stable_leader()
     script.controls.prepare_power_cut([leader])
-    # Kill a minority, so that the leader can reach a majority only by counting itself. A buggy leader does that before
-    # it has synced the entry. The killed nodes must never get the entry, so a partition would not do: TCP would deliver
-    # the entry once the partition heals.
+    # Test for a leader that counts itself toward a majority before it has synced an entry. Kill a minority, so that no
+    # majority exists without the leader. That minority must never receive the entry. A partition would not ensure this,
+    # because TCP would deliver the entry once the partition heals.
     lagging_nodes = script.largest_minority(leader)
     absence = script.kill(*lagging_nodes)
     outage = await cut_power_during_sync(script, [leader])

@@ -58,9 +58,10 @@ def list_supported_compound_faults(excluded_types: Collection[str], *, node_coun
 def expand_compound_fault_name(
     names: Sequence[str], excluded_types: Collection[str], *, node_count: int, has_leader: bool
 ) -> tuple[str, ...]:
-    """Returns `names`, with `compound` (all multi-step faults) replaced by those that this cluster can run.
+    """Replaces `compound` in a list of fault names with the multi-step faults that this cluster can run.
 
-    `compound:handover` is one such fault. If the cluster can run all of them or none, the names stay unchanged.
+    The name `compound` stands for all default multi-step faults, such as `compound:handover`. The list stays unchanged
+    if the cluster can run all of these, or none.
     """
     kinds = list_supported_compound_faults(excluded_types, node_count=node_count, has_leader=has_leader)
     if COMPOUND.name not in names or len(kinds) in {0, len(DEFAULT_COMPOUND_FAULTS)}:

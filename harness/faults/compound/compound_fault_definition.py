@@ -9,7 +9,8 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import Script
 
 ScriptFunction = Callable[[Script], Coroutine[float, None, None]]
 
-# Multi-step faults take a node down or cut it off. They need this many nodes, so that the rest is still a majority.
+# The smallest cluster that can run a multi-step fault. These faults kill or isolate a node, and the other nodes must
+# still form a majority.
 MIN_NODES = 3
 
 

@@ -1,4 +1,4 @@
-"""Defines the interface between a compound fault's script and the real or simulated cluster on which it runs."""
+"""Defines the interface that multi-step (compound) faults use to control a real or simulated cluster."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from splitbrain.harness.cluster import Edge
 
 @dataclass(frozen=True)
 class Injection:
-    """A simple fault that has been injected, with the functions that undo and verify it."""
+    """One injected fault, such as a kill or a partition, with functions to undo it and to check its effect."""
 
     mechanism: str
     undo: Callable[[], object]
@@ -20,7 +20,10 @@ class Injection:
 
 
 class ClusterControls(Protocol):
-    """Observes a cluster and injects simple faults. Network faults spare the clients, which can reach every node."""
+    """Lets a multi-step fault observe the cluster and inject single faults, such as kills and partitions.
+
+    Its network faults affect only the traffic between nodes. Clients can still reach every node.
+    """
 
     has_leader: bool
     time_scale: float

@@ -11,10 +11,11 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import (
 )
 
 HANDOVER_ROUNDS = 3
-# The script tries this many times to get a lagging follower elected, since any node may happen to campaign first.
+# The number of attempts to get a lagging follower elected. An attempt can miss, because another node may happen to
+# campaign first.
 LAGGING_ROUNDS = 2
-# Multi-step faults wait for this many updates at the points where a buggy store could lose data. If a store loses that
-# many updates, a later read almost certainly notices.
+# The number of updates that a multi-step fault waits for at a point where a buggy store could lose data. If a store
+# loses that many updates, a later read almost certainly notices.
 UPDATES_TO_EXPOSE_LOSS = 10
 
 
@@ -91,9 +92,9 @@ async def deliver_stale_connection_after_failover(script: Script) -> None:
     follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
     held_connection = script.hold_connection(leader, follower)
     await script.wait_for_updates()
-    # Isolate the followers in `lagging_nodes`. The leader then needs every remaining node for a majority, so each new
-    # commit needs an acknowledgment from `follower`. The stalled connection to `follower` delivers nothing. So a new
-    # commit proves that newer requests have reached `follower` on a second connection, ahead of the stalled requests.
+    # The goal is to let newer requests to `follower` overtake those that are stuck in its stalled connection. Isolate
+    # `lagging_nodes`, so that the leader cannot commit without an acknowledgment from `follower`. Any new commit then
+    # proves that newer requests have reached `follower` on a second connection.
     lag = script.isolate(*lagging_nodes)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
     script.pause(leader)

@@ -9,9 +9,10 @@ from splitbrain.harness.faults.compound.compound_fault_definition import Compoun
 from splitbrain.harness.faults.compound.leader_election_scenarios import UPDATES_TO_EXPOSE_LOSS
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script
 
-# In a store with a low snapshot threshold, a node that has missed this many updates needs a snapshot to catch up.
+# The number of updates that a killed node should miss. If the store takes snapshots often, the node then needs a
+# snapshot to catch up.
 MISSED_UPDATES = 150
-# The killed node stays down for at most this many times the failover time.
+# The longest time that the killed node stays down, as a multiple of the leader failover time.
 MAX_ABSENCE_FAILOVERS = 4
 
 

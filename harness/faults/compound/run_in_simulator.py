@@ -31,7 +31,7 @@ TYPICAL_FAILOVER_SECONDS = 0.3
 
 
 class SimulatedControls:
-    """Implements `ClusterControls` for simulated nodes."""
+    """Lets multi-step faults observe simulated nodes and inject faults into them."""
 
     has_leader = True
     time_scale = 1.0
@@ -106,9 +106,9 @@ class SimulatedControls:
         )
         active = SimulatedFault(fault, tuple(nodes), [ctx.network.peers[source][target] for source, target in edges])
         fault_type.simulated.inject(ctx, active)
-        # The simulator's `heal` does two things: it undoes the fault, and returns whether the fault had any effect. An
-        # `Injection` needs a separate function for each. Both share one cached call, so that the fault is undone only
-        # once.
+        # An `Injection` needs two functions: one undoes the fault, and one checks whether the fault had an effect. The
+        # simulator's `heal` does both at once, so both functions call it. Cache the call, so that the fault is undone
+        # only once.
         heal_once = cache(lambda: fault_type.simulated.heal(ctx, active))
         return Injection(fault_type.name, heal_once, lambda: any(heal_once().values()) or None)
 
@@ -123,7 +123,7 @@ def start_simulated_compound_fault(
 
 
 def _resume_script(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> None:
-    """Runs the script up to its next sleep, and schedules its resumption."""
+    """Runs a multi-step fault's coroutine until it sleeps, and schedules it to continue after the sleep."""
     if active_fault.is_healed:
         return
     coroutine: Coroutine[float, None, None] = active_fault.saved_state["coroutine"]

@@ -28,12 +28,16 @@ from splitbrain.harness.util.units import SECOND
 DISK_FAULT_TYPES = frozenset({"power", "stall", "disk"})
 # To confirm a delay, a test packet is sent over the link. Its timeout is the delay plus this margin.
 PROBE_MARGIN_SECONDS = 0.25
-# A script is stopped after this long. The limit is multiplied by `time_scale` for a store that reacts slowly.
+# The time limit for all steps of one multi-step fault. For a store that reacts slowly, the limit is multiplied by
+# `time_scale`.
 MAX_SCRIPT_SECONDS = 15.0
 
 
 class RealControls:
-    """Implements `ClusterControls` for real nodes. Methods raise `HostError` or `ClusterError` if a fault fails."""
+    """Lets multi-step faults observe real nodes and inject faults into them.
+
+    Methods raise `HostError` or `ClusterError` if they cannot inject a fault.
+    """
 
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
         self.lifecycle, self.ctx = lifecycle, ctx
@@ -115,7 +119,7 @@ class RealControls:
         map_in_threads(self.ctx.disks.prepare_power_cut, nodes)
 
     def cancel_power_cuts(self) -> None:
-        """Undoes `prepare_power_cut`, which copies files at every sync and so slows the nodes down."""
+        """Stops the tracking that `prepare_power_cut` started, because copying files at every fsync is slow."""
         for node in sorted(self._prepared_for_power_cut):
             self.ctx.disks.cancel_power_cut(node)
 
@@ -189,7 +193,8 @@ class RealControls:
 def get_real_node_controller(script: Script) -> RealControls:
     """Returns the object that controls the real nodes, for faults that need features such as blocking an fsync.
 
-    This fails in the simulator. So a `CompoundFault` that uses it must also provide a `simulated_run`.
+    Calling this function in the simulator is an error. So a `CompoundFault` that calls it must provide a separate
+    version for the simulator, in `simulated_run`.
     """
     assert isinstance(script.controls, RealControls)
     return script.controls
@@ -205,7 +210,7 @@ def try_start_tracking_fsyncs(ctx: FaultContext) -> None:
 def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
     """Runs the steps of a multi-step fault, and waits until the cluster has recovered.
 
-    The fault ends only then, whatever its planned end time.
+    The fault's planned end time is ignored.
     """
     controls = RealControls(lifecycle, ctx)
     if reason := _compound_unsupported_reason(compound, controls):
@@ -226,7 +231,8 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
         reason = "the cluster did not reach the state that the compound fault needs"
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason, steps=script.steps)
         return
-    # Some steps of the fault have hit the cluster. So report whether they took effect, even if later steps never ran.
+    # At least one step of this multi-step fault was injected. Report whether the injected steps took effect, even if
+    # the later steps never ran.
     phase = FaultPhase.TOOK_EFFECT if all(script.verified.values()) else FaultPhase.NO_EFFECT
     lifecycle.report_phase(phase, effective=script.verified, completed=ran_to_end and bool(script.verified))
     wait_until_nodes_serve_again(lifecycle, list(ctx.nodes.values()), steps=script.steps)

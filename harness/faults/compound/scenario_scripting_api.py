@@ -32,7 +32,7 @@ MAX_STABILITY_CHECKS = 3
 ELECTION_TIMEOUT_SECONDS = 5.0
 UPDATE_TIMEOUT_SECONDS = 3.0
 START_TIMEOUT_SECONDS = 10.0
-# A failover is assumed to take this long until the run has observed one.
+# The assumed duration of a leader failover. It is used until a real failover has been measured in this run.
 ASSUMED_FAILOVER_SECONDS = 0.8
 
 # These delays are fractions of the time that a leader failover takes. A failover usually takes two or three election
@@ -42,7 +42,10 @@ DELAY_STEP_SHARE = 0.12
 
 
 class ScriptAbortedError(Exception):
-    """The cluster did not reach the state that a script needs. This is no violation, and the script just ends early."""
+    """Raised when the cluster does not reach the state that a multi-step fault needs for its next step.
+
+    This does not count as a bug in the store. The fault just ends early.
+    """
 
 
 class NoLeaderError(ScriptAbortedError):
@@ -190,15 +193,16 @@ class Script:
         claimants = [
             node for node in responsive_nodes if terms[node] and (node, terms[node]) not in self._obsolete_claims
         ]
-        # Remember each leader with its term. If a deposed leader later claims the same term, it can be ignored.
+        # Remember each (leader, term) pair, so that a deposed leader that still reports its old term can be ignored
+        # later.
         #
-        # Do not remember term 1, because a store without terms always reports 1. In such a store, we would otherwise
-        # ignore a former leader even after it has been elected again.
+        # Term 1 is an exception, because a store without terms always reports 1. If we remembered that pair, we would
+        # keep ignoring a former leader even after its reelection.
         self._claims.update((node, terms[node]) for node in claimants if terms[node] > 1)
         return max(claimants, key=terms.__getitem__, default=None)
 
     async def wait_for_leader(self, among: Sequence[str] | None = None) -> str:
-        """Returns the leader as soon as one of these nodes claims to be it.
+        """Waits until one of these nodes claims to be the leader, and returns that node.
 
         In a store without leaders, returns the first of the nodes once an update has been acknowledged.
 
@@ -273,9 +277,10 @@ class Script:
                 stack.callback(partial(self.undo, active))
 
     def _verify_injection(self, injection: Injection) -> None:
-        """Checks whether an injected fault has taken effect, and stores the answer in `self.verified`.
+        """Checks whether an injected fault has taken effect, and stores the result in `self.verified`.
 
-        The check takes time, so it is made only until one fault of each kind, such as one kill, is known to work.
+        The check takes time, so it is skipped if an earlier fault of the same kind, such as another kill, has already
+        passed it.
         """
         if not self.verified.get(injection.mechanism) and (is_effective := injection.verify()) is not None:
             self.verified[injection.mechanism] = is_effective

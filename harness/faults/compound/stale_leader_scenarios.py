@@ -8,14 +8,14 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import FEW_UPDATE
 # The new leader commits this many updates, which changes most keys and so makes the old leader's data stale.
 OVERWRITING_UPDATES = 15
 ROLLBACK_SECONDS = 60.0
-# The followers' responses are delayed for longer than a failover takes, so that the old leader still receives them
-# after it was replaced. The delay grows in this many small steps. A sudden jump would leave the leader without
-# responses for so long that it would step down.
+# The number of small steps used to increase the delay of the followers' responses. The final delay is longer than a
+# failover, so the old leader still receives responses after it was replaced. Adding the whole delay at once would leave
+# the leader without responses for so long that it would step down.
 DELAY_STEP_COUNT = 14
 
 # The next two durations are fractions of a leader failover, which usually takes two or three election timeouts.
 HELD_RESPONSES_SHARE = 0.1
-# Clients get this long to receive stale reads from the old leader.
+# How long clients get to read stale data from the old leader, as a fraction of the leader failover time.
 READING_SHARE = 0.3
 
 

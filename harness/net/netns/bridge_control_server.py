@@ -35,7 +35,7 @@ def _write_reply(reply: RpcReply) -> None:
 
 
 def main(argv: list[str]) -> int:
-    """Serves calls until standard input ends."""
+    """Serves RPC calls from the harness until standard input is closed."""
     table_name, bridge, *host_addresses = argv
     try:
         network = BridgeNetwork(table_name, bridge, host_addresses)

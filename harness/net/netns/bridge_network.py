@@ -47,7 +47,10 @@ def create_packet_drop_nft_table(name: str) -> AddressPairTable:
 
 
 class BridgeNetwork:
-    """Implements `LossyNetwork` for a bridge in the network namespace of this process."""
+    """Injects partitions and packet faults on a Linux bridge, by implementing `LossyNetwork`.
+
+    The bridge must be in the network namespace of this process.
+    """
 
     def __init__(self, table_name: str, bridge: str, host_addresses: Sequence[str]) -> None:
         """Creates the nftables table that blocks links, and adds `host_addresses` to the bridge.
@@ -144,7 +147,7 @@ class BridgeNetwork:
         return self._prober.can_connect(source, target, port, forward_delay_seconds + return_delay_seconds)
 
     def close(self) -> None:
-        """Deletes all nftables tables and stops the impairment daemon. May be called twice."""
+        """Deletes this network's nftables tables, and stops the packet fault daemon. Safe to call more than once."""
         self._prober.close()
         self._impairments.close()
         self.stop_dropping_responses()

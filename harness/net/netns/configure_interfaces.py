@@ -77,7 +77,10 @@ def _build_link_message(
 
 
 class NetworkInterfaces:
-    """Manages the interfaces of the network namespace in which this object was created. Methods raise `HostError`."""
+    """Manages the interfaces of the network namespace in which this object was created.
+
+    Methods raise `HostError` if the kernel rejects a request.
+    """
 
     def __init__(self) -> None:
         try:
@@ -144,7 +147,7 @@ class NetworkInterfaces:
         self._send_request(_build_link_message(name_attribute, interface_flags=IFF_UP), f"{name} cannot be brought up")
 
     def await_carrier(self, name: str) -> None:
-        """Waits until an interface passes packets. The kernel drops them while it still sets up a new veth pair."""
+        """Waits until an interface can carry packets. A new veth pair drops packets until its setup is complete."""
         deadline = time.monotonic() + CARRIER_TIMEOUT_SECONDS
         while not self._has_carrier(name):
             if time.monotonic() > deadline:

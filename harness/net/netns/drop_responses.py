@@ -35,8 +35,8 @@ from splitbrain.harness.net.netns.nftables_expressions import (
 IP_PROTOCOL_OFFSET = 9
 TCP_FLAGS_OFFSET = 20 + 13
 TH_PUSH = 0x08
-# A caller can ask to let some packets through before the dropping of responses begins. Their number is capped at this
-# value, which is far more than one operation needs.
+# The maximum number of packets that a caller may let through before responses start to be dropped. It is far more than
+# one operation needs.
 MAX_ALLOWED_PACKETS = 10_000
 
 # This matches TCP segments with the PSH flag. The last segment of every write carries that flag, so dropping these
@@ -51,7 +51,7 @@ MATCH_TCP_PUSH = (
 
 
 def create_response_drop_nft_table(name: str, allowed_packets: int) -> AddressPairTable:
-    """Creates the nftables table that implements `LossyNetwork.drop_responses`.
+    """Creates the nftables table that drops responses on chosen links, but still lets connections open and close.
 
     Raises `HostError` if the kernel rejects the table.
     """

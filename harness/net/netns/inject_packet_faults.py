@@ -49,7 +49,7 @@ PACKET_IGNORE_OUTGOING = 23
 SOL_PACKET = 263
 SO_RCVBUFFORCE = 33
 
-# A veth pair connects the daemon to the bridge. The names of both of its interfaces start with this text.
+# The name prefix for both ends of the veth pair that connects the packet fault daemon to the bridge.
 DAEMON_INTERFACE_NAME = "wire"
 # This receive buffer is requested for the daemon's packet socket. Without privileges, Linux usually grants only 208 kB.
 # Bursts may then lose packets, which is acceptable because TCP retransmits them.
@@ -63,7 +63,7 @@ IDLE_POLL_INTERVAL_SECONDS = 0.25
 class ImpairmentController:
     """Adds and removes packet faults, such as delay, loss and corruption, on the links of one Linux bridge.
 
-    Methods may be called from any thread, and raise `HostError`.
+    Methods may be called from any thread, and raise `HostError` on failure.
     """
 
     def __init__(self, table_name: str, bridge: str, *, has_host_addresses: bool) -> None:
@@ -74,8 +74,8 @@ class ImpairmentController:
         self._table_name = table_name
         self._bridge = bridge
         self._has_host_addresses = has_host_addresses
-        # Each time that `packet_fault_daemon.py` is started, it gets a network interface with the next number in its
-        # name. Reusing the previous name could fail, because the kernel takes a while to free it.
+        # This counter gives the packet fault daemon a new interface name each time it starts. Reusing the previous name
+        # could fail, because the kernel takes a while to free it.
         self._port_numbers = itertools.count(1)
         # The daemon is started for the first packet fault. It then keeps running, so that later faults start sooner.
         self._daemon: subprocess.Popen[bytes] | None = None
@@ -178,10 +178,10 @@ class ImpairmentController:
         return {(source, target) for source, target in json.loads(reply)}
 
     def _poll_drained_pairs(self, daemon: subprocess.Popen[bytes]) -> None:
-        """Runs in a thread, and stops routing a link through the daemon once that is no longer needed.
+        """Runs in a thread, and stops routing each link through the packet fault daemon once the link is drained.
 
-        That is the case when the link's faults have ended, and the daemon has sent all of the link's queued packets. If
-        the daemon has died, all links go back to the direct path.
+        A link is drained when its faults have ended, and the daemon has sent all of its queued packets. If the daemon
+        has died, all links go back to the direct path.
         """
         while self._daemon is daemon:
             self._has_draining_pairs.wait(IDLE_POLL_INTERVAL_SECONDS)
@@ -240,7 +240,7 @@ class ImpairmentController:
         self._diverted_pairs.clear()
 
     def close(self) -> None:
-        """Ends all impairments and stops the daemon. May be called twice."""
+        """Ends all packet faults, and stops the daemon that applies them. Safe to call more than once."""
         with self._lock:
             self._stop_daemon()
 
@@ -278,9 +278,9 @@ def _open_packet_socket() -> socket.socket:
         interfaces.await_carrier(DAEMON_INTERFACE_NAME)
     packet_socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
     packet_socket.bind((DAEMON_INTERFACE_NAME, ETH_P_ALL))
-    # This socket reads packets from a veth pair and sends them on. On a veth pair, Linux does not compute checksums,
-    # and instead flags each packet as needing no check. PACKET_VNET_HDR passes that flag along in a virtio header.
-    # Without the flag, the receiver would reject the packets for their bad checksums.
+    # Preserve each packet's checksum flag when this socket forwards the packet. On a veth pair, Linux does not compute
+    # checksums, and instead flags each packet as needing no check. PACKET_VNET_HDR passes that flag along in a virtio
+    # header. Without the flag, the receiver would reject the packets for their bad checksums.
     packet_socket.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
     packet_socket.setsockopt(SOL_PACKET, PACKET_IGNORE_OUTGOING, 1)
     packet_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)

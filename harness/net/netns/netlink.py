@@ -100,7 +100,7 @@ def iter_attributes(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def parse_attributes(data: bytes) -> dict[int, bytes]:
-    """Returns the payloads of the netlink attributes in `data` by their types."""
+    """Parses the netlink attributes in `data` into a dict that maps each attribute's type to its payload."""
     return dict(iter_attributes(data))
 
 
@@ -206,7 +206,7 @@ class NetlinkSocket:
             offset += length + -length % NLMSG_ALIGNTO
 
     def _discard_pending_replies(self) -> None:
-        """Drops the remaining replies to a failed transaction, so that they do not fail the next request."""
+        """Discards leftover replies to a failed transaction, so that they do not cause the next request to fail."""
         self._socket.setblocking(False)
         try:
             with suppress(BlockingIOError):

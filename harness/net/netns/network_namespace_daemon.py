@@ -51,7 +51,7 @@ IPV4_SYSCTLS = {
 
 
 class NamespaceDaemon(ReapingRpcServer):
-    """Serves the calls of `NamespaceNetwork`."""
+    """Creates the nodes' network namespaces and starts programs in them, on RPC calls from `NamespaceNetwork`."""
 
     def __init__(self, control_socket: socket.socket) -> None:
         """Creates the bridge, and reports a successful start to the harness.

@@ -96,7 +96,8 @@ NFTA_SET_ELEM_KEY = 1
 NFTA_SET_ELEM_EXPR = 7
 NFTA_COUNTER_PACKETS = 2
 
-# The kernel does not interpret the key type of a set. These values from nft(8) let that tool display the set.
+# The type codes that nft(8) uses for the keys of a set. The kernel ignores them, but nft(8) needs them to display the
+# set.
 TYPE_IPADDR = 7
 TYPE_BITS = 6
 ADDRESS_PAIR_KEY_TYPE = TYPE_IPADDR << TYPE_BITS | TYPE_IPADDR
@@ -130,7 +131,10 @@ BRIDGE_CHAINS = (
 
 
 class AddressPairTable:
-    """Owns one nftables table with a set of address pairs. Methods are thread-safe and raise `HostError`."""
+    """Owns one nftables table with a set of address pairs.
+
+    Methods are thread-safe, and raise `HostError` if the kernel rejects a request.
+    """
 
     def __init__(
         self,
@@ -259,7 +263,7 @@ class AddressPairTable:
                 self._netlink.send_requests(requests, BATCH_BEGIN, BATCH_END)
 
     def read_packet_counts(self) -> dict[AddressPair, int]:
-        """Returns the packet count of each pair in the set, or {} before Linux 5.7, whose sets have no counters."""
+        """Returns the packet count of each address pair. Returns {} on Linux before 5.7, which has no such counters."""
         with self._lock:
             payloads = self._netlink.request_dump(self._build_element_request(NFT_MSG_GETSETELEM))
         return {pair: count for payload in payloads for pair, count in _parse_packet_counts(payload)}
@@ -298,7 +302,7 @@ def remove_orphaned_tables(prefix: str, live_runs: Collection[str]) -> list[str]
     try:
         netlink = _open_netfilter_socket()
     except HostError:
-        return []  # A user who may not list tables cannot have created any.
+        return []  # A user without permission to list nftables tables cannot have created any.
     removed_tables = []
     with closing(netlink), suppress(NetlinkError):
         for family_name, family in FAMILY_NUMBERS.items():
@@ -323,7 +327,7 @@ def _open_netfilter_socket() -> NetlinkSocket:
 
 
 def _try_delete_table(netlink: NetlinkSocket, family: int, name: str) -> bool:
-    """Returns whether the table was deleted."""
+    """Tries to delete an nftables table, and returns whether that succeeded."""
     request = _build_nftables_request(family, NFT_MSG_DELTABLE, encode_string_attribute(NFTA_TABLE_NAME, name))
     try:
         netlink.send_requests([request], BATCH_BEGIN, BATCH_END)

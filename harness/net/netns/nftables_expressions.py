@@ -114,7 +114,10 @@ def mask_register_bits(mask: bytes) -> bytes:
 
 
 def match_address_pair_in_set(set_name: str, set_id: int) -> list[bytes]:
-    """Returns the expressions of `ip saddr . ip daddr @set_name`."""
+    """Returns expressions that match a packet if its (source, destination) address pair is in the named set.
+
+    In the syntax of nft(8), this is `ip saddr . ip daddr @set_name`.
+    """
     return [
         _encode_expression(
             "meta",
@@ -151,7 +154,7 @@ def match_all_but_first_packets(packet_count: int) -> bytes:
 
 
 def drop_packet() -> bytes:
-    """Returns the expression of the verdict `drop`."""
+    """Returns an nftables expression that drops the packet."""
     verdict = encode_nested_attribute(NFTA_DATA_VERDICT, encode_be32_attribute(NFTA_VERDICT_CODE, NF_DROP))
     return _encode_expression(
         "immediate",
@@ -161,7 +164,7 @@ def drop_packet() -> bytes:
 
 
 def forward_packet_to_interface(interface_index: int) -> list[bytes]:
-    """Returns the expressions of `fwd to INTERFACE`."""
+    """Returns nftables expressions that forward the packet to an interface, like `fwd to INTERFACE` in nft(8)."""
     return [
         _encode_expression(
             "immediate",

@@ -43,19 +43,21 @@ ETH_HLEN = 14
 IP_HEADER_OFFSET = VIRTIO_NET_HDR_BYTES + ETH_HLEN
 IP_PROTOCOL_OFFSET = IP_HEADER_OFFSET + 9
 IP_ADDRESS_PAIR = slice(IP_HEADER_OFFSET + 12, IP_HEADER_OFFSET + 20)
-# `corrupt_frame` picks a byte after this offset, so that the addresses and ports stay intact. The offset is the start
-# of a UDP payload. In a TCP segment, it lies inside the TCP header, after the ports.
+# The offset of the UDP payload in a frame. `corrupt_frame` leaves all earlier bytes alone, so that the addresses and
+# ports stay intact. That works for TCP too, because its ports also come before this offset.
 UDP_PAYLOAD_OFFSET = IP_HEADER_OFFSET + 20 + 8
 TCP_DATA_OFFSET_BYTE = 12
 
 MAX_FRAME_BYTES = 1 << 17  # With segmentation offload, the kernel passes on frames of 64 kB plus headers.
-MAX_FRAMES_PER_READ = 64  # This limit keeps a flood of incoming frames from delaying the frames that are due.
+# The most frames to read in one go. Without a limit, a flood of incoming frames could delay the sending of queued
+# frames.
+MAX_FRAMES_PER_READ = 64
 MAX_CONTROL_READ_BYTES = 1 << 16
 REORDER_DELAY_SECONDS = 0.02
 MAX_QUEUE_SECONDS = 1.0  # A rate-limited link drops new packets once its queue holds this many seconds of traffic.
-# After a link's fault ends, its packets should stop passing through this daemon. Switching over in mid-traffic could
-# reorder them. So the switch waits until the link has been idle for `DRAIN_PAUSE_SECONDS`, but at most for
-# `DRAIN_TIMEOUT_SECONDS`.
+# These two durations decide when a link stops going through this daemon after its fault has ended. Switching to the
+# direct path in mid-traffic could reorder packets. So the switch happens once the link has been idle for
+# `DRAIN_PAUSE_SECONDS`, or after `DRAIN_TIMEOUT_SECONDS` at the latest.
 DRAIN_PAUSE_SECONDS = 0.002
 DRAIN_TIMEOUT_SECONDS = 1.0
 
@@ -99,10 +101,11 @@ class ImpairedLink:
         return released_frames
 
     def schedule_frame(self, frame: bytes, now: float, rng: Random) -> Iterator[tuple[float, bytes]]:
-        """Applies the impairments to a frame, and yields the departure time and content of each copy to send.
+        """Applies the link's faults to a frame, and yields the departure time and content of each copy to send.
 
-        Jitter alone never reorders frames. Reordering comes only from the parameter `late`, which is the probability
-        that a frame gets an extra delay, so that later frames overtake it.
+        A lost frame has no copies, and a duplicated frame has more than one. Jitter alone never reorders frames. Only
+        the parameter `late` does: it is the probability that a frame gets an extra delay, so that later frames overtake
+        it.
         """
         self._last_arrival_time = now
         departure_time = now
@@ -221,7 +224,7 @@ class FrameScheduler:
         return drained_pairs
 
     def receive_frames(self) -> None:
-        """Reads incoming frames, and decides when to send each one on. Raises `OSError` if the network is gone."""
+        """Reads incoming frames, and schedules them for forwarding. Raises `OSError` if the network is gone."""
         for _ in range(MAX_FRAMES_PER_READ):
             try:
                 frame = self._packet_socket.recv(MAX_FRAME_BYTES, socket.MSG_DONTWAIT)
@@ -243,7 +246,7 @@ class FrameScheduler:
         try:
             self._packet_socket.send(frame)
         except OSError:
-            return  # The frame is lost, as it would be in a full queue of a real network.
+            return  # Drop the frame, as a real network does when a queue is full.
 
     def seconds_until_next_departure(self, now: float) -> float | None:
         if not self._departures:
@@ -256,7 +259,7 @@ def report_links_with_empty_queues(pairs: list[tuple[str, str]]) -> None:
 
 
 def forward_frames_until_eof(packet_socket: socket.socket) -> None:
-    """Forwards frames and applies the updates on standard input, until standard input ends."""
+    """Forwards frames, and reads new fault settings from standard input, until standard input is closed."""
     scheduler = FrameScheduler(packet_socket)
     packet_fd = packet_socket.fileno()
     now = time.monotonic()
@@ -267,7 +270,7 @@ def forward_frames_until_eof(packet_socket: socket.socket) -> None:
         if STDIN_FILENO in ready_fds:
             try:
                 data = os.read(STDIN_FILENO, MAX_CONTROL_READ_BYTES)
-            except ConnectionResetError:  # The controller has exited without reading the last reply.
+            except ConnectionResetError:  # The parent process has exited without reading our last reply.
                 data = b""
             if not data:
                 # Before the daemon exits, it forwards the frames that are still waiting in its socket.
@@ -284,9 +287,8 @@ def forward_frames_until_eof(packet_socket: socket.socket) -> None:
 
 def main(argv: list[str]) -> int:
     packet_socket = socket.socket(fileno=int(argv[0]))
-    report_links_with_empty_queues(
-        []
-    )  # The controller waits for this first line as a sign that the daemon has started.
+    # The parent process waits for this first line of output as a sign that the daemon has started.
+    report_links_with_empty_queues([])
     try:
         forward_frames_until_eof(packet_socket)
     except OSError as error:

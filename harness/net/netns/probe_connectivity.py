@@ -20,12 +20,13 @@ from splitbrain.harness.net.network_fault_interface import PROBE_BURST_INTERVAL_
 from splitbrain.harness.process.setns import create_socket_in_netns
 from splitbrain.harness.util.errors import HostError
 
-# A datagram between two nodes takes well under a millisecond. The rest of this timeout is for a loaded machine.
+# How long to wait for a test packet. It normally takes well under a millisecond, but a busy machine needs a margin.
 REACHABILITY_TIMEOUT_SECONDS = 0.06
 REACHABILITY_ATTEMPTS = 3
 CONNECT_TIMEOUT_SECONDS = 0.2
 
-# A probe starts with a random token that identifies its address pair. In a burst, a sequence number and padding follow.
+# The sizes of a test packet and its parts. Each packet starts with a random token that identifies the link being
+# tested. Packets that are sent in a burst also have a sequence number and padding.
 TOKEN_BYTES = 8
 SEQUENCE_NUMBER_BYTES = 4
 BURST_PROBE_BYTES = 200
@@ -37,7 +38,10 @@ UNDELIVERABLE_ERRORS = {errno.EPERM, errno.ENETUNREACH, errno.EHOSTUNREACH, errn
 
 
 class NetworkProber:
-    """Keeps a UDP socket in the network namespace of each address. Methods may be called from any thread."""
+    """Tests links by sending UDP packets, using one socket in the network namespace of each IP address.
+
+    Methods may be called from any thread.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -58,7 +62,7 @@ class NetworkProber:
             return self._netns_paths.get(address)
 
     def unregister_address(self, address: str) -> None:
-        """Records that an address no longer exists. Probe results leave out the pairs that contain it."""
+        """Forgets an IP address that no longer exists. Later probes skip all links to and from that address."""
         with self._lock:
             self._discard_address(address)
 
@@ -100,7 +104,10 @@ class NetworkProber:
     def send_probe_burst(
         self, pairs: Collection[AddressPair], count: int, timeout_seconds: float
     ) -> dict[AddressPair, list[ProbeArrival]]:
-        """Implements `LossyNetwork.send_probe_burst`. A duplicated probe appears twice in the result."""
+        """Sends `count` test packets over each link, and returns those that arrived.
+
+        A packet that the network has duplicated appears twice. See also `LossyNetwork.send_probe_burst`.
+        """
         with self._open_temporary_sockets(pairs) as sockets:
             return _exchange_probes(pairs, sockets, count, timeout_seconds)
 
@@ -123,7 +130,10 @@ class NetworkProber:
             yield sockets
 
     def can_connect(self, source: str, target: str, port: int, round_trip_delay_seconds: float = 0.0) -> bool | None:
-        """Implements `Network.can_connect`. The timeout is extended by `round_trip_delay_seconds`."""
+        """Returns whether `source` can open a TCP connection to `target`, or None if either address does not exist.
+
+        The timeout is extended by `round_trip_delay_seconds`, in case a fault delays the link.
+        """
         with self._lock:
             netns_path = self._netns_paths.get(source)
             if netns_path is None or target not in self._netns_paths:
@@ -161,7 +171,10 @@ def _bind_probe_socket(address: str, netns_path: str) -> socket.socket:
 def _assign_probe_tokens(
     pairs: Collection[AddressPair], sockets: Mapping[str, socket.socket]
 ) -> dict[bytes, AddressPair]:
-    """Maps a new random token to each address pair that can be probed. The token identifies the pair's probes."""
+    """Assigns a random token to each link that can be probed, and returns a dict from token to link.
+
+    Test packets carry the token, so that the receiver can tell which link they belong to.
+    """
     return {os.urandom(TOKEN_BYTES): pair for pair in pairs if pair[0] in sockets and pair[1] in sockets}
 
 
@@ -220,7 +233,8 @@ def _exchange_probes(
                 payload = (token + sequence_number.to_bytes(SEQUENCE_NUMBER_BYTES)).ljust(BURST_PROBE_BYTES, b"\0")
                 send_times[token, sequence_number] = time.monotonic()
                 _send_probe(payload, sockets[source], sockets[target])
-                # Arrivals are checked after every send, so that later sends do not inflate a probe's latency.
+                # Check for arrivals after every send. Otherwise the time spent on later sends would be counted in a
+                # probe's latency.
                 record_arrivals(0)
             record_arrivals_until(time.monotonic() + PROBE_BURST_INTERVAL_SECONDS)
         record_arrivals_until(time.monotonic() + timeout_seconds)

@@ -33,9 +33,10 @@ ALREADY_CLOSED_ERRORS = {errno.ENOENT, errno.ENOTCONN, errno.ESRCH}
 
 
 def reset_connections_between_addresses(source_netns_path: str, pair: AddressPair) -> int:
-    """Destroys the source's sockets that are connected to the target, and returns their number.
+    """Resets all TCP connections from the source to the target, and returns how many there were.
 
-    The target receives a TCP reset, as it would if the source process had been killed.
+    This works by destroying the source's sockets. The target receives a TCP reset, as it would if the source process
+    had been killed.
 
     Raises `HostError` if the sockets cannot be destroyed.
     """

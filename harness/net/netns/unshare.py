@@ -32,7 +32,8 @@ CONTAINER_MARKERS = (Path("/.dockerenv"), Path("/run/.containerenv"))  # Docker 
 RESTRICTING_SYSCTLS = {
     "user.max_user_namespaces": ("0", "10000"),
     "kernel.unprivileged_userns_clone": ("0", "1"),
-    # Ubuntu 24.04 sets this by default. A process may then create a user namespace, but has no capabilities in it.
+    # Ubuntu 24.04 enables this sysctl by default. A process can then still create a user namespace, but gets no
+    # capabilities inside it.
     "kernel.apparmor_restrict_unprivileged_userns": ("1", "0"),
 }
 """Maps each sysctl that can restrict user namespaces to its restricting value and to a value that allows them."""

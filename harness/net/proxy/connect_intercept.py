@@ -23,8 +23,9 @@ from splitbrain.harness.process.seccomp import InterceptedSyscalls, SeccompListe
 
 CONNECT_SYSCALLS: InterceptedSyscalls = {"connect": None}
 
-# Binding a socket to a source address normally reserves a local port for it alone, so ports can run out. This socket
-# option (linux/in.h) leaves the choice to connect(), which can use one port for several targets.
+# A socket option from linux/in.h that keeps local ports from running out. Normally, binding a socket to a source
+# address reserves a port for that socket alone. With this option, connect() picks the port later, and can use the same
+# port for different targets.
 IP_BIND_ADDRESS_NO_PORT = 24
 
 SOCKADDR_IN_BYTES = 16
@@ -65,9 +66,9 @@ class ConnectListener(SeccompListener):
             if address is None or b"TCP" not in os.getxattr(f"/proc/{call.thread_id}/fd/{fd}", "system.sockprotoname"):
                 return ConnectCall(call)
         except PermissionError:
-            # The memory of the process that called connect() is not readable, so only the size of the target address is
-            # known. If that size rules out an IP address, the connection need not go through the proxy, and may
-            # proceed.
+            # We cannot read the target address from the calling process's memory, so we know only the size of its
+            # struct sockaddr. If that size does not fit an IP address, let the call proceed, because only IP
+            # connections need the proxy.
             if sockaddr_bytes not in {SOCKADDR_IN_BYTES, SOCKADDR_IN6_BYTES, SOCKADDR_STORAGE_BYTES}:
                 return ConnectCall(call)
             self.fail_call(call, errno.EACCES)

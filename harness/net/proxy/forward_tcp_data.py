@@ -17,7 +17,9 @@ from splitbrain.harness.net.pick_connection_to_delay import ConnectionPicker
 from splitbrain.harness.process.event_loop import EventLoop, Timer
 
 MAX_CHUNK_BYTES = 1 << 16
-MAX_QUEUED_BYTES = 1 << 20  # A stream with a longer queue stops reading, so its sender feels TCP's back pressure.
+# The limit on queued data for one direction of a connection. Above it, the proxy stops reading from the socket, so that
+# TCP's flow control slows down the sender.
+MAX_QUEUED_BYTES = 1 << 20
 
 Chunk = bytes | None
 """The result of one read from a socket: data, b"" for the end of the stream, or None for a connection reset."""
@@ -29,7 +31,8 @@ LINGER_WITH_ZERO_TIMEOUT = struct.pack("=ii", 1, 0)
 class ResponseDropper:
     """Makes the proxy hold back responses, after letting the first `allowed_chunks` chunks through.
 
-    A chunk is the data from one recv() call. If several links share one dropper, the limit is their total.
+    A chunk is the data from one recv() call. If several links share one dropper, their chunks count toward the same
+    limit.
     """
 
     def __init__(self, allowed_chunks: int) -> None:
@@ -48,18 +51,17 @@ class ResponseDropper:
 
 
 class ProxyLink:
-    """Holds the active faults of one direction between two addresses. All streams in that direction share the link."""
+    """Holds the active faults for traffic from one IP address to another. They apply across its TCP connections."""
 
     def __init__(self, rng_seed: str) -> None:
         self.is_partitioned = False
-        # True while no fault is active on this link, so that data can be forwarded at once. Streams check this for
-        # every chunk that they read. For speed, the flag is therefore stored, and updated whenever a fault starts or
-        # ends.
+        # True while no fault is active on this link, so that data can be forwarded at once. The value is cached,
+        # because it is checked after every socket read. It is updated whenever a fault starts or ends.
         self.is_fault_free = True
         # This counts how often the current partition has blocked data or a connection attempt on this link.
         self.blocked_count = 0
-        # This counts the chunks of data on this link since it began to drop responses. The count is reported when that
-        # fault ends.
+        # The number of data chunks seen on this link since a fault began to hold back responses. It is reported when
+        # that fault ends.
         self.response_chunk_count = 0
         self.open_streams: set[RelayStream] = set()
         self.stalled_streams: set[RelayStream] = set()
@@ -75,7 +77,7 @@ class ProxyLink:
         self._resume_stalled_streams()
 
     def set_response_dropper(self, dropper: ResponseDropper | None) -> None:
-        """Lets `dropper` withhold this link's data. Passing None ends that, and delivers the withheld data."""
+        """Starts to hold back this link's data, as `dropper` decides. Pass None to stop and deliver the held data."""
         self._dropper = dropper
         if dropper:
             self.response_chunk_count = 0
@@ -149,7 +151,7 @@ class RelayStream:
         self._link = link
         self._source = source
         self._target = target
-        # Each chunk in the queue is stored with the time at which it is due.
+        # Each entry is (time at which to forward the chunk, chunk).
         self._queue: deque[tuple[float, Chunk]] = deque()
         self._queued_bytes = 0
         self._last_due_time = 0.0

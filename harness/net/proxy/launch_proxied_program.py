@@ -75,7 +75,7 @@ def exec_program(
     try:
         os.execvpe(command[0], command, environment)  # noqa: S606 - The command must not go through a shell.
     except OSError as error:
-        # The file name is removed from the error, because the message for the user names the program already.
+        # Leave the file name out of the error, because the message that the user sees already names the program.
         raise OSError(error.errno, error.strerror) from error
 
 

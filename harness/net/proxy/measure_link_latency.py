@@ -1,6 +1,6 @@
-"""Probes the links of the proxy: the daemon sends one byte to itself over each link, and measures the latency.
+"""Measures the latency of the TCP proxy's links, by having the proxy send one byte to itself over each link.
 
-A probe needs no help from the nodes, and it passes through the same code as their data.
+This needs no help from the nodes, and the byte passes through the same code as the nodes' traffic.
 """
 
 from __future__ import annotations
@@ -63,7 +63,10 @@ def measure_link_latencies(
     timeout_seconds: float,
     on_result: Callable[[dict[AddressPair, float]], object],
 ) -> None:
-    """Probes the links. When all probes have arrived or time is up, passes the latencies in ms to `on_result`."""
+    """Sends a test byte over each link, and passes the latencies in milliseconds to `on_result`.
+
+    `on_result` is called once all bytes have arrived, or the timeout has expired.
+    """
     pending_pairs = set(links)
 
     def record_probe_arrival(pair: AddressPair) -> None:

@@ -60,7 +60,10 @@ def _parse_proc_net_address(text: str) -> SocketAddress:
 
 
 class TcpRelay:
-    """Listens on a free port of the target's address, and forwards the connections of one source to the target."""
+    """Forwards TCP connections from one source IP address to one target port.
+
+    The relay listens on a free port at the target's IP address.
+    """
 
     def __init__(
         self, loop: EventLoop, source: str, target: SocketAddress, forward_link: ProxyLink, return_link: ProxyLink
@@ -211,7 +214,7 @@ def _start_connecting(connection: socket.socket, address: SocketAddress) -> int:
 class RelayNetwork:
     """Manages the proxy's forwarding of TCP connections between nodes, and applies network faults to them.
 
-    Its fault methods are those of `LossyNetwork`.
+    The methods that inject faults follow the interface `LossyNetwork`.
     """
 
     def __init__(self, loop: EventLoop) -> None:

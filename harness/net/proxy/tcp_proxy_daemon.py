@@ -40,12 +40,16 @@ from splitbrain.harness.process.rpc_server import (
 PARTITION_MECHANISM = "relays between the nodes hold all data back and accept no new connections"
 SELF_TEST_TIMEOUT_SECONDS = 10.0
 REACHABILITY_TIMEOUT_SECONDS = 0.1
-# Each run uses a subnet 127.0.N.0/24. Operating systems use some subnets with a low N themselves.
+# The possible values of N for a run's subnet, 127.0.N.0/24. Low values are avoided, because operating systems use some
+# of those subnets.
 SUBNET_NUMBERS = range(77, 255)
 
 
 def claim_loopback_subnet() -> tuple[str, socket.socket]:
-    """Returns the first three octets of an unused loopback subnet, and a socket that reserves it while it is open."""
+    """Reserves an unused loopback subnet, and returns its prefix (such as "127.0.77") and a socket.
+
+    The subnet stays reserved for as long as the socket is open.
+    """
     for subnet_number in SUBNET_NUMBERS:
         subnet_prefix = f"127.0.{subnet_number}"
         reservation = socket.socket(socket.AF_UNIX)
@@ -62,12 +66,13 @@ def claim_loopback_subnet() -> tuple[str, socket.socket]:
 
 
 class ProxyDaemon(ReapingRpcServer):
-    """Serves the calls of `ProxyNetwork`."""
+    """Starts nodes behind the TCP proxy and injects network faults, on RPC calls from `ProxyNetwork`."""
 
     def __init__(self, control_socket: socket.socket, subnet_prefix: str, open_file_limits: tuple[int, int]) -> None:
         """Creates the daemon.
 
-        `open_file_limits` is the original RLIMIT_NOFILE. The daemon raises its own limit, but nodes get the original.
+        `open_file_limits` is the value of RLIMIT_NOFILE from before the daemon increased its own limit. Nodes are
+        started with this original value.
         """
         super().__init__(control_socket)
         self._relays = RelayNetwork(self.loop)
@@ -218,7 +223,8 @@ def main() -> int:
     if daemon_pid := os.fork():
         exit_status = await_child_and_kill_orphans(daemon_pid)
         if exit_status < 0:
-            # This process dies of the same signal as the daemon, so that the harness sees the true cause.
+            # A signal killed the daemon. Kill this process with the same signal, so that the harness sees the true
+            # cause.
             os.kill(os.getpid(), -exit_status)
         return exit_status
     die_with_parent(parent_pid)
