@@ -36,5 +36,5 @@ class HistoryWriter:
         return indexed_event
 
     def close(self) -> None:
-        """Closes the file. Open operations get no completion, so readers treat their outcome as unknown."""
+        """Closes the file. Operations that are still running get no completion event, so their outcome is unknown."""
         self._file.close()

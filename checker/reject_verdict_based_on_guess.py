@@ -53,7 +53,7 @@ _OBJECT_WORDS = frozenset(
         "topic",
     ]
 )
-"""A field with one of these words in its name usually identifies the object that an operation acts on."""
+"""Words that suggest that a field is the operation's key, when they occur in the field's name."""
 _DETAIL_WORDS = frozenset(
     [
         "attempt",
@@ -110,11 +110,11 @@ _DETAIL_WORDS = frozenset(
         "zone",
     ]
 )
-"""A field with one of these words in its name describes the call or its response, and never the object."""
+"""Words that show that a field is not the operation's key, but only a detail of the request or the response."""
 _STATUS_FIELDS = frozenset({"ok", "success", "succeeded", "successful", "code"})
 _ERROR_FIELDS = frozenset({"err", "error", "exception"})
 _STRICTER_MODELS = {"mutex": ("owner-lock",)}
-"""For a model that may be guessed, the common models that have the same operations but allow less."""
+"""Maps a model that the checker may guess to common models that have the same operations but stricter rules."""
 
 
 def reject_if_ignored_field_changes_verdict(
@@ -184,11 +184,12 @@ def reject_if_counter_results_are_ambiguous(
 ) -> None:
     """Raises `ModelError` if a counter history is valid only because the results of its adds were ignored.
 
-    If add(1) returned 1, the result may just echo the argument, as in Jepsen, so the checker ignores it. But the result
-    could also be the counter's new value. This function checks the history again with that meaning. If the history is
-    then invalid, the user must say which meaning is right.
+    If add(1) returned 1, the checker assumes that the result just echoes the argument, as in Jepsen, and ignores it.
+    But the result could also be the counter's new value, so this function checks the history again under that
+    assumption. If the history is then invalid, the user must say which meaning is right.
 
-    Only files with a separate field for results are checked again, because an echo is less likely there.
+    The second check runs only if the file has separate fields for arguments and results. In such a file, a result is
+    less likely to be a mere echo.
     """
     if verdict.verdict != VALID or verdict.model != "counter" or not history.has_separate_results:
         return
@@ -205,11 +206,11 @@ def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return list_other_models_fitting_history(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
-    # The model was only guessed, so a "valid" verdict is also tested against stricter models. An example is a lock that
-    # only its holder may release.
+    # The checker guessed the model, so a valid history is checked again with stricter models. For example, a mutex
+    # history is checked again as a lock that only its holder may release.
     #
-    # Skip that test if any operation is indeterminate. After such an operation, a client continues under a new process
-    # ID. A client that releases its own lock could then look like a different client, which would be a false violation.
+    # Skip this if any operation is indeterminate, because its client then continues under a new process ID. If that
+    # client released its own lock, the stricter model would take it for another client and raise a false alarm.
     if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
         return ()
     return stricter
@@ -218,7 +219,7 @@ def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
 def _has_opposite_verdict(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> bool:
     try:
         return check(history, model, meter.make_sub_meter().budget).verdict == _opposite_verdict(verdict)
-    except (HistoryError, ModelError):  # The history makes no sense under this interpretation.
+    except (HistoryError, ModelError):  # This model cannot check the history, so it gives no verdict.
         return False
 
 
@@ -252,8 +253,9 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
     """
     words = set(_split_name_into_words(name))
     has_key_like_name = not words.isdisjoint(_OBJECT_WORDS)
-    # Any valid history can be made to look invalid by splitting it on an arbitrary field, because reads get separated
-    # from their writes. So doubt a "valid" verdict only if the field's name sounds like a key, such as "account".
+    # The field may be the operations' real key. But splitting a valid history on an unrelated field can make it look
+    # invalid, because reads get separated from their writes. So question a "valid" verdict only if the field's name
+    # suggests a key, as "account" does.
     if not words.isdisjoint(_DETAIL_WORDS) or (verdict.verdict == VALID and not has_key_like_name):
         return False
     values: set[Hashable] = set()
@@ -262,9 +264,9 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
         if value is None:
             return False
         values.add(freeze(value))
-    # If the history is invalid, the field may be the key even if its name does not sound like one. Checking each value
-    # of the field separately rarely removes a violation by accident. The exception is a field that differs in every
-    # operation, which is probably a request ID.
+    # For an invalid history, try the field as the key even if its name does not suggest a key. Splitting a history on
+    # an unrelated field rarely makes a violation disappear. But skip such a field if every operation has a different
+    # value in it, because it is then probably a request ID.
     return len(values) > 1 and (has_key_like_name or len(values) < len(history))
 
 

@@ -13,7 +13,7 @@ MAX_PRINTED = 20
 
 class IgnoredKind(enum.StrEnum):
     FIELD = "field"  # A field of events, or a column of a table, was ignored.
-    RESULT = "result"  # The results of one function were ignored.
+    RESULT = "result"  # The results of one kind of operation, such as all puts, were ignored.
     EVENT = "event"
     LINE = "line"
     SHEET = "sheet"
@@ -59,7 +59,7 @@ _PHRASES = {
 
 
 def describe_ignored_input(ignored: Sequence[Ignored]) -> list[str]:
-    """Returns one line of text for each ignored part of the input. Parts beyond `MAX_PRINTED` are only counted."""
+    """Returns lines that describe the first `MAX_PRINTED` ignored parts of the input, and say how many more exist."""
     lines = [record.describe() for record in ignored[:MAX_PRINTED]]
     if len(ignored) > MAX_PRINTED:
         lines.append(f"{len(ignored) - MAX_PRINTED:,} more, which --json lists")
@@ -81,5 +81,5 @@ class IgnoredTally:
         self._records[kind, name] = Ignored(kind, name, count, line)
 
     def sorted_records(self) -> list[Ignored]:
-        """Returns the records in the order of their first lines."""
+        """Returns the ignored parts of the input, sorted by the line number at which each first appears."""
         return sorted(self._records.values(), key=lambda record: (record.line or 0, record.name))

@@ -19,11 +19,14 @@ from .models.user_model_validation import get_validated_partition_key, is_builti
 from .value_interning import Integers
 
 _MIN_OPS_FOR_COLUMNS = 200
-"""Smaller histories are faster to handle as `Op` objects."""
+"""The minimum number of operations for splitting a history as arrays. With fewer, `Op` objects are faster."""
 
 
 class SelectedOperations(Sequence[Op]):
-    """Presents rows of a columnar history (all if `rows` is None) as a sequence. Each `Op` is created on demand."""
+    """A sequence of `Op` objects that are created on demand from a history stored as arrays.
+
+    `rows` selects the operations. None selects all of them.
+    """
 
     def __init__(self, history_columns: Columns, inexact_ops: Mapping[int, Op], rows: Integers | None) -> None:
         self.history_columns = history_columns
@@ -36,7 +39,7 @@ class SelectedOperations(Sequence[Op]):
 
     @property
     def columns(self) -> Columns:
-        """The columns of the selected operations."""
+        """The selected operations as arrays, with one array per field."""
         if self._rows is None:
             return self.history_columns
         return self.history_columns.take(self._rows)
@@ -50,7 +53,10 @@ class SelectedOperations(Sequence[Op]):
 
     @property
     def returned(self) -> Integers:
-        """The event number at which each operation returned. Unlike `columns.returned`, this copies only one array."""
+        """The event number at which each operation returned.
+
+        This is cheaper than `columns.returned`, which would copy all the other arrays too.
+        """
         if self._rows is None:
             return self.history_columns.returned
         return self.history_columns.returned[self._rows]

@@ -37,13 +37,19 @@ from .timestamp_order import TimestampMonitor
 from .verdict import INVALID, UNKNOWN, VALID, Verdict, worst_verdict
 
 _MAX_FRONTIER_SIZE = 1 << 9
-"""The limit for the configurations in a frontier. With more of them, each event would take seconds."""
+"""The maximum number of search states in an incremental search. With more, each event would take seconds."""
 _OPERATION_BYTES = 700
 """The memory that a stored operation takes apart from its values, as measured on CPython 3.11."""
 _RECHECK_STEPS = 1 << 18
-"""The budget for each periodic check of an object that is not checked online. `finish` has the full budget."""
+"""The step limit for each periodic check of a key that cannot be checked incrementally.
+
+The final check, in `finish`, gets the full budget.
+"""
 _RECHECK_AFTER_OPS = 64
-"""An object that is not checked online is checked again when it has grown by a quarter plus this many operations."""
+"""Sets how often a key is checked from scratch if it cannot be checked incrementally.
+
+After a check of n operations, the next one is due at `1.25 * n + _RECHECK_AFTER_OPS` operations.
+"""
 _EVICTION_DIVISOR = 8
 """When the stored operations exceed their memory limit, one eighth of that limit is freed."""
 _MAX_STATES_IN_MESSAGE = 3
@@ -56,13 +62,13 @@ class _StreamedObject:
         self.key = key
         self.op_count = 0
         self.info_count = 0
-        self.open_ops: dict[int, Op] = {}  # by the position of the invocation
-        self.stored_ops: list[Op] | None = []  # the completed operations, or None once they have been evicted
+        self.open_ops: dict[int, Op] = {}  # The running operations, keyed by their invocation's event index.
+        self.stored_ops: list[Op] | None = []  # The completed operations, or None if dropped to save memory.
         self.stored_bytes = 0
         # The reason why incremental checking of this key has stopped, or None if it is still going on.
         self.offline_reason: str | None = None
         self.impossible_op: Op | None = None
-        # After a violation: the states that the non-linearizable operation could legally have seen.
+        # Once an operation has proved non-linearizable, this lists the states that it could legally have seen.
         self.possible_states: list[str] = []
         self._model = model
         self._meter = meter
@@ -79,7 +85,7 @@ class _StreamedObject:
 
     @property
     def algorithm(self) -> str:
-        """The name of the online algorithm that checks this object, or "" if there is none."""
+        """The name of the incremental algorithm that checks this key, or "" if there is none."""
         if self.offline_reason:
             return ""
         if self._list_checker is not None:
@@ -87,7 +93,7 @@ class _StreamedObject:
         return "online sweep"
 
     def checked_until(self, current_position: int) -> int:
-        """Returns the position up to which all events of this object have been checked."""
+        """Returns the event index up to which this key's history has been checked."""
         if self._sweep is None:
             return current_position
         return min(current_position, self._sweep.processed_until)
@@ -167,7 +173,7 @@ class _StreamedObject:
         return message
 
     def summary_row(self, verdict: str, reason: str = "") -> dict[str, Any]:
-        """Returns this object's row for `Verdict.per_key`."""
+        """Returns this key's verdict and statistics, as a row of the table `Verdict.per_key`."""
         if not reason and verdict == UNKNOWN:
             reason = self.offline_reason or "not checked to its end"
         return {
@@ -219,7 +225,7 @@ class Checker:
 
     @property
     def lag(self) -> int:
-        """The number of events that were fed but are not fully checked, because an earlier operation is still open."""
+        """The number of events received but not fully checked, because an earlier operation is still running."""
         position = self._pairer.position
         # The check of a key falls behind only while it waits for the result of a running operation. So keys without a
         # running operation are up to date, and can be skipped.
@@ -278,8 +284,8 @@ class Checker:
             verdict = _check_remaining_objects(self.model, self.budget, list(self._objects.values()))
         time_warnings = self._timestamps.warnings
         verdict.warnings = [*time_warnings, *(warning for warning in verdict.warnings if warning not in time_warnings)]
-        # Merge two lists of ignored input: the one that `feed` collected, and the one in the verdict. If an item is in
-        # both, keep the entry from `feed`, because the verdict's list may cover only some keys.
+        # Both `feed` and the verdict have a list of the input that was ignored, such as unknown fields. Merge the two.
+        # For an item that is in both, keep the entry from `feed`, because the verdict may cover only some keys.
         from_events = ignored.sorted_records()
         listed = {(record.kind, record.name) for record in from_events}
         from_check = [record for record in verdict.ignored if (record.kind, record.name) not in listed]
@@ -320,13 +326,12 @@ class Checker:
         self.operations += 1
 
     def _evict_stored_ops(self) -> None:
-        """Frees memory by discarding the stored operations of some keys, if the total exceeds the limit.
+        """Discards the stored operations of some keys if the stored operations use too much memory.
 
-        Some keys are checked as their events arrive, and their operations are stored only to explain a violation. These
-        operations are discarded first, starting with the key that uses the most memory. The other keys are checked at
-        the end, so discarding their operations would cost them their verdict.
+        Keys that are checked incrementally go first, starting with the largest, because their operations are needed
+        only to explain a violation. The other keys cannot get a verdict at all without their operations.
 
-        The total is brought well below the limit, so that this work is not repeated for the very next operation.
+        Memory use is brought well below the limit, so that the next operation does not trigger this again.
         """
         if self._max_stored_bytes is None or self._stored_bytes <= self._max_stored_bytes:
             return

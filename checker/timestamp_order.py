@@ -16,9 +16,10 @@ from .history_columns import INFO_CODE, NEVER, UNKNOWN, Columns
 
 
 class TimestampMonitor:
-    """Watches the timestamps of a stream of events, and adds a message to `warnings` when one goes backwards.
+    """Watches a stream of events, and adds a message to `warnings` when a timestamp is lower than the previous one.
 
-    Only the first occurrence is reported. With skewed clocks, or in a concatenation of files, there would be very many.
+    Only the first such timestamp is reported, because skewed clocks or concatenated files would cause a flood of
+    warnings.
     """
 
     def __init__(self) -> None:

@@ -72,7 +72,10 @@ class Kafka(InvariantModel):
     waits = True  # The verdict must wait for the end of the history: a message that looks lost may still be polled.
 
     def partition(self, op: Op) -> Hashable:
-        """Returns None, so that all keys are checked together. One operation may use several keys."""
+        """Returns the same partition (None) for every operation, so that all keys are checked together.
+
+        The keys cannot be checked separately, because one operation may use several of them.
+        """
         return None
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
@@ -135,7 +138,7 @@ def _is_offset_pair(value: Any) -> bool:
 
 
 def _get_completed_micro_operations(op: Op) -> Any:
-    """Returns the micro-operations of the completion, or those of the invocation if the completion has none."""
+    """Returns an operation's sends and polls as its response lists them, or else as its request lists them."""
     if op.type == OK or isinstance(op.result, list | tuple):
         return _to_micro_operations(op, op.result)
     return _to_micro_operations(op, op.value)
@@ -202,10 +205,11 @@ def _parse_messages(op: Op) -> tuple[list[KafkaMessage], list[KafkaMessage]]:
 
 
 class _LogIndex:
-    """The contents of each log, as far as committed sends and polls reveal them."""
+    """The known contents of each key's log, reconstructed from the polls and the committed sends in the history."""
 
     def __init__(self, transactions: Iterable[_KafkaTransaction]) -> None:
-        # Maps a key, an offset and a value to the first operation that reported this value at this offset.
+        # _witnesses[key][offset][value] is the first operation that reported this value at this offset of the key's
+        # log.
         self._witnesses: dict[str, dict[int, dict[Hashable, Op]]] = defaultdict(lambda: defaultdict(dict))
         self.offsets_by_message: dict[_MessageId, set[int]] = defaultdict(set)
         for op, sent, polled, is_committed in transactions:
@@ -223,7 +227,7 @@ class _LogIndex:
                 self.offsets_by_message[key, value].add(offset)
 
     def find_offset_conflicts(self) -> Iterator[KeyAnomaly]:
-        """Finds offsets with two messages, and messages with two offsets."""
+        """Finds offsets that hold more than one message, and messages that appear at more than one offset."""
         for key, log in self._witnesses.items():
             for offset in self._sorted_offsets[key]:
                 if len(log[offset]) > 1:
@@ -238,10 +242,10 @@ class _LogIndex:
                 yield KeyAnomaly("duplicate", text, [log[first][value], log[second][value]])
 
     def resolve_offset(self, message: KafkaMessage) -> int | None:
-        """Returns the offset of a message in its log, or None if that is unknown.
+        """Returns the offset of a message in its log, or None if the offset is unknown.
 
-        If this send or poll recorded no offset, it is taken from other operations on the same message, provided they
-        agree.
+        If `message.offset` is None, this uses the offset that other sends and polls reported for the same message. If
+        they reported different offsets, the offset is unknown.
         """
         if message.offset is not None:
             return message.offset
@@ -251,9 +255,10 @@ class _LogIndex:
         return None
 
     def distance_between(self, first: KafkaMessage, second: KafkaMessage) -> int | None:
-        """Returns how many messages `second` comes after `first` in the log, or None if an offset is unknown.
+        """Returns the distance from `first` to `second` in the log, for example 1 if `second` is the next message.
 
-        Kafka's offsets have gaps, so this counts the known messages instead of subtracting the offsets.
+        Kafka's offsets have gaps, so this counts the known messages instead of subtracting the offsets. Returns None if
+        the offset of either message is unknown.
         """
         first_offset = self.resolve_offset(first)
         second_offset = self.resolve_offset(second)
@@ -311,8 +316,9 @@ class _PollIndex:
             for op, *_ in transactions
             if _is_seeking_poll(op) and op.type == OK
         }
-        # The messages that are known to have stayed in the log. A message is in this set if a full poll (a read of the
-        # whole log) returned it. An ordinary poll also counts, if it began later than the key's last full poll began.
+        # The messages that are known to have stayed in the log. A message is added in two cases:
+        # - A poll that read the whole log returned it.
+        # - An ordinary poll returned it, and that poll started after the start of the last read of the whole log.
         self.survivors: set[_MessageId] = set()
         # Maps each key to a pair: the highest offset that was successfully polled, and the operation that polled it.
         self.highest_offsets: dict[str, tuple[int, Op]] = {}
@@ -391,8 +397,8 @@ def _find_order_anomalies(
     timed_out: set[int | str] = set()
     for op in operations:
         if op.process in timed_out:
-            # This process's previous operation has an unknown outcome, and may have polled or sent at any later time.
-            # The offsets recorded for the process are therefore unreliable, so forget them.
+            # This process's previous operation has an unknown outcome, and may take effect at any later time. So we no
+            # longer know which messages the process sent and polled last. Forget the ones that we recorded.
             timed_out.remove(op.process)
             latest_by_process.pop(op.process, None)
         if op.returned is None:
@@ -427,7 +433,7 @@ def _find_order_anomalies(
 def _check_consecutive_messages(
     action: str, before: tuple[KafkaMessage, Op], after: tuple[KafkaMessage, Op], logs: _LogIndex, *, forbidden: bool
 ) -> Iterator[KeyAnomaly]:
-    """Checks two messages of one key that a process sent, or polled, one right after the other."""
+    """Checks the offsets of two messages that one process sent (or polled) in a row on the same key."""
     first, first_op = before
     second, second_op = after
     distance = logs.distance_between(first, second)

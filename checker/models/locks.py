@@ -13,7 +13,7 @@ _ACQUIRE_ALIASES = ("lock", "trylock", "try-lock", "try_lock", "try-acquire", "t
 
 
 class _LockModel(BuiltInModel):
-    """Base class of the locks. Unless a subclass says otherwise, the state () means that the lock is free."""
+    """Base class of the lock models. By default, the state of a free lock is the empty tuple."""
 
     functions = frozenset({"acquire", "release"})
     aliases: ClassVar[Mapping[str, str]] = {**dict.fromkeys(_ACQUIRE_ALIASES, "acquire"), "unlock": "release"}
@@ -24,7 +24,7 @@ class _LockModel(BuiltInModel):
 
 
 def get_lock_client_id(op: Op) -> Hashable:
-    """Returns the client that acquires or releases: the operation's value if it has one, else its process."""
+    """Returns the ID of the client that acquires or releases the lock: `op.value` if it is set, or `op.process`."""
     if op.value is None:
         return op.process
     return freeze(op.value)
@@ -47,10 +47,11 @@ class Mutex(_LockModel):
         return None
 
     def suits(self, history: History) -> bool:
-        """Returns whether this model is a good guess for the history, when the user names no model.
+        """Returns whether the checker may pick this model for the history when the user has not chosen one.
 
-        It is a bad guess if acquires seem to return fencing tokens. An integer result suggests a token, unless it is 0
-        or 1 (a success flag) or the caller's process ID (the new owner).
+        Returns False if the acquires seem to return fencing tokens, which a plain mutex does not check. An integer
+        result looks like a token unless it is 0, 1 or the caller's process ID. Those could be a success flag or the
+        lock's new owner.
         """
         acquires = (op for op in history if op.f in {"acquire", *_ACQUIRE_ALIASES} and op.type == OK)
         granted = [op for op in acquires if op.result is not False]
@@ -177,10 +178,10 @@ earlier tokens.
         return text
 
     def refuses(self, op: Op) -> str:
-        # A successful acquire must return an integer token. As an exception, the result false is accepted in histories
-        # from other tools, many of which use it to mean "the acquire was refused". Splitbrain's own histories, in which
-        # `op.workload` is set, record that case as `fail`. The exception does not apply to a user's subclass of this
-        # model, because the checker interprets false in this way only for built-in models.
+        # A successful acquire must return an integer token. But many other tools record a refused acquire as `ok` with
+        # the result false, so accept that too, except in two cases:
+        # - Splitbrain recorded the history (`op.workload` is set). It records a refused acquire as `fail`.
+        # - The model is a user's subclass. The checker reads false as "refused" only for built-in models.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must return its token, an integer, this is {op.result!r}"

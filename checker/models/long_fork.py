@@ -13,7 +13,10 @@ from .base import BuiltInModel, format_frozen_value
 from .micro_operations import READS, WRITES, find_request_response_mismatch, find_transaction_format_error
 
 _WriteOrder = dict[tuple[Hashable, Hashable], Op]
-"""Maps (x, y) to the first transaction that saw the write of key x but not that of key y, so that x precedes y."""
+"""Maps (x, y) to the first transaction that saw the write to key x but not the write to key y.
+
+That transaction proves that x was written before y.
+"""
 
 
 class LongFork(BuiltInModel):
@@ -55,8 +58,8 @@ class LongFork(BuiltInModel):
                     )
                     return verdict
                 writer = writers.get((key, value))
-                # Report a read of a never-written value only if the history has some write to that key.
-                # If the key has no writes at all, they may simply be missing from a partial history.
+                # If a read returned a value that no operation wrote, report it, unless the history has no write to that
+                # key at all. In that case the history may be incomplete, and the write may just not have been recorded.
                 if writer is None and value is not None and key in written_keys:
                     message = f"{_describe_read(op, key, value)}, which nobody wrote"
                     return _mark_invalid(verdict, "garbage-read", [op], message)
@@ -149,7 +152,7 @@ def _describe_read(op: Op, key: Hashable, value: Hashable) -> str:
 
 
 def _find_two_key_fork(write_order: _WriteOrder) -> tuple[list[Op], str] | None:
-    """Returns two reads that saw two writes in opposite orders, and an explanation."""
+    """Looks for two reads that disagree on the order of two writes. Returns them with an explanation, or None."""
     for (x, y), read in write_order.items():
         opposite = write_order.get((y, x))
         if opposite is not None:

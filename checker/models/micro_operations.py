@@ -19,9 +19,10 @@ APPENDS = frozenset({"append", ":append"})
 def find_transaction_format_error(
     transaction: Any, functions: frozenset[str], function_names: str, subject: str = "a transaction"
 ) -> str:
-    """Checks that `transaction` is a list of `[function, key, value]` triples with the given functions.
+    """Returns an error message unless `transaction` is a list of `[function, key, value]` triples.
 
-    `function_names` and `subject` are only used in the message.
+    Each function must be in `functions`. Returns "" if there is no error. `function_names` and `subject` only affect
+    the wording of the error message.
     """
     if not isinstance(transaction, list | tuple):
         return f"{subject} must be a list of micro-operations, this is {transaction!r}"
@@ -33,10 +34,10 @@ def find_transaction_format_error(
 
 
 def find_request_response_mismatch(request: Any, response: Any) -> str:
-    """Checks that the response has the same micro-operations as the request, with the same written values.
+    """Checks that a transaction's response lists the same micro-operations and written values as its request.
 
-    If either is not a list, there is no mismatch: the request may not have been recorded, and other checks reject a
-    malformed transaction.
+    The comparison is skipped unless both are lists. The request may simply not have been recorded, and a malformed
+    transaction is reported by other checks.
     """
     if not isinstance(request, list | tuple) or not isinstance(response, list | tuple):
         return ""

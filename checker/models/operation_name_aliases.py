@@ -35,9 +35,10 @@ def normalize_history_functions(history: History, model: Model) -> History:
 
 
 def normalize_function_name(function_name: str, model: Model | None) -> str:
-    """Returns the model's spelling of a function name, ignoring case. For example, `PUT` becomes `put`.
+    """Returns a function name as the model spells it. For example, `PUT` becomes `put`.
 
-    A name that the model does not know is returned in lowercase. The table reader ignores case too.
+    Names are matched case-insensitively, as they are when a history is read from a table such as a CSV file. A name
+    that the model does not know is returned in lowercase.
     """
     if model is None:
         return function_name.casefold()
@@ -96,7 +97,8 @@ def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Seque
                 f"the {op.f} of process {op.process} ran concurrently with others, "
                 "so the order of its parts was not used"
             )
-        # Give each part its own invocation position, because the checker identifies operations by that position.
+        # `op` was split into parts, such as the dequeues of a drain. Start each part at a different event number,
+        # because the checker identifies an operation by the event number of its invocation.
         for index, part in enumerate(parts):
             if ran_alone:
                 expanded.append(_reposition_sub_operation(part, op, start + 2 * index, start + 2 * index + 1))

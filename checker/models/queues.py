@@ -17,7 +17,7 @@ from .base import BuiltInModel, Model, State, format_frozen_value
 from .invariant_checker_base import InvariantModel, KeyAnalysis, KeyAnomaly
 
 _EXHAUSTED = (None, "exhausted", ":exhausted")
-"""The results of a drain in Jepsen if the client recorded each of its dequeues as a separate operation."""
+"""The results that a Jepsen drain may have if the client recorded each dequeue as a separate operation."""
 EMPTY = "empty"
 """The error of a dequeue or pop that failed because there was no element."""
 
@@ -25,8 +25,8 @@ EMPTY = "empty"
 class QueueMarker(enum.Enum):
     """Special entries that can appear among the real elements in a queue model's state."""
 
-    # If an element is never dequeued, it blocks all elements behind it. The model stores this one marker in place of
-    # all those elements, so that the search has fewer states.
+    # This marker stands for an element that is never dequeued, together with all elements that are stuck behind it.
+    # Replacing them with one marker leaves the search fewer states to explore.
     STUCK = "an element that nobody takes"
     # This marker records an indeterminate dequeue from an unordered queue. The dequeue may have removed any one element
     # that was enqueued earlier, or none.
@@ -78,9 +78,9 @@ class ElementContainer(BuiltInModel):
         return op.f == self.takes and op.type == OK and op.result is None
 
     def observes(self, op: Op) -> bool:
-        """Returns whether a failed operation still says something about the contents.
+        """Returns whether a failed operation still reveals something about the contents of the queue or stack.
 
-        Only a dequeue or pop that failed with the error "empty" (`:empty` in EDN) does: it saw an empty container.
+        That is true only of a dequeue or pop that failed with the error "empty" (`:empty` in EDN).
         """
         error = op.error
         if isinstance(error, list) and error:
@@ -96,8 +96,8 @@ class ElementContainer(BuiltInModel):
         """
         takes = [op for op in operations if op.f == self.takes and op.type != FAIL]
         if any(op.type == INFO for op in takes):
-            # An indeterminate dequeue or pop may have removed any element. So we cannot tell which elements stay in
-            # forever, and the model cannot be simplified.
+            # The model can be simplified only if we know which elements are never removed. Here we do not, because an
+            # indeterminate dequeue or pop may have removed any element.
             return self
         model = copy.copy(self)
         model.taken_elements = frozenset(freeze(op.result) for op in takes)
@@ -127,9 +127,9 @@ class ElementContainer(BuiltInModel):
 
 
 class DrainableQueue(ElementContainer):
-    """Base class of ordered and unordered queues.
+    """Base class of the ordered and unordered queue models.
 
-    It supports `drain`, with which Jepsen ends a queue test. A drain dequeues until the queue is empty.
+    It adds the `drain` operation, which dequeues until the queue is empty. Jepsen's queue tests end with a drain.
     """
 
     functions = frozenset({"enqueue", "dequeue"})
@@ -238,10 +238,11 @@ class UnorderedQueue(DrainableQueue):
         return _canonical_state(state[:index] + state[index + 1 :])
 
     def readonly(self, op: Op) -> bool:
-        """Returns True for a dequeue that found the queue empty, provided that every dequeue has a known outcome.
+        """Returns whether the operation leaves the model's state unchanged.
 
-        After an indeterminate dequeue, the model is unsure whether an element was removed. Finding the queue empty
-        settles that question, and so changes the model's state.
+        That is true of a dequeue that found the queue empty, but only if the history has no indeterminate dequeue.
+        After an indeterminate dequeue, the state keeps an element that may have been removed. Finding the queue empty
+        shows that the element is gone, which changes the state.
         """
         return self.all_dequeues_completed and self.is_empty_response(op)
 
@@ -362,9 +363,9 @@ dequeued element must have been enqueued.
 
 
 def _unmatched_enqueues(enqueues: Sequence[Op], dequeue_counts: Counter[Hashable]) -> list[Op]:
-    """Returns the acknowledged enqueues whose element was never dequeued.
+    """Returns the acknowledged enqueues that have no matching dequeue.
 
-    If an element was enqueued more often than it was dequeued, its last enqueues are returned.
+    For example, if an element was enqueued three times and dequeued once, its last two enqueues are returned.
     """
     remaining = Counter(dequeue_counts)
     unmatched = []

@@ -17,7 +17,7 @@ from .user_model_validation import is_builtin_model
 
 _CAS_MISMATCH = "cas-mismatch"
 _UNUSED_CODE = -2
-"""A value code that matches nothing in the columns."""
+"""An ID that no value has. It stands in for a value that never occurs in the history, so that nothing matches it."""
 
 
 class Register(BuiltInModel):
@@ -44,9 +44,10 @@ class Register(BuiltInModel):
         return op.f in {"write", "put", "delete"}
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns the value that the operation requires the register to hold, and the value that it leaves there.
+        """Returns the value that the register must hold before the operation, and the value that it holds afterwards.
 
-        Returns None if the operation reveals nothing, like an indeterminate read, or if it is impossible.
+        Returns None if the operation says nothing about the register (an indeterminate read, for example), or if it is
+        illegal for every value.
         """
         if op.f in {"read", "get"}:
             if op.type != OK:
@@ -69,9 +70,9 @@ class Register(BuiltInModel):
         return Effect((actual,), NOTHING)
 
     def assignment(self, columns: Columns) -> Assignment | None:
-        """Returns arrays with the value that each operation needs the register to hold, and the value that it writes.
+        """Returns arrays that give, for each operation, the value that it must find and the value that it writes.
 
-        Each value is encoded as its index in `columns.values`.
+        For example, cas(1, 2) must find 1 and writes 2. The arrays store each value as its index in `columns.values`.
         """
         values = columns.values
         first_of_pair, second_of_pair = values.element_codes()
@@ -85,9 +86,9 @@ class Register(BuiltInModel):
         is_mismatch = is_failed & is_cas & (error_tags >= 0) & (error_tags == mismatch_code)
         expected = np.where(is_cas, first_of_pair[columns.value], columns.result)
         actual = np.where(is_mismatch, second_of_pair[columns.error], expected)
-        # A cas is illegal if it reports a mismatch although it found the expected value. An `Assignment` cannot
-        # describe an operation that is illegal in every state. So return None for such a history, and the checker will
-        # use the model's slower methods.
+        # A cas that reports a mismatch although it found the expected value is always illegal. The arrays built here
+        # cannot express that. So return None if the history has such a cas, and the checker will fall back to the
+        # model's slower methods.
         is_contradictory = is_mismatch & (actual == expected)
         if is_contradictory.any() or not (is_read | is_write | is_delete | is_cas).all():
             return None
@@ -143,10 +144,10 @@ class Register(BuiltInModel):
         )
 
     def doubtful(self, columns: Columns) -> Flags:
-        """Returns a boolean array that marks the operations that may be malformed, so that only those are validated.
+        """Returns a boolean array that marks the operations that may be malformed. Only these need to be validated.
 
-        A cas is marked if its value is not [expected, new]. With a user-defined model, a cas that returned false is
-        marked too, because only the built-in models understand that result.
+        A cas is marked if its value is not [expected, new]. If the model is user-defined, a cas that returned false is
+        marked too. The checker reads that result as "the cas failed" only for built-in models.
         """
         first_of_pair, _ = columns.values.element_codes()
         is_malformed = first_of_pair[columns.value] < 0

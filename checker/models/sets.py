@@ -15,12 +15,12 @@ from .invariant_checker_base import InvariantModel, KeyAnalysis, KeyAnomaly
 
 _COLLECTION_TYPES = (list, tuple, set, frozenset)
 _UNOBSERVABLE = ("an element that no read holds",)
-"""The state of a narrowed `GrowOnlySet` once it contains an element that no read returns."""
+"""The one state that stands for all sets containing an element that no read returned. See `GrowOnlySet.narrowed`."""
 _ALLOWED_NOTE = "set-full allows that, --linearizable forbids it"
 
 
 class _SetModel(BuiltInModel):
-    """Base class of the sets. The state is a frozenset of elements."""
+    """Base class of the set models. The state is a frozenset of elements."""
 
     init: frozenset[Hashable] = frozenset()
     expected_init = "a list of elements"
@@ -93,9 +93,9 @@ class ElementSet(_SetModel):
         return Effect(after, NOTHING)
 
     def refuses(self, op: Op) -> str:
-        """Returns an error message if the result is malformed, and otherwise an empty string.
+        """Returns an error message if the operation's result is malformed, and otherwise an empty string.
 
-        `contains` must return true or false. An add or a remove may also return its element or nil.
+        `contains` must return true or false. `add` and `remove` may return true, false, nil or the element itself.
         """
         if op.type != OK:
             return ""
@@ -124,9 +124,10 @@ class GrowOnlySet(_SetModel):
 
     name = "grow-only-set"
     functions = frozenset({"add", "read"})
-    # All elements that any read in the history returned, or None until the method `narrowed` collects them. They speed
-    # up the search. For example, if no read returned 7, then no read can come after add(7). So the model need not track
-    # the set's contents after add(7).
+    # The elements that appear in the result of at least one read. This is None until `narrowed` collects them.
+    #
+    # The model uses them to speed up the search. For example, if no read returned 7, then no read can be linearized
+    # after add(7). From that point on, the model can stop tracking the set's contents.
     observed_elements: frozenset[Hashable] | None = None
 
     def step(self, state: State, op: Op) -> State | None:
@@ -177,10 +178,10 @@ def get_elements_returned_by_read(op: Op) -> tuple[Hashable, ...]:
 
 
 class _ElementTimeline(NamedTuple):
-    """The add and the reads that decide whether one element of a set was lost.
+    """The operations that show whether a set lost one particular element.
 
-    An element is lost if it was known to be in the set, a later read lacks it, and it never reappears. The "last" read
-    below is the one that was invoked last, not the one that completed last.
+    An element is lost if it was known to be in the set, is missing from a later read, and never reappears. In
+    `last_present` and `last_absent`, "last" refers to the order in which the reads were invoked, not completed.
     """
 
     add: Op
@@ -207,7 +208,7 @@ class FullSet(InvariantModel, GrowOnlySet):
     aliases: ClassVar[Mapping[str, str]] = {"broadcast": "add"}
     options = frozenset({"linearizable"})
     waits = True
-    # The set need not start empty, because the check only looks for losses among the elements that the history adds.
+    # This model accepts any initial contents. It only checks whether elements added during the history were lost.
     any_start = True
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
@@ -312,10 +313,10 @@ def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Bu
 
 
 def _pick_example_element(timelines: Sequence[_ElementTimeline]) -> tuple[Op, Op, Op]:
-    """Picks one lost or stale element as the example for the report, and returns three operations for it.
+    """Picks one lost or stale element to show in the report, and returns three operations as evidence.
 
-    They are the element's add, the first operation that confirmed the add, and the last read that lacks the element. If
-    there are several elements, the one with the earliest such read is picked.
+    These are the element's add, the first operation that confirmed the add, and the last read that missed the element.
+    The function picks the element for which that read started earliest.
     """
     examples = []
     for add, known, _, absent in timelines:

@@ -11,7 +11,7 @@ from ..history import OK, History, Op
 from .base import BuiltInModel, Model, State
 
 _SAMPLE_SIZE = 100
-"""The number of operations that show whether a store holds strings."""
+"""How many operations are examined to guess whether the store holds strings."""
 
 
 class KeyValueStrings(BuiltInModel):
@@ -125,8 +125,8 @@ class _NarrowedStrings(ObservedPrefixModel, KeyValueStrings):
         self.init = self.narrow_state(model.init)
 
     def narrow_state(self, state: State) -> State:
-        # Test whether some observed string starts with `state`. The strings are sorted, so if there is one, it is the
-        # first that is not less than `state`.
+        # Test whether some observed string starts with `state`. The strings are sorted, so only the first string that
+        # is >= `state` has to be tested.
         index = bisect_left(self._observations, state)
         if index < len(self._observations) and self._observations[index].startswith(state):
             return state

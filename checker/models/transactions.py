@@ -17,7 +17,7 @@ _UNWRITTEN_VALUES = (None, ())
 """Depending on the store, a read of a key that was never written returns nil or the empty list."""
 STRICT = "strict-serializable"
 _SAMPLE_SIZE = 10_000
-"""The number of transactions that show which workload a history comes from."""
+"""How many transactions are examined to guess which workload produced a history."""
 
 
 class DependencyGraphModel(BuiltInModel):
@@ -49,15 +49,15 @@ class DependencyGraphModel(BuiltInModel):
         self.linearizable_keys = linearizable_keys
 
     def suits(self, history: History) -> bool:
-        """Returns whether the first transactions of the history fit this model.
+        """Returns whether this model fits the history, judging by a sample of transactions from its start.
 
-        Each step must be a read or this model's kind of update, such as an append. The same value must not be written
-        to the same key twice.
+        Each micro-operation must be a read or an update that the model supports, such as an append for list-append. No
+        value may be written to the same key twice.
         """
         if type(self).judge is not DependencyGraphModel.judge:
-            # This subclass overrides `judge`, the method that runs the check, and converts the history to transactions
-            # there. (`Monotonic` is an example.) So its input need not look like transactions, and the test below does
-            # not apply.
+            # The code below tests whether the operations look like transactions. Skip it for a subclass that overrides
+            # `judge`, such as `Monotonic`. Such a subclass accepts other operations, and converts them to transactions
+            # itself.
             return True
         versions = set()
         for op in islice(history, _SAMPLE_SIZE):
@@ -75,7 +75,10 @@ class DependencyGraphModel(BuiltInModel):
         return True
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict:
-        """Checks the consistency model. Raises `HistoryError` for an operation that is not a suitable transaction."""
+        """Checks whether the transactions satisfy the chosen consistency model, such as serializability.
+
+        Raises `HistoryError` if an operation is not a transaction in the form that this model expects.
+        """
         from ..transactions import analyze  # Imported late: most histories have no transactions.
 
         analysis = analyze.analyze_history(
@@ -190,10 +193,10 @@ class Transactions(Model):
         return tuple(sorted(values.items(), key=repr))
 
     def readonly(self, op: Op) -> bool:
-        """Returns whether the transaction leaves the model's state unchanged, which is normally so if it only reads.
+        """Returns whether the transaction leaves the model's state unchanged.
 
-        If the initial values are unknown, the model learns them from successful reads, so those can change its state
-        too.
+        A transaction that only reads normally does. But if the keys' initial values are unknown, a successful read can
+        reveal one of them, and the model then stores that value in its state.
         """
         if self._is_init_unknown and op.type == OK:
             return False

@@ -35,8 +35,10 @@ class _UnrevealedState(msgspec.Struct, frozen=True):
 
 
 _InferState = Callable[[State, Op], State | None]
-"""Takes the updates so far and a read or cas. Returns the state that the operation observed, or None if no initial
-value followed by these updates leads to that state."""
+"""A function that takes the updates so far and a read or cas, and returns the state that the read or cas saw.
+
+It returns None if the updates cannot have produced that state from any initial value.
+"""
 
 
 def _infer_counter_state(_updates: State, op: Op) -> State | None:
@@ -140,8 +142,8 @@ class UnknownInitModel(Model):
     def _step_accumulating(self, infer_state: _InferState, state: _UnrevealedState, op: Op) -> State | None:
         """Applies an operation to a counter or collection whose initial value is still unknown.
 
-        An add or an append is remembered in `state.updates`. After a read or a plain write the value is known, so the
-        returned state is a normal state of the wrapped model.
+        An add or an append is only recorded in `state.updates`. A read or a plain write makes the current value known.
+        In that case, this returns an ordinary state of the wrapped model.
         """
         if self.model.blind(op):
             return self.model.step(state.updates, op)
@@ -176,9 +178,10 @@ class UnknownInitModel(Model):
         return None
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a model with a known initial value, if these operations reveal that value or do not depend on it.
+        """Tries to replace this model with an equivalent one that has a fixed initial value.
 
-        Otherwise returns this model unchanged. The verdict is the same either way.
+        This works if the operations reveal the initial value, or if none of them can have seen it. Otherwise this model
+        is returned unchanged. The verdict is the same either way.
         """
         if self._infer_state is not None:
             return self
@@ -197,7 +200,8 @@ class UnknownInitModel(Model):
                 first_invocations.setdefault(effect.produces, op.invoked)
                 if op.returned is not None:
                     first_update_end = min(first_update_end, op.returned)
-        # If an operation saw a value and completed before any write of that value began, it saw the initial value.
+        # Look for an operation that reveals the initial value. For example, if a read returned 7 before any write of 7
+        # began, the initial value must be 7.
         for op, required in observers:
             if op.returned is not None and first_invocations.get(required, op.returned) >= op.returned:
                 model = copy.copy(self.model)

@@ -40,9 +40,8 @@ class ResultCheckingModel(Model):
 
     def readonly(self, op: Op) -> bool:
         if self.is_refusal(op):
-            # A rejected update, such as a failed cas, does not change the stored value. But its result may reveal an
-            # unknown initial value, for example the value that the cas found. The model then records that value in its
-            # state.
+            # A rejected update, such as a failed cas, is normally read-only. The exception is a model whose initial
+            # value is unknown. The update's result may reveal that value, and storing it changes the model's state.
             return not isinstance(self.model, UnknownInitModel)
         return self.model.readonly(op)
 

@@ -30,7 +30,7 @@ _HTTP_REFUSAL = frozenset({409, 412, 423})
 
 
 def parse_success_flag(result: Any) -> bool | None:
-    """Returns whether a result such as true, "OK" or "busy" reports success, or None if the result is no such flag."""
+    """Returns True for a result such as true or "OK", False for one such as false or "busy", and otherwise None."""
     if isinstance(result, bool):
         return result
     if isinstance(result, str):
@@ -52,7 +52,10 @@ def _parse_flag_or_status_code(result: Any) -> bool | None:
 
 
 class ResultSample(NamedTuple):
-    """All successful calls of one kind of update, such as every put, together with the whole history and the model."""
+    """The data used to guess what the results of one update function, such as put, mean.
+
+    It holds all successful calls of that function, the whole history and the model.
+    """
 
     calls: Sequence[Op]
     operations: Sequence[Op]
@@ -74,13 +77,15 @@ class Meaning:
     The base class itself ignores the results.
     """
 
-    # The user selects a meaning by this name. For example, `--meaning add=old` says that an add returns the old value.
+    # The name of this interpretation on the command line. For example, `--meaning add=old` selects the one named "old",
+    # in which an add returns the old value.
     name = "ignored"
-    # This text completes the sentence "The history is valid if ...".
+    # A description for messages, which completes the sentence "The history is valid if ...". `{f}` stands for the
+    # function's name.
     clause = "the results of {f} are ignored"
-    # True if this class makes a lenient assumption about the results. The checker tries stricter assumptions first.
+    # True if this interpretation of the results is a last resort. The checker tries the stricter ones first.
     is_fallback = False
-    # Whether the checker makes use of what the updates returned. If not, the verdict lists their results as ignored.
+    # True if the updates' results affect the check. If False, the verdict tells the user that they were ignored.
     uses_results = False
     # True if the method `step` compares each result with the model's state.
     checks_state = False
@@ -90,10 +95,10 @@ class Meaning:
         return False
 
     def can_interpret_results(self, sample: ResultSample) -> bool:
-        """Returns whether the recorded results could have this meaning at all.
+        """Returns whether the recorded results can be interpreted in this way, however unlikely that is.
 
-        This test applies when the user chooses a meaning with `--meaning`. When the checker has to guess, it uses the
-        stricter method `fits`, which asks whether the meaning is likely.
+        This validates an interpretation that the user chose with `--meaning`. When the checker has to guess an
+        interpretation, it uses the stricter method `fits`.
         """
         return True
 
@@ -102,7 +107,7 @@ class Meaning:
         return self.checks_state and op.result is not None
 
     def outcome(self, op: Op) -> str:
-        """Returns what the result says about the update: OK (applied), FAIL (not applied) or INFO (either)."""
+        """Returns the update's outcome according to its result: OK (applied), FAIL (not applied) or INFO (unknown)."""
         return OK
 
     def find_uninformative_refusals(self, sample: ResultSample) -> list[Op]:
@@ -141,7 +146,7 @@ class OpaqueStatus(Meaning):
 
 
 class ConstantStatus(OpaqueStatus):
-    """Assumes that a counter's add always returns the same status code, such as 200, and not the sum."""
+    """Assumes that an add to a counter returns a fixed status code, such as 200, instead of the counter's value."""
 
     clause = "the results of {f} are only acknowledgements"
 
@@ -256,9 +261,10 @@ class EvidentSuccess(Success):
 
 
 class SuccessOrEcho(Success):
-    """Assumes that an update failed if it returned false, although false could also be a copy of its argument.
+    """Assumes that an update that returned false failed, in a history where that result is ambiguous.
 
-    For example, write(false) returns false. The write may have failed, or the store may just have repeated the value.
+    For example, if write(false) returns false, the write may have failed, or the store may just have echoed the written
+    value. This class assumes the former.
     """
 
     is_fallback = True
@@ -268,7 +274,7 @@ class SuccessOrEcho(Success):
 
 
 class AppliedOrUnknown(Success):
-    """Treats an add to a set that returns false as having an unknown outcome.
+    """Assumes that the outcome of adding an element to a set is unknown if the add returned false.
 
     False may mean that the add failed, or that the element was already in the set.
     """
@@ -280,10 +286,10 @@ class AppliedOrUnknown(Success):
 
 
 class DeleteSuccess(Success):
-    """Assumes that a delete failed if it returned false. More commonly, false means that the key did not exist.
+    """Assumes that a delete failed if it returned false.
 
-    So if the results are booleans, this class is used only if some delete returned false for a key that certainly
-    existed.
+    In most stores, false means "the key did not exist" instead. So for boolean results, the checker makes this
+    assumption only with evidence: some delete returned false although its key is known to have existed.
     """
 
     is_fallback = True
@@ -318,10 +324,10 @@ class DeleteSuccess(Success):
 
 
 class AddSuccess(Success):
-    """Assumes that an add to a set failed if it returned false.
+    """Assumes that adding an element to a set failed if the add returned false.
 
-    The usual meaning of false is "already present". But suppose that add(7) returned false, and no other call added 7.
-    Then 7 cannot have been present. For boolean results, the checker guesses "failed" only if it finds such an add.
+    In most stores, false means "already present" instead. So for boolean results, the checker makes this assumption
+    only with evidence. For example, add(7) returned false although no other call added 7.
     """
 
     is_fallback = True
@@ -341,7 +347,7 @@ def _end_position(op: Op) -> int:
 
 
 class StrictCondition(Success):
-    """Assumes that a cas or a try-lock returns false only if its condition does not hold."""
+    """Assumes that a cas returns false only if the value did not match, and a try-lock only if the lock was held."""
 
     name = "strict"
     clause = "{f} is refused only when its condition does not hold"
@@ -399,9 +405,10 @@ class RowCount(UncheckedCondition):
 
 
 class ContendedCondition(StrictCondition):
-    """Assumes that a cas or a try-lock may fail because its condition was false, or because it raced with an update.
+    """Assumes that a cas or a try-lock may fail just because another update ran at the same time.
 
-    Redlock and Redis' WATCH can fail because of such races.
+    Redlock and Redis' WATCH behave like this. The call may also fail for the usual reason: the value did not match, or
+    the lock was held.
     """
 
     name = "contended"
@@ -432,7 +439,8 @@ def find_updates_rejected_under_contention(refusals: Sequence[Op], updates: Sequ
         positions.sort()
     contended = []
     for op in refusals:
-        # Overlapping updates = (updates that start before this one ends) - (updates that end before this one starts).
+        # Count the updates that overlap `op`. Take those that start before `op` ends, and subtract those that end
+        # before `op` starts.
         overlap_count = bisect_left(starts[op.key], op.returned or 0) - bisect_left(ends[op.key], op.invoked)
         # `overlap_count` includes `op` itself, so more than 1 means that another update ran at the same time.
         if overlap_count > 1:
@@ -488,9 +496,9 @@ class TokenOrFalse(StrictCondition):
         return OK
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        # A refusal is legal only if the acquire could not have succeeded, so ask the lock model whether it could. Pass
-        # the acquire as an indeterminate call without a result. Otherwise the model would take `false` for a fencing
-        # token, and might reject the acquire even though the lock is free.
+        # The store may refuse an acquire only if the lock is unavailable. To check that, try the acquire on the lock
+        # model. First remove its result and mark it as indeterminate. Otherwise the model would treat `false` as the
+        # fencing token, and might reject the acquire even though the lock is free.
         return super().step(model, state, msgspec.structs.replace(op, type=INFO, result=None))
 
 
@@ -502,9 +510,10 @@ class ContendedTokenOrFalse(ContendedCondition, TokenOrFalse):
 
 
 class ZeroIsSuccess(Meaning):
-    """Assumes that an acquire that returned 0 got the lock. The 0 may be a status code or the first fencing token.
+    """Assumes that the result 0 from an acquire means success. The 0 may be a status code or the first fencing token.
 
-    Pass `uses_results=True` if the lock model checks tokens. Otherwise the verdict says that the results were ignored.
+    Pass `uses_results=True` if the lock model checks fencing tokens. With False, the verdict tells the user that the
+    acquires' results were ignored.
     """
 
     name = "zero-granted"
@@ -561,8 +570,8 @@ def _has_ambiguous_zero(sample: ResultSample) -> bool:
 def _apply_result_as_read(model: Model, state: State | None, op: Op) -> State | None:
     """Checks the result of an update that returns the stored value, such as a put that returns the previous value.
 
-    The model is given a read with the same result, so that updates and reads follow the same rules. Returns the model's
-    next state, or None if the read is illegal in `state`.
+    The result is checked as if a read had returned it, which reuses the model's rules for reads. Returns the model's
+    state after that read, or None if the read is illegal in `state`.
     """
     if state is None:
         return None
@@ -635,8 +644,8 @@ class ReplacedValue(OldValue):
             if _apply_result_as_read(sample.model, sample.model.init, op) is None:
                 return False
             unwritten.setdefault(op.key, set()).add(freeze(op.result))
-        # If updates return what the key held, then a result that nobody wrote must be the key's initial value. A key
-        # has only one initial value, so all such results for the key must be equal.
+        # Suppose that updates return the key's previous value. A returned value that no operation wrote must then be
+        # the key's initial value. So each key can have at most one such value.
         return all(len(values) == 1 for values in unwritten.values())
 
     def needs_check(self, op: Op) -> bool:

@@ -24,11 +24,11 @@ _REPEATED_STEPS = 16
 _PROBED_OPERATIONS = 256
 """The number of operations that `smoke_test_user_model` replays before the search. Most mistakes show up at once."""
 _PROBE_TIME_DIVISOR = 20
-"""Probing takes at most 1/20 of the remaining time, because a user's `step` may be slow."""
+"""The trial run of a user-defined model gets at most 1/20 of the remaining time, because its `step` may be slow."""
 
 
 def is_builtin_model(model: Model) -> bool:
-    """Returns whether the model's class is defined in this package. A user's subclass of a built-in model is not."""
+    """Returns whether the model's class is defined in this package. Returns False for a user's subclass."""
     return type(model).__module__.partition(".")[0] == __name__.partition(".")[0]
 
 
@@ -119,7 +119,8 @@ def get_operation_equivalence_key(model: Model, op: Op) -> Hashable:
 def get_extra_op_fields_used_by_model(model: Model) -> frozenset[str] | set[str]:
     """Returns `model.fields`, the names of the extra operation fields that the model uses.
 
-    If that attribute is not a set, a user's model has reused the name for something else, and the result is empty.
+    Returns an empty set if `model.fields` is not a set. That happens if a user-defined model has an unrelated attribute
+    with the same name.
     """
     fields: object = model.fields
     if isinstance(fields, frozenset | set):
@@ -134,9 +135,9 @@ def _select_declared_fields(model: Model, fields: Mapping[str, Any] | None) -> d
 
 
 def strip_undeclared_fields(model: Model, op: Op) -> Op:
-    """Removes the extra fields that a user-defined model does not declare.
+    """Returns the operation without any extra fields that a user-defined model does not list in `model.fields`.
 
-    The verdict reports these fields as ignored, so the model must not be able to use them.
+    The verdict tells the user that these fields were ignored. Hiding them from the model makes sure that this is true.
     """
     if (op.fields is None and op.result_fields is None) or is_builtin_model(model):
         return op
@@ -159,10 +160,10 @@ def make_validated_step_function(model: Model) -> Callable[[State, Op], State | 
 
 
 def smoke_test_user_model(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> None:
-    """Replays the first operations on a user-defined model, and raises `ModelError` if the model breaks a rule.
+    """Tries a user-defined model on the first operations, and raises `ModelError` if it violates the `Model` API.
 
-    If the model's own code raises an exception, the replay just stops. The replay may have reached a state that the
-    real linearizability search never reaches, so the exception may be harmless.
+    If the model's own code raises an exception, the trial just stops. The exception may be harmless, because the trial
+    can reach states that the real linearizability search never reaches.
     """
     if is_builtin_model(model):
         return
@@ -182,7 +183,7 @@ def smoke_test_user_model(model: Model, operations: Sequence[Op], meter: BudgetM
 
 
 def limit_time_for_model_smoke_test(meter: BudgetMeter) -> BudgetMeter:
-    """Returns a meter that limits the smoke test of a user-defined model to a fraction of the remaining time."""
+    """Returns the time budget for a trial run of a user-defined model: a fraction of the time left in `meter`."""
     seconds = meter.seconds_left()
     if seconds is not None:
         seconds /= _PROBE_TIME_DIVISOR

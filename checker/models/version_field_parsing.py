@@ -24,7 +24,7 @@ WRITES = CREATES | {"put", "write", "set", "update", "replace", "cas"}
 DELETES = frozenset({"delete", "remove"})
 
 VERSION_NAMES = ("etag", "version", "mod_revision", "resource_version", "modify_index", "revision", "rev", "generation")
-"""In the order of preference, for a history that has several of them."""
+"""The names of the fields that may hold a key's version. If a history has several, the first one listed is used."""
 _MATCH_NAMES = (
     *("if_match", "if_version", "if_revision", "if_generation_match"),
     *("expected_version", "expected_etag", "expected_revision", "prev_version", "prev_revision"),
@@ -34,7 +34,10 @@ _VERSION_NAMES_BY_WORD = {
     "revision": ("mod_revision", "revision", "rev"),
     "generation": ("generation",),
 }
-"""A condition such as `if_revision` refers to one of these, even if the responses also have ETags or other versions."""
+"""Maps a word in the name of a condition to the version fields that the condition may refer to.
+
+For example, `if_revision` refers to a revision field, even if the responses also have ETags.
+"""
 _NONE_MATCH_NAMES = ("if_none_match", "if_absent", "if_not_exists")
 _ERROR_NAMES = ("err", "error")
 _STATUS_NAMES = (*_ERROR_NAMES, "status", "status_code", "code")
@@ -74,14 +77,18 @@ class CallOutcome(enum.StrEnum):
     APPLIED = "applied"  # The write took effect, or the read succeeded.
     REFUSED = "the condition did not hold"
     MISSING = "the key did not exist"
-    # A delete that returns false does not say whether the key was missing or its version condition failed.
+    # The outcome of a delete that returned false. Either the key was missing or it had the wrong version, and the
+    # response does not say which.
     DECLINED = "the key did not exist, or the condition did not hold"
-    FAILED = "failed"  # The call failed for a reason that says nothing about the key.
+    FAILED = "failed"  # The call failed, and the error reveals nothing about the key's value or version.
     UNKNOWN = "unknown"
 
 
 class ConditionKind(enum.Enum):
-    """The test that a condition applies to the key. The values complete the phrase "if the key ..." in messages."""
+    """The kind of precondition in a conditional request, such as "the key exists" or "the key has version 3".
+
+    The enum's values are used in messages, after the words "if the key".
+    """
 
     EQUALS = "has"
     DIFFERS = "does not have"
@@ -126,8 +133,11 @@ _OUTCOME_PATTERNS = (
     (CallOutcome.APPLIED, re.compile(r"#20[014]|^(ok|success|created|stored|deleted)$")),
     (CallOutcome.UNKNOWN, re.compile(r"timeout|timedout|unknown|#4\d\d")),
 )
-"""The first matching pattern decides. A text is first reduced to its lowercase letters and digits, followed by `#` and
-its HTTP status code if it has one."""
+"""Patterns that map an error or status text to the request's outcome. The first match wins.
+
+Before matching, the text is lowercased and stripped of everything but letters and digits. If it has an HTTP status
+code, that code is appended after a `#`.
+"""
 _HTTP_CODE = re.compile(r"\W*(?:http[\W_]*)?(\d{3})(?![a-z0-9]|-[0-9a-f]{4})", re.IGNORECASE)
 """Matches a leading HTTP status code, but not an ETag or a UUID that merely starts with three digits."""
 _STATUS_STRING = re.compile(r"OK|Err[A-Z]\w*")
@@ -238,11 +248,11 @@ class VersionLayout:
         self._classify_results(operations)
 
     def _classify_results(self, operations: Sequence[Op]) -> None:
-        """Guesses what the updates' unlabeled results mean, and sets the `_results_are_*` flags.
+        """Guesses what it means when an update returns a bare value, and sets the `_results_are_*` flags.
 
-        If a put returns just 3, that could be a version, a count of changed rows or a stored value. Other numbers could
-        be HTTP statuses. For example, the guess is "versions" if the same numbers appear as versions elsewhere in the
-        history.
+        A number returned by a put could be a version, a count of changed rows, a stored value or an HTTP status. The
+        rest of the history gives clues. For example, the results are probably versions if the same numbers appear in
+        version fields.
         """
         results = {
             _normalize_version(result) for result in map(self.get_informative_result, operations) if result is not None
@@ -258,9 +268,9 @@ class VersionLayout:
             self._results_are_values = only_creates and results <= values and not self._results_are_statuses
 
     def get_informative_result(self, op: Op) -> Any:
-        """Returns the result of a successful update, or None if the result says nothing new.
+        """Returns the result of a successful update, or None if the result is a mere acknowledgement.
 
-        An empty string says nothing new. Neither does a status such as "OK", or a repeat of the argument.
+        An acknowledgement is an empty string, a status such as "OK", or a copy of the argument.
         """
         if op.f in READS or op.type != OK:
             return None
@@ -336,8 +346,7 @@ class VersionLayout:
         elif requested is not None and requested != _ANY_ZOOKEEPER_VERSION:
             conditions.append(VersionCondition(ConditionKind.EQUALS, requested))
             if version == requested:
-                # The request expected some version, and the response has the same one. So the response is only an echo,
-                # and does not reveal the key's new version.
+                # The response just echoes the version that the request expected, so the key's new version is unknown.
                 version = None
         if version is None and self._results_are_versions:
             version = _normalize_version(self.get_informative_result(op))
@@ -356,11 +365,11 @@ class VersionLayout:
         return VersionedCall(tuple(conditions), outcome, freeze(request.value), version)
 
     def ignores_response_version(self, op: Op) -> bool:
-        """Returns whether this read reports the revision of the whole store, which says nothing about the key."""
+        """Returns whether `op` is a read whose response has the whole store's revision instead of the key's version."""
         return self.reads_have_store_revision and op.f in READS and op.f != "head"
 
     def _reports_existence(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> bool:
-        """Returns whether a HEAD response says only that the key exists, by returning true or just a status code."""
+        """Returns whether the response to a HEAD request is just true or a status code, meaning "the key exists"."""
         return response.value is True or (
             response.value is None and bool(self._collect_statuses(op, request, response))
         )
@@ -401,8 +410,8 @@ class VersionLayout:
         texts = [str(status) for status in self._collect_statuses(op, request, response)]
         reported = next(filter(None, map(_outcome_of_text, texts)), None)
         if op.type == FAIL:
-            # The history says that the operation failed. Believe that, unless the error is one like "ErrMaybe", which
-            # says that the operation may still have taken effect.
+            # The operation is recorded as failed. But an error such as "ErrMaybe" means that it may still have taken
+            # effect, so its outcome is then unknown.
             if any(_INDETERMINATE_PATTERN.search(text.lower()) for text in texts):
                 return CallOutcome.UNKNOWN
             if reported in {CallOutcome.REFUSED, CallOutcome.MISSING}:

@@ -40,9 +40,12 @@ from .version_field_parsing import (
 )
 
 _SAMPLE_SIZE = 1000
-"""The number of operations whose values show whether a history without extra fields has versions."""
+"""How many operations are searched for versions inside their values, if the history has no separate version field."""
 _MIN_OPS_TO_RELAX = 500
-"""Smaller histories are searched quickly enough, and their violations are better explained in terms of versions."""
+"""The minimum number of operations at which a history is also checked as a plain register, which is faster.
+
+Smaller histories are quick to check anyway, and their violations are better explained in terms of versions.
+"""
 _NO_VERSION = (0, "")
 """The versions that stand for a missing key."""
 _REFUSALS = frozenset({CallOutcome.REFUSED, CallOutcome.MISSING, CallOutcome.DECLINED})
@@ -94,7 +97,10 @@ class SpecialValue(enum.Enum):
 
 
 class HiddenVersion(msgspec.Struct, frozen=True):
-    """A version that no response has revealed."""
+    """Stands for a key's version when the exact version is unknown, for example after a write timed out.
+
+    The version is no lower than `at_least`, and is not in `excluded`.
+    """
 
     at_least: int | None = None
     excluded: frozenset[Hashable] = frozenset()
@@ -140,7 +146,8 @@ number.
         self.values_by_version: Mapping[Hashable, set[Hashable]] = {}
         # In some stores, a deleted key still has a version. This set holds the (key, version) pairs of such keys.
         self.tombstones: set[Hashable] = set()
-        # Holds (key, value) for each indeterminate write whose value no other operation read or wrote.
+        # The (key, value) pairs that were written by one indeterminate write, and that no other operation read or
+        # wrote.
         self.unseen_values: set[Hashable] = set()
         self.unversioned_values: set[Hashable] = set()  # The (key, value) pairs written without a recorded version.
         self.calls: dict[int, tuple[Op, VersionedCall]] = {}  # Caches the parsed form of each operation, by `id(op)`.
@@ -166,9 +173,9 @@ number.
         if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
             return True
         versions = _collect_versions(calls)
-        # A field looks like the key's version, but no write uses it in a condition, so it could be something else.
-        # Trust the field only if it is named "etag" or "version". Under another name, it may be the version of a
-        # schema, of the server or of the whole store.
+        # The history has a version field, but no conditional write confirms that it holds the key's version. Assume so
+        # only if the field is named "etag" or "version". A field with another name may hold the version of a schema, of
+        # the server or of the whole store.
         if layout.version_name not in {"etag", "version"} or not versions:
             return False
         is_constant = len(versions) == 1 and versions != {0}
@@ -177,10 +184,10 @@ number.
         return not (layout.has_inline_versions and _reads_return_what_was_written(operations))
 
     def prepared(self, history: History) -> Model:
-        """Returns the model unchanged. The override exists only as a signal.
+        """Returns the model unchanged.
 
-        If a model overrides `prepared`, the checker waits for the whole history before it checks any key. This model
-        needs that, because it works out from the whole history how versions are recorded.
+        This override exists because the checker waits for the whole history if a model overrides `prepared`. This model
+        needs the whole history to work out how versions are recorded.
         """
         return self
 
@@ -263,9 +270,9 @@ number.
             names = ["expected"]
         else:
             names = ["expected", "new"]
-        # Decide whether "expected version" and "new version" are equally good guesses. They usually are if the version
-        # has its own field, as in a CSV row, which mixes request and response. But a rejected write creates no new
-        # version, so the version recorded with it must be the expected one.
+        # A write's version may be the one that it expected to find, or the new one that it created. Both are equally
+        # likely if the version has its own field, as in a CSV row, which mixes request and response. But if a rejected
+        # write has a version, "expected" is the better guess, because a rejected write creates no version.
         are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
         for name in names:
             choice = _make_meaning_choice("written-version", name)._replace(
@@ -363,7 +370,10 @@ number.
         return Interpretation(History(translated), Register(name=self.name))
 
     def _expected_values(self, key: Hashable, call: VersionedCall) -> list[Hashable]:
-        """Returns the values that can meet a write's condition (None for a missing key), or [] if they are unknown."""
+        """Returns the values that the key may hold when the write's condition is true, or [] if they are unknown.
+
+        For "write if the version is 3", these are the values recorded with version 3. None stands for a missing key.
+        """
         for test, version in call.conditions:
             if test is ConditionKind.ABSENT or (
                 test is ConditionKind.EQUALS and self._version_means_missing_key(version)
@@ -398,10 +408,10 @@ number.
             yield chosen or "contended", [_as_plain_failure(op) if op.invoked in excused else op for op in operations]
 
     def _canonical_call(self, op: Op) -> VersionedCall:
-        """Parses the operation. If nobody read the value of an indeterminate write, the value becomes a placeholder.
+        """Parses the operation. If it is an indeterminate write of a value that was never read, hides that value.
 
-        The exact value of such a write cannot matter. With the placeholder these writes look alike, so the search does
-        not have to try each of them separately.
+        The exact value cannot affect the verdict, so it is replaced with a placeholder. Such writes then become
+        interchangeable, and the search does not have to try each of them separately.
         """
         cached = self.calls.get(id(op))
         if cached is not None and cached[0] is op:
@@ -428,7 +438,7 @@ number.
             if after is not None and self._is_observation(op, call) and not self._may_reveal_hidden_version(op, call):
                 return state
             return after
-        # The initial state is still unknown, so try both a missing and an existing key.
+        # We do not know yet whether the key existed at the start, so try the operation on both possibilities.
         if_missing = self._step_entry(VersionedEntry(SpecialValue.DELETED), op, call)
         if_present = self._step_entry(VersionedEntry(SpecialValue.ANY_VALUE, HiddenVersion()), op, call)
         if if_missing is None or if_present is None:
@@ -514,8 +524,8 @@ number.
         self, entry: VersionedEntry, key: Hashable, version: Hashable, *, wants_equal: bool
     ) -> bool:
         if entry.value is SpecialValue.DELETED and self.tombstones:
-            # The key was deleted, and this store gives a delete a version of its own. A condition can then match the
-            # deleted key in two ways: by that version, or by the version that means "no such key", such as 0.
+            # The key was deleted, and this store keeps a versioned tombstone for it. So the condition "if the version
+            # is V" can hold if V is the tombstone's version, or if V means "no such key", as 0 often does.
             return not wants_equal or self._version_means_missing_key(version) or (key, version) in self.tombstones
         return self._version_means_missing_key(version) == wants_equal
 
@@ -736,7 +746,10 @@ def _may_have_versions(history: History) -> bool:
 
 
 def _reads_return_what_was_written(operations: Sequence[Op]) -> bool:
-    """Returns whether reads return exactly what was written. Any version field is then just part of the user's data."""
+    """Returns whether reads only return values exactly as some client wrote them.
+
+    If so, a "version" entry inside those values is user data, and not a version that the store assigned.
+    """
     written = {freeze(op.value) for op in operations if op.f in WRITES}
     returned = {freeze(op.result) for op in operations if op.f in READS and op.result is not None}
     return bool(returned) and returned <= written

@@ -37,7 +37,7 @@ class WatchResult(msgspec.Struct, forbid_unknown_fields=True):
     events: list[tuple[int, str, Any] | ProgressEvent]
     start: int | None = None
     offset: Annotated[int, msgspec.Meta(ge=0)] | None = None
-    """The number of events that the stream delivered before these. Without it, the order of completions counts."""
+    """How many events the stream delivered before this batch. If None, batches are ordered by when they returned."""
     kept_versions: Annotated[int, msgspec.Meta(ge=1)] | None = None
     next: int | None = None
     """The revision at which the watcher would resume."""
@@ -142,10 +142,11 @@ def _parse_event(event: tuple[int, str, Any] | ProgressEvent, op: Op) -> Deliver
 
 
 def _check_final_wait(op: Op, result: WatchResult, log: ChangeLog) -> WatchAnomaly | None:
-    """Reports a watch that delivered nothing at the end of the test, although it still had changes to deliver.
+    """Returns an anomaly if a watch stayed silent at the end of the test although it had changes left to deliver.
 
-    This applies to a `watch` operation that waited for the revision `until` after all faults had healed. The silence is
-    a violation only if the watch was opened after the faults. An older watch may just have lost its connection.
+    This applies only to a final `watch` operation, which waits for a given revision (`until`) after all faults have
+    healed. Silence is a violation only if the watch was also opened after the faults. An older watch may just have lost
+    its connection.
     """
     request = op.value if isinstance(op.value, dict) else {}
     if not is_integer(request.get("until")) or result.next is None or result.compacted:
@@ -168,7 +169,7 @@ def _check_final_wait(op: Op, result: WatchResult, log: ChangeLog) -> WatchAnoma
 
 
 def _explain_incomplete_check(updates: Sequence[KeyUpdate], streams: Sequence[Stream]) -> str | None:
-    """Returns the reason why the history is too incomplete to show that the watches work, or None.
+    """Returns a message if the history has too little evidence that the watches work, and otherwise None.
 
     For example, a history proves nothing if its watches never delivered a single change.
     """

@@ -41,10 +41,10 @@ class WorkQueue(InvariantModel):
     ordered = True
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """Follows each element from its enqueue to its last delivery."""
+        """Compares each element's enqueue with its deliveries, to find lost elements and illegal deliveries."""
         enqueues: dict[Hashable, Op] = {}
         deliveries: dict[Hashable, list[Op]] = {}
-        # The invocation positions of all receives that returned nil or were indeterminate.
+        # The event numbers at which receives started, for all receives that returned nil or were indeterminate.
         empty_receive_starts: list[int] = []
         last_empty_drain = -1
         for op in meter.iter_with_budget(sorted(operations, key=_end_position)):
@@ -122,7 +122,8 @@ def _find_invalid_deliveries(
         acknowledgement = next(filter(_is_acknowledged, receives), None)
         if acknowledgement is None:
             continue
-        # An element may be delivered again until its acknowledgement completes, whatever other consumers do.
+        # A redelivery is a violation only if the receive started after the element's acknowledgement had completed.
+        # Until then, the queue may redeliver the element to any consumer.
         repeats = [op for op in receives[1:] if op.invoked > _end_position(acknowledgement)]
         if repeats:
             message = (
@@ -137,8 +138,8 @@ def _find_reordering(
 ) -> Iterator[KeyAnomaly]:
     """Yields an anomaly for the first element that was delivered out of FIFO order.
 
-    It looks for two elements A and B, where A was enqueued before B, but B was delivered before A.
-    Checking such pairs is enough (see `checker/fast/queues.py`).
+    It looks for two elements A and B, where A was enqueued before B, but B was delivered before A. Every violation of
+    FIFO order includes such a pair (see `checker/fast/queues.py`).
     """
 
     def enqueue_of(receive: Op) -> Op:
@@ -153,8 +154,9 @@ def _find_reordering(
     overtaken = []
     for element, enqueue in enqueues.items():
         receives = deliveries.get(element, [])
-        # Find the elements that were certainly enqueued after `element`. They start at `later_index`, because the list
-        # is sorted by enqueue time. In FIFO order, none of them may be delivered before `element`.
+        # Find the elements that are known to have been enqueued after `element`. A FIFO queue must not deliver any of
+        # them before `element`. They are in `first_deliveries[later_index:]`, because that list is sorted by enqueue
+        # time.
         later_index = bisect_right(enqueue_starts, min(map(_end_position, [enqueue, *receives])))
         if later_index == len(first_deliveries):
             continue

@@ -17,16 +17,19 @@ from ..verdict import Valid
 from .check_single_key import KeyCheck, KeyResult
 
 _MIN_TOTAL_OPS = 1 << 13
-"""With fewer operations in all, checking the objects one by one is faster than loading the compiled search."""
+"""The minimum total number of operations for checking keys in batches.
+
+With fewer, checking the keys one by one is faster than loading the compiled search.
+"""
 _MAX_OPS_PER_OBJECT = 1 << 10
-"""A larger object gets a search of its own."""
+"""The maximum number of operations of a key in a batch. A key with more is checked separately."""
 _OPS_PER_BATCH = 1 << 13
 
 
 def check_small_keys_in_batches(
     model: Model, checks: Sequence[KeyCheck], meter: BudgetMeter
 ) -> Iterator[list[KeyCheck]]:
-    """Checks many small keys together in one search, which is much faster than one search per key.
+    """Checks many keys with short histories in one search, which is much faster than one search per key.
 
     After each batch, yields the keys that were proved valid, with the result recorded in their `KeyCheck`. The caller
     must check all other keys one by one.

@@ -1,7 +1,7 @@
 """Checks one object of a history (usually one key), in this process or in a worker, and records the result.
 
-If the check runs out of budget or memory, or the model raises an exception, then only this object becomes unknown. The
-other objects are still checked, so an unknown object never hides a violation elsewhere.
+If the check runs out of budget or memory, or the model raises an exception, this object gets the verdict "unknown". The
+other objects are still checked, so their violations are still found.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ class KeyResult(msgspec.Struct):
     seconds: float = 0.0
     steps: int = 0
     out_of_memory: bool = False
-    """An algorithm ran out of memory, so another attempt with more memory may decide."""
+    """True if an algorithm ran out of memory. Another attempt with more memory may then reach a verdict."""
     furthest_position: int = 0
     """The position of the furthest event that any algorithm reached."""
     raised_exception: bool = False
     """The model or the checker raised an unexpected exception."""
     model_error: str | None = None
-    """The message of a `ModelError`. A worker cannot raise it in its parent, so `record_result` does."""
+    """The message of a `ModelError`, if one occurred. `record_result` raises it again in the parent process."""
 
 
 class KeyCheck(msgspec.Struct):
@@ -80,7 +80,7 @@ class KeyCheck(msgspec.Struct):
         return f"{outcome.reason}; {self.hardest_window}"
 
     def record_result(self, result: KeyResult) -> None:
-        """Records the result of another attempt. Raises `ModelError` if the attempt found the model to be faulty."""
+        """Records the result of an attempt to check this key. Raises `ModelError` if it exposed a bug in the model."""
         if result.model_error:
             raise ModelError(result.model_error)
         result.furthest_position = max(result.furthest_position, self.result.furthest_position)
@@ -89,7 +89,7 @@ class KeyCheck(msgspec.Struct):
         self.seconds += result.seconds
 
     def summary_row(self) -> dict[str, object]:
-        """Returns this object's row for `Verdict.per_key`."""
+        """Returns this key's verdict and statistics, as a row of the table `Verdict.per_key`."""
         return {
             "key": self.key,
             "verdict": self.verdict,
@@ -133,7 +133,7 @@ def check_key(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, har
 
 
 def _run_key_algorithms(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, hard: bool) -> AlgorithmResult:
-    meter.check_deadline()  # When there are many objects, the time may be up before the last ones are started.
+    meter.check_deadline()  # Earlier keys may already have used up all the time.
     if hard:
         list_algorithms = choose_linearizability_algorithm.iter_exhaustive_linearizability_searches
     else:
@@ -170,7 +170,8 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
     if not len(window_starts):
         return ""
 
-    # Ignore the windows that start after the event `position`. `stop` is the index of their first operation.
+    # Ignore the windows (stretches of overlapping operations) that start after event number `position`. `stop` is the
+    # index of the first ignored operation.
     stop = len(starts)
     later_window_starts = np.flatnonzero(opens_window & (starts > position))
     if len(later_window_starts):

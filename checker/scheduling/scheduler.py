@@ -19,7 +19,7 @@ from .check_single_key import KeyCheck
 
 
 class Progress(NamedTuple):
-    """The progress of a check: `keys_done` of all `keys`, and `operations_done` of all `operations`.
+    """The progress of a check: how many keys and operations are done, and how many there are in total.
 
     `operations_done` includes an estimate for the key that is being searched, and never decreases.
     """
@@ -31,7 +31,7 @@ class Progress(NamedTuple):
 
 
 class KeyScheduler:
-    """Checks all keys in two passes: the fast algorithms first, then full search on those that are still undecided."""
+    """Checks all keys in two passes: the fast algorithms first, then a full search for keys without a verdict."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class KeyScheduler:
             meter.on_progress = self._report_progress
 
     def run(self) -> None:
-        """Checks the objects, and records the result of each in its `KeyCheck`."""
+        """Checks all keys, and stores each key's result in its `KeyCheck`."""
         for valid_checks in check_small_keys_in_batches(self._model, self._checks, self._meter):
             self._mark_finished(valid_checks)
         self._check_each_object_once(
@@ -72,13 +72,13 @@ class KeyScheduler:
 
     def _run_full_search_pass(self) -> None:
         if self._meter.seconds_left() == 0:
-            # No time is left, so skip the full search. It would stop at once, and overwrite the explanation of why each
-            # key is undecided with a less useful one.
+            # No time is left, so skip the full search. It would only give up at once, and its message would replace the
+            # first pass's more useful explanation of why a key has no verdict.
             return
         self._check_each_object_once(self._undecided_checks(), hard=True)
         if len(self._checks) > 1 and self._worker_count > 1:
-            # A key may have run out of memory only because each worker gets just a share of the memory budget. So retry
-            # such keys in this process, with the whole memory budget.
+            # Each worker gets only a share of the memory budget. If a key's check ran out of memory, retry it in this
+            # process, where the whole budget is available.
             retries = [check for check in self._undecided_checks() if check.result.out_of_memory]
             self._check_in_process(retries, self._divide_budget(len(retries)), hard=True, until_seconds=math.inf)
 
@@ -102,9 +102,10 @@ class KeyScheduler:
     def _check_in_process(
         self, checks: Sequence[KeyCheck], make_share: Callable[[int], BudgetMeter], *, hard: bool, until_seconds: float
     ) -> Sequence[KeyCheck]:
-        """Checks the keys one by one in this process. Returns the keys that are left for worker processes to check.
+        """Checks keys one by one in this process, and returns those that worker processes should check instead.
 
-        Keys are left over only if `until_seconds` have elapsed, several keys remain, and workers can be started.
+        After `until_seconds` have elapsed, this stops early if several keys remain and workers can be started.
+        Otherwise it checks all keys itself.
         """
         can_use_workers: bool | None = None
         for index, check in enumerate(checks):
@@ -145,7 +146,7 @@ class KeyScheduler:
         return make_share
 
     def _record_key_result(self, check: KeyCheck, *, hard: bool) -> None:
-        """Marks a key as finished if it has a verdict. With `hard`, there is no retry, so it is finished regardless."""
+        """Marks a key as finished if it has a verdict, or if this was the full search (`hard`), the last pass."""
         if hard or check.verdict != UNKNOWN:
             self._mark_finished([check])
 

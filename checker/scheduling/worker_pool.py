@@ -35,11 +35,12 @@ from . import check_single_key
 from .check_single_key import KeyCheck, KeyResult
 
 IN_PROCESS_SECONDS = 0.1
-"""Objects are checked in this process for this long before workers are started, since starting them costs as much."""
+"""How long keys are checked in this process before workers are started. Starting workers takes about as long."""
 
 _PR_SET_PDEATHSIG = 1
 _STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
-# A worker is killed when it has run for its time budget multiplied by this factor, plus the grace period.
+# These two constants set the time at which a worker is killed: after `time budget * _DEADLINE_FACTOR +
+# _DEADLINE_GRACE_SECONDS`.
 _DEADLINE_FACTOR = 1.1
 _DEADLINE_GRACE_SECONDS = 0.5
 _POLL_SECONDS = 0.1
@@ -212,7 +213,7 @@ class KeyWorkerPool:
         return process.exitcode or 0
 
     def _kill_overdue_workers(self, on_result: Callable[[KeyCheck], None]) -> None:
-        """Kills the workers that are still running after their deadline, since not every algorithm stops itself."""
+        """Kills the workers that have overrun their deadline. Some algorithms never check the clock themselves."""
         now = self._meter.elapsed_seconds()
         for connection, task in list(self._running.items()):
             if task.deadline_seconds is None or now < task.deadline_seconds:
@@ -246,7 +247,7 @@ def _dead_worker_result(exit_code: int) -> KeyResult:
 
 
 def _run_worker(connection: Connection, inherited_connections: Sequence[Connection], setup: _WorkerSetup) -> None:
-    """Runs in a worker process, and answers tasks until the connection is closed."""
+    """Runs a worker's main loop, which receives keys to check and sends back results until the pipe is closed."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     for signal_number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(signal_number, signal.SIG_DFL)
@@ -258,7 +259,7 @@ def _run_worker(connection: Connection, inherited_connections: Sequence[Connecti
     for inherited in inherited_connections:
         inherited.close()
     os.environ["OPENBLAS_NUM_THREADS"] = "1"  # OpenBLAS threads are not needed in a worker, and take 32 MB per core.
-    gc.freeze()  # A garbage collection would touch every page of the inherited history, and so force a copy of it.
+    gc.freeze()  # A garbage collection would write to the pages inherited from the parent, and trigger copy-on-write.
     _limit_memory(setup.memory_bytes)
     while True:
         try:
@@ -281,7 +282,7 @@ def _die_with_parent(parent_pid: int) -> None:
 
 
 def _limit_memory(budget_bytes: int | None) -> None:
-    """Makes allocations far beyond the budget raise `MemoryError`, so that they cannot trigger the OOM killer."""
+    """Sets a memory limit above the budget, so that a runaway check gets `MemoryError` instead of being OOM-killed."""
     if budget_bytes is None or sys.platform != "linux":
         return
     with open("/proc/self/status", encoding="ascii") as status:

@@ -37,17 +37,23 @@ from .encode_operations_as_arrays import (
 from .encode_operations_as_integers import NEVER, NO_LIMIT
 
 _MAX_STALLED_NODES = 1 << 10
-"""The search may visit this many nodes without progress. It is low because a hard object is checked individually."""
+"""How many search nodes may be visited without progress before the current register is skipped.
+
+The limit is low, because a skipped register is checked separately later.
+"""
 _MIN_OBJECTS_PER_RESTART = 4
-"""A batch is abandoned if more than about one object in this many is skipped. It would cost more than it saves."""
+"""How many registers the combined search must get through, on average, for each one that it has to skip.
+
+Each skip restarts the search. With more frequent restarts, batching costs more than it saves, and is abandoned.
+"""
 _FREE_RESTARTS = 4
-"""This many restarts are allowed before `_MIN_OBJECTS_PER_RESTART` applies."""
+"""How many times the search may skip a register and restart before the limit `_MIN_OBJECTS_PER_RESTART` applies."""
 
 
 def find_linearizable_registers(
     model: Model, objects: Sequence[SelectedOperations], meter: BudgetMeter
 ) -> list[bool] | None:
-    """Checks many small registers in one search, and returns for each whether it was proved linearizable.
+    """Checks many short register histories in one search. Returns one flag per register: True if it is linearizable.
 
     False means undecided, not invalid. Returns None if the model cannot describe every operation as a plain read, write
     or cas. Raises `OutOfBudgetError` if the budget runs out.
@@ -97,15 +103,15 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     object_of_op = object_of_row[arrays.rows]
     all_objects = np.arange(len(objects))
 
-    # Each array below starts with one added write per register, which sets its initial value. The real operations
-    # follow.
+    # Each array below starts with one synthetic write per register, which sets that register's initial value. The real
+    # operations follow.
     state_offsets = object_of_op * arrays.state_count
     requires = np.where(arrays.requires == NONE, NONE, state_offsets + arrays.requires)
     produces = np.where(arrays.produces == NONE, NONE, state_offsets + arrays.produces)
     requires = np.concatenate([np.full(len(objects), NONE), requires])
     produces = np.concatenate([all_objects * arrays.state_count + arrays.initial_state, produces])
-    # The joined history needs an initial value, so pass one that no operation uses. Any value would do, because each
-    # register's operations are preceded by an added write of its real initial value.
+    # As the initial value of the combined history, pass a value that no operation uses. The choice does not matter,
+    # because each register's operations start with a synthetic write of that register's real initial value.
     initial_state, state_count = renumber_states(requires, produces, len(objects) * arrays.state_count)
 
     # Reserve two extra events at the start of each register's history. They are the invocation and the return of an

@@ -31,32 +31,32 @@ from .numba_helpers import (
     look_up_next_state,
 )
 
-# The compiled functions return one of these status codes.
+# The status codes that the compiled functions return.
 #
-# If the search stops early, the caller may deal with the cause and call it again. Some work may then be repeated. That
-# is harmless, because the search drops duplicate search states.
-CONTINUE = 0  # An inner function completed its work. The entry point never returns this status.
+# If the search stops early, for example because an array is full, the caller can fix the problem and resume the search.
+# The search may then repeat some work. That is harmless, because it drops duplicate search states.
+CONTINUE = 0  # A helper function succeeded, and the search goes on. The Python caller never sees this status.
 FINISHED = 1  # All requested events were processed.
-# No valid order includes the operation that just returned, so the search has failed. The arrays still hold the search
-# states from before this return.
+# The search failed: it found no way to linearize the operation that just returned. The arrays still hold the search
+# states from before that return.
 IMPOSSIBLE = 2
 # The search needs to know what an operation does in some state, and the answer is not cached yet. The Python caller
 # must ask the model. `scalars[MISSING_STATE]` and `scalars[MISSING_CLASS]` identify the state and the operation.
 MISSING_TRANSITION = 3
-PAUSED = 4  # The sweep paused so that the caller can check the budget.
-OUT_OF_SLOTS = 5  # More than SLOT_COUNT operations are open.
+PAUSED = 4  # The search paused so that the caller can check the time and memory limits.
+OUT_OF_SLOTS = 5  # More than SLOT_COUNT operations are running at once, too many for a bit mask.
 OUT_OF_ROWS = 6  # The array of search states is full.
 # There are too many different indeterminate operations to track. Each distinct one, such as write(7), needs
 # a column in the array `SweepMemory.moves`.
 OUT_OF_GROUPS = 7
-# The search tried to linearize more than MAX_COUNTER identical indeterminate operations, and cannot count that many.
+# A counter overflowed: the search tried to linearize more than MAX_COUNTER identical indeterminate operations.
 COUNTER_OVERFLOW = 8
 
 # Row indices of the array `SweepInput.by_class`. The array has one column per class, which is a set of identical
 # operations such as all write(3).
 OPEN_UPDATES = 0  # For each distinct update, such as write(3): a bit mask of the calls that are still running.
-# Identical indeterminate calls, such as several write(3), share one column of the array `SweepMemory.moves`. This row
-# holds the index of that column, or NONE if the class has no such column.
+# This row maps an operation, such as write(3), to the column of `SweepMemory.moves` that tracks all of its
+# indeterminate calls. The entry is NONE if no such call is being tracked.
 GROUP_MOVE = 1
 BY_CLASS_ROWS = 2
 
@@ -69,14 +69,14 @@ DONE = 1  # A bit mask of the operations that have not returned yet, but that th
 # just before write(2) and been overwritten at once. So write(1) is "hideable": the search can later count it as done
 # without changing the register's value.
 HIDEABLE = 2
-# This column is 1 only if the last linearized operation was an unconditional write or an indeterminate update, and no
-# read has seen its value yet. The search then avoids overwriting that value right away.
+# This column is a flag that tells the search not to overwrite the current value in its next step. The flag is set only
+# after an unconditional write or an indeterminate update whose value no read has seen yet.
 UNOBSERVED = 3
 NEXT = 4  # The index of the next row in a linked list of rows.
 # The remaining columns hold counters, one per distinct indeterminate operation, such as write(1). Each
 # counter says how many such calls the search state has linearized.
 USED = 5
-# To save memory, two columns of `SweepMemory.rows` get a second use while the search prunes its search states.
+# While the search removes redundant search states, it reuses two columns of `SweepMemory.rows` to save memory.
 _IS_DOMINATED = UNOBSERVED  # 1 if the search state is redundant and will be removed.
 _TOTAL_USED = NEXT  # The number of indeterminate operations that the search state has linearized.
 
@@ -85,14 +85,13 @@ _TOTAL_USED = NEXT  # The number of indeterminate operations that the search sta
 # Each running operation has one of the first SLOT_COUNT columns. Indeterminate operations use the remaining columns,
 # and identical ones share a column. A variable named `move` holds a column index.
 CLASS = 0  # An ID that identical operations share, such as all calls of write(3). It is NONE in an unused column.
-RETURN = 1  # The position of an open operation's return.
+RETURN = 1  # The event number at which a running operation will return.
 # For each update, a bit mask of the identical running updates that must be linearized before it. For example, the order
 # of two concurrent calls of write(1) does not matter. So the search tries only the order in which they return.
 GOES_AFTER = 2
 KIND = 3  # For indeterminate operations: whether they are plain writes or other updates, as an `OpKind`.
-# The number of identical indeterminate calls, such as write(1), that the search is tracking in this column. It goes up
-# when such a call is invoked. It goes down when all candidate orders include a call, because the search can then forget
-# that call.
+# This row counts the calls of each indeterminate operation, such as write(1), that the search is still tracking. A call
+# is counted from its invocation until every search state has linearized it.
 AVAILABLE = 4
 MOVE_ROWS = 5
 
@@ -123,12 +122,12 @@ BEAM_WIDTH = 7  # The number of search states that a beam search keeps, or 0 for
 CAPACITY = 8  # The maximum number of partial linearizations that the search can carry from one event to the next.
 # The next entries of the array `SweepMemory.scalars` record how far the search has got.
 EVENT = 9  # This entry holds the index of the current event.
-PHASE = 10  # How far the current return event has been processed: NOT_STARTED, _EXTENDING or _PRUNING.
+PHASE = 10  # The progress in handling the current return event: NOT_STARTED, _EXTENDING or _PRUNING.
 FRONTIER_SIZE = 11
 REACHED_COUNT = 12  # The number of search states found so far for the current return event.
 QUEUE_SIZE = 13
 CURSOR = 14  # The index of the next search state to process, so that the search can resume after a pause.
-GENERATION = 15  # Hash table entries carry this number, so incrementing it empties the hash tables at no cost.
+GENERATION = 15  # The hash tables' current generation. Older entries count as empty, so adding 1 clears the tables.
 STEPS = 16  # The steps taken in this call of `run_breadth_first_search_loop`.
 # Indices of three bit masks in `SweepMemory.scalars`. OPEN has all running operations, and READERS has the running
 # reads. BLIND_WRITES has the running writes that ignore the old value.
@@ -138,12 +137,13 @@ BLIND_WRITES = 19
 # `scalars[UNCONDITIONAL]` is a bit mask of the running operations that succeed whatever value the register holds, such
 # as plain writes. It is used only for registers and similar models.
 UNCONDITIONAL = 20
-# Indices into `SweepMemory.scalars` that tell the caller which state transition the model must compute.
+# When the search stops with MISSING_TRANSITION, these two entries of `SweepMemory.scalars` hold a state and an
+# operation. The Python caller must ask the model what that operation does in that state.
 MISSING_STATE = 21
 MISSING_CLASS = 22
 SCALAR_COUNT = 23
 
-# The entry PHASE has one of these values.
+# The stages of handling a return event. `scalars[PHASE]` holds the current one.
 NOT_STARTED = 0
 _EXTENDING = 1
 _PRUNING = 2
@@ -170,7 +170,10 @@ _READER = int(OpKind.READER)
 _BLIND = int(OpKind.BLIND)
 
 _MAX_COMPARISONS = 64
-"""A configuration is checked for dominance against at most this many others with the same state. Any limit is sound."""
+"""The maximum number of comparisons made to find out whether a search state is redundant.
+
+Any limit is safe, because keeping a redundant search state only causes extra work.
+"""
 
 
 class SweepMemory(NamedTuple):
@@ -201,7 +204,7 @@ class SweepInput(NamedTuple):
     classes: Int64Array
     kinds: Int8Array
     returned: Int64Array
-    slot_of_op: Int8Array  # An entry is valid only while its operation is open.
+    slot_of_op: Int8Array  # Each operation's bit number in the bit masks. It is valid only while the operation runs.
     by_class: Int64Array
 
 
@@ -283,12 +286,12 @@ def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> 
 
 @jit_compile_without_refcounting
 def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
-    """Linearizes a newly invoked read immediately, in every partial linearization where its result is legal.
+    """Linearizes a newly invoked read right away, in every search state in which its result is legal.
 
-    Waiting would gain nothing, because a read does not change the value.
+    A read does not change the value, so there is no reason to postpone it.
 
-    Returns False, and changes nothing, if the Python caller must first ask the model whether the read is legal in some
-    state.
+    This needs the model's cached answer to "is the read legal?" for each state. If an answer is missing, the function
+    changes nothing and returns False, so that the Python caller can ask the model.
     """
     scalars, rows = memory.scalars, memory.rows
     frontier_size = scalars[FRONTIER_SIZE]
@@ -326,7 +329,7 @@ def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, 
 
 @jit_compile_without_refcounting
 def _release_slot(inputs: SweepInput, memory: SweepMemory, index: int) -> None:
-    """Removes an operation that has returned from all bit masks of open operations."""
+    """Clears a completed operation's bit in all bit masks of running operations, so that the bit can be reused."""
     scalars, moves, by_class = memory.scalars, memory.moves, inputs.by_class
     slot = inputs.slot_of_op[index]
     other_slots = ~(1 << slot)
@@ -350,8 +353,8 @@ def _release_slot(inputs: SweepInput, memory: SweepMemory, index: int) -> None:
 def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
     """Processes the invocation of an indeterminate operation, which the search may linearize at any later point.
 
-    Identical indeterminate operations, such as several calls of write(1), are interchangeable. So the search does not
-    give each a bit in its masks, as it does for other operations. It keeps one count for the whole group.
+    Other operations are tracked individually, in bit masks. But identical indeterminate operations, such as several
+    calls of write(1), are interchangeable, so the search only counts them.
     """
     moves, requires = memory.moves, memory.steps.requires
     op_class = inputs.classes[index]
@@ -473,10 +476,10 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
         if not done & bit:
             if not _enqueue_path(memory, state, done, hideable, 0, row, NO_MOVE):
                 return False
-            # The returning operation may also fit earlier in this partial linearization. Suppose that the operation is
-            # write(1), and that a concurrent write(2) is already linearized. Then write(1) can go just before write(2),
-            # which leaves the current value unchanged. The mask `hideable` marks the writes that can be inserted in
-            # this way. If `target` is one of them, also record the linearization with `target` inserted.
+            # The returning operation (`target`) may also have taken effect earlier, unseen. For example, it is
+            # write(1), and a concurrent write(2) is already linearized. Inserting write(1) just before write(2) leaves
+            # the current value unchanged. If the mask `hideable` says that this is possible for `target`, record that
+            # order too.
             if not hideable & bit:
                 continue
         if not _record_reached_configuration(memory, state, done | bit, hideable, bit, row, NO_MOVE):
@@ -486,9 +489,10 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
 
 @jit_compile_without_refcounting
 def _extend_queued_paths(memory: SweepMemory, target: int, max_steps: int) -> int:
-    """Tries to append one more operation to each queued partial linearization, and returns a status code.
+    """Extends each queued partial linearization by one operation at a time, and returns a status code.
 
-    Results that still lack the operation `target` join the queue, and are processed in turn.
+    The goal is to include `target`, the operation that just returned. An extended linearization that still lacks
+    `target` is added to the queue, to be extended again.
     """
     scalars = memory.scalars
     width = scalars[BEAM_WIDTH]
@@ -563,9 +567,9 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     # write(1) and A returns first, then B waits until A is linearized. An indeterminate call never returns, so it goes
     # last.
     must_go_first = moves[GOES_AFTER, move] & ~done
-    # There is one exception to the fixed order of identical updates. Suppose that A and B are both write(1), and that B
-    # would have to wait for A. If A can be placed just before an earlier write that overwrites it (A is "hideable"),
-    # but B cannot, then the two are not interchangeable. So B need not wait.
+    # Identical updates are normally linearized in the order of their returns, because they are interchangeable. But
+    # suppose that A and B are both write(1), and that only A is "hideable": only A can be inserted, unseen, just before
+    # an already linearized write. Then they are not interchangeable, so B need not wait for A.
     if not hideable & bit:
         must_go_first &= ~hideable
     if must_go_first:
@@ -580,15 +584,15 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     if is_blind:
         next_hideable |= scalars[BLIND_WRITES] & ~next_done
     if is_info and next_state == state and next_hideable == hideable:
-        # Skip an indeterminate operation that has no effect here.
+        # Skip this indeterminate operation, because it changes neither the value nor the mask `hideable`.
         #
-        # Leaving the value unchanged is not enough for that. Suppose that a register holds 1 while write(2) is running.
-        # An indeterminate write(1) may have overwritten the 2, which would explain why nobody read 2. The mask
-        # `hideable` records this possibility, so the mask must be unchanged too.
+        # The mask matters too. Suppose that a register holds 1 while write(2) is running. An indeterminate write(1)
+        # leaves the value unchanged. But it may have overwritten the 2, which would explain why no read saw 2. The
+        # search records that possibility by adding write(2) to `hideable`.
         return CONTINUE
-    # Do not linearize this update here if no read or cas could come next and see its value. No valid order is lost. If
-    # the update is an ordinary write, the search can later insert it just before another write, which overwrites it. If
-    # the update is indeterminate, it need not take effect at all.
+    # Skip this update for now, unless some read or cas could come next and see its value. This cannot make the search
+    # miss a valid order. An ordinary write can still be inserted later, just before another write that overwrites it.
+    # An indeterminate update does not have to take effect at all.
     if is_unobserved and move != target:
         has_observer = _can_any_op_observe_state(memory, next_state, done)
         if has_observer == UNKNOWN:
@@ -616,9 +620,10 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
 
 @jit_compile_without_refcounting
 def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int:
-    """Returns 1 if a pending operation that depends on the model's state, such as a read, is legal in `state`.
+    """Returns 1 if a read, a cas or a similar operation could be linearized next and see `state`, and 0 if not.
 
-    Otherwise returns 0. Returns UNKNOWN if the Python caller must first ask the model about one of the operations.
+    Returns UNKNOWN if the answer depends on a state transition that is not cached yet. The Python caller must then get
+    that transition from the model.
     """
     scalars, moves = memory.scalars, memory.moves
     observers = _filter_legal_slots(memory, state, scalars[OPEN] & ~done & ~scalars[BLIND_WRITES])
@@ -640,10 +645,10 @@ def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int
 
 @jit_compile_without_refcounting
 def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
-    """Looks up the state that follows when an operation is applied to `state`, in the cache of the model's results.
+    """Returns the model's next state after an operation is applied to `state`, using the cache of transitions.
 
     `op_class` is a number that identifies the operation, such as write(3). On a cache miss, this returns UNKNOWN and
-    saves both arguments, so that the Python caller can ask the model.
+    saves `state` and `op_class`, so that the Python caller can ask the model.
     """
     next_state = look_up_next_state(memory.steps, state, op_class)
     if next_state == UNKNOWN:
@@ -680,9 +685,9 @@ def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
 def _record_reached_configuration(
     memory: SweepMemory, state: int, done: int, hideable: int, target_bit: int, parent: int, move: int
 ) -> bool:
-    """Saves a search state that the search will continue from after the current return event. Skips duplicates.
+    """Saves a search state in which the returning operation is linearized, to be used at the next event.
 
-    Returns False if the array of search states is full.
+    Duplicates are skipped. Returns False if the array of search states is full.
     """
     scalars, rows, hash_tables = memory.scalars, memory.rows, memory.hash_tables
     if scalars[REACHED_COUNT] == scalars[CAPACITY]:
@@ -740,13 +745,13 @@ def _enqueue_path(
 
 @jit_compile_without_refcounting
 def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: int) -> bool:
-    """Returns whether the partial linearization `row` is redundant, compared with the linked list starting at `other`.
+    """Returns whether the search state `row` is made redundant by an entry of the linked list that starts at `other`.
 
-    `row` and the list's entries differ only in which indeterminate operations they include. Suppose that an entry
-    includes write(1), and `row` includes write(1) and write(2). Then `row` is redundant, because the entry is in the
-    same state and can still add write(2) later.
+    `row` and the list's entries differ only in which indeterminate operations they have linearized. Suppose that an
+    entry has linearized write(1), and `row` has linearized write(1) and write(2). Then `row` is redundant, because the
+    entry is in the same state and can still use write(2) later.
 
-    If the setting FEWEST_USED is off, only an exact duplicate is redundant.
+    If the pruning rule FEWEST_USED is switched off, only an exact duplicate is redundant.
     """
     while other != NONE:
         if scalars[FEWEST_USED]:
@@ -850,9 +855,9 @@ def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: in
 
 @jit_compile_without_refcounting
 def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
-    """Returns whether the search state `row` has used no more indeterminate operations than the search state `other`.
+    """Returns whether search state `other` has linearized all indeterminate operations that search state `row` has.
 
-    Each distinct operation is compared separately. For example, if `row` has linearized two indeterminate calls of
+    Identical operations are compared by count. For example, if `row` has linearized two indeterminate calls of
     write(1), then `other` must have linearized at least two.
     """
     top_bits = uint64(_COUNTER_TOP_BITS)
@@ -880,8 +885,8 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
     # - `strong` may lack a write, if it can still insert that write just before another write that overwrites it.
     if differing & ~((differing & hideable & ~done) | (differing & done & scalars[READERS])):
         return False
-    # Suppose that neither search state has linearized a running write(1). `weak` may be able to insert it just before
-    # an earlier write(2), so that no read sees the 1. If `strong` cannot do the same, `weak` is not redundant.
+    # The search state `weak` is not redundant if it can hide a running write that `strong` cannot hide. To hide a write
+    # is to insert it just before an already linearized write, so that no read sees its value.
     if rows[weak, HIDEABLE] & ~weak_done & ~done & ~hideable:
         return False
     return _has_used_no_more_info_ops(rows, strong, weak)
@@ -956,9 +961,9 @@ def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: i
 
 @jit_compile_without_refcounting
 def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -> None:
-    """Keeps only BEAM_WIDTH partial linearizations, preferring those with the fewest indeterminate operations.
+    """Keeps only BEAM_WIDTH search states: those that have linearized the fewest indeterminate operations.
 
-    On a tie, the one that is stored first is kept.
+    Ties are broken in favor of the earlier row.
     """
     start = scalars[CAPACITY]
     end = start + scalars[REACHED_COUNT]
@@ -966,8 +971,9 @@ def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -
         rows[row, _TOTAL_USED] = 0
         for group in range(group_count):
             rows[row, _TOTAL_USED] += _get_used_info_op_count(rows, row, group)
-    # Find `cutoff`, the highest count of indeterminate operations among the search states that will be kept. For
-    # example, if the counts are 0, 1, 1 and 3, and BEAM_WIDTH is 2, then `cutoff` is 1.
+    # Each search state has linearized some number of indeterminate operations, and the BEAM_WIDTH states with the
+    # lowest numbers are kept. Find `cutoff`, the highest number that is kept. For example, with the numbers 0, 1, 1 and
+    # 3 and a BEAM_WIDTH of 2, `cutoff` is 1.
     cutoff = 0
     while _count_rows_up_to(rows, start, end, cutoff) < scalars[BEAM_WIDTH]:
         cutoff += 1

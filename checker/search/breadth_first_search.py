@@ -24,16 +24,23 @@ from ..verdict import GaveUp, Invalid, Outcome, Valid
 from .encode_operations_as_integers import ILLEGAL, NEVER, OpKind, Problem
 
 CONFIGURATION_BYTES = 500
-"""The memory per configuration, including its trail and its dictionary entry, measured on CPython 3.11."""
+"""The size of one search state, including its list of operations and its dict entry, measured on CPython 3.11."""
 BEAM_PATHS_PER_CONFIGURATION = 4
-"""A beam search with `width` results for a return stops looking for more after trying this many times `width` paths."""
+"""Limits the work that a beam search does for one return event.
+
+The search moves on once it has found `width` search states, and has tried to extend `BEAM_PATHS_PER_CONFIGURATION *
+width` partial linearizations.
+"""
 _MAX_COMPARISONS = 64
-"""To see if a configuration is redundant, it is compared with at most this many others. Any limit is sound."""
+"""The maximum number of comparisons made to find out whether a search state is redundant.
+
+Any limit is safe, because keeping a redundant search state only causes extra work.
+"""
 _CONFIGURATIONS_PER_STEP = 16
-"""Cheap passes over the frontier cost one step of the budget per this many configurations."""
+"""How many search states a cheap loop may visit for the cost of one step of the search budget."""
 
 RELAXED_INCONCLUSIVE = "valid if indeterminate operations could take effect any number of times"
-"""The reason for giving up when a relaxed sweep reaches the end of the history."""
+"""The message for an approximate (`relaxed`) search that found no violation, which does not prove validity."""
 
 # A configuration describes one possible order of the operations so far. It is the tuple (state, done, hideable, used):
 # - `state` is the state of the model, such as the value of a register.
@@ -47,7 +54,10 @@ RELAXED_INCONCLUSIVE = "valid if indeterminate operations could take effect any 
 _Configuration = tuple[int, int, int, tuple[int, ...]]
 """One way in which the operations so far could have been linearized."""
 Trail = tuple["Trail | None", int]
-"""A linked list of the operations that led to a configuration, newest first. A hidden write is stored as `~index`."""
+"""A linked list of the indices of the linearized operations, newest first.
+
+A write that was overwritten before anything saw it is stored as `~index`.
+"""
 
 
 class Reductions(NamedTuple):
@@ -57,8 +67,8 @@ class Reductions(NamedTuple):
     hidden_writes: bool = True
     # If two identical updates are concurrent, such as two write(1), linearize them in the order of their returns.
     earliest_first: bool = True
-    # Drop a partial linearization if it differs from another only by containing extran indeterminate operations. The
-    # other one can still linearize those operations later, so it has more options.
+    # If two partial linearizations differ only in that one contains extra indeterminate operations, drop that one. The
+    # other can still linearize those operations later, so it has more options.
     fewest_used: bool = True
     dominance: bool = True  # Drop a search state if another search state allows all of the same continuations.
     # Merge the register values that no remaining read or cas expects. Nothing can tell those values apart, so the
@@ -72,7 +82,7 @@ ALL_REDUCTIONS = Reductions()
 class SweepResult(NamedTuple):
     """Describes where the breadth-first search stopped, and why.
 
-    `impossible_op` and `give_up_reason` are both None if it simply reached the last event that it was asked to process.
+    If the search got through all requested events, `impossible_op` and `give_up_reason` are both None.
     """
 
     position: int  # The first event that was not processed.
@@ -110,8 +120,8 @@ class Sweep:
         self.width = width
         self.relaxed = relaxed
         self.reductions = reductions
-        # Lists the distinct indeterminate operations. For example, five write(3) make one entry. In a search
-        # state, `used[i]` counts how many operations of entry i are linearized.
+        # The distinct indeterminate operations. For example, five calls of write(3) share one entry. In a search state,
+        # `used[i]` says how many calls of entry i have been linearized.
         self.info_classes = list(problem.info_ops_by_class)
         # Counts the indeterminate operations invoked so far, separately for each class of identical operations.
         self.available = dict.fromkeys(self.info_classes, 0)
@@ -122,11 +132,11 @@ class Sweep:
         self.updates: dict[int, int] = {}
         self.blind_bits = 0  # The bit mask of the running unconditional writes, which ignore the old state.
         self.frontier: dict[_Configuration, Trail | None] = {(0, 0, 0, (0,) * len(self.info_classes)): None}
-        # Collects the states of the model, such as register values, that the search has tried. A report uses them to
+        # The model states, such as register values, that the search has tried. The report of a violation uses them to
         # show which values an operation could have seen.
         #
-        # The set is cleared whenever an operation returns, until the search passes the event index `watched_from`. From
-        # then on, the set only grows.
+        # Normally the set covers only the latest return event. After event number `watched_from`, it accumulates the
+        # states of all return events.
         self.visited_states: set[int] = set()
         self._watched_from = watched_from
 
@@ -164,9 +174,10 @@ class Sweep:
         return SweepResult(len(self.problem.events))
 
     def process_return(self, position: int, index: int) -> SweepResult | None:
-        """Processes the return of an operation, and returns None if the search can go on.
+        """Processes the return event of an operation. Returns None if the search can continue.
 
-        Returns a result instead if the operation cannot be linearized, or if the search has grown too large.
+        Returns a `SweepResult` if the search must stop, because the operation cannot be linearized or there are too
+        many search states.
         """
         closure = _Closure(self, index)
         if not closure.compute():
@@ -185,7 +196,7 @@ class Sweep:
         return None
 
     def process_invocation(self, index: int) -> None:
-        """Processes the invocation of an operation that has a return."""
+        """Processes the invocation event of an operation that is not indeterminate."""
         used_bits = sum(self.bits.values())
         bit = ~used_bits & (used_bits + 1)  # This expression isolates the lowest zero bit of `used_bits`.
         self.bits[index] = bit
@@ -195,8 +206,8 @@ class Sweep:
             if kind == OpKind.BLIND:
                 self.blind_bits |= bit
             return
-        # A read has just been invoked. Suppose that it will return 3. Then append it right away to every candidate
-        # order that leaves the register at 3. Doing so early is safe, because a read never changes the state.
+        # Linearize the new read right away wherever its result is legal. For example, a read of 3 is added to every
+        # search state in which the register holds 3. This is safe, because a read never changes the state.
         self.meter.spend(len(self.frontier) // _CONFIGURATIONS_PER_STEP)
         self.readers[index] = bit
         op_class = self.problem.classes[index]
@@ -258,8 +269,9 @@ class Sweep:
         # it. If the order `weak` has this option for some write and the order `strong` does not, `weak` must be kept.
         if weak_hideable & ~weak_done & ~done & ~hideable:
             return False
-        # A linearized indeterminate operation cannot be used again. So for each set of identical indeterminate
-        # operations, the search state `strong` must have at least as many left as the search state `weak`.
+        # To replace `weak`, the search state `strong` must still have available every indeterminate operation that
+        # `weak` has available. Each one can be linearized only once, so compare how many of each kind the two have
+        # used.
         return all(count <= weak_count for count, weak_count in zip(used, weak_used, strict=True))
 
 
@@ -271,18 +283,19 @@ class _Path(NamedTuple):
     """An unfinished order of operations. The search extends it until it includes the operation that just returned."""
 
     configuration: _Configuration
-    # True if the order ends with an unconditional write or an indeterminate operation whose result no read has seen.
+    # True if the last linearized operation is an unconditional write or an indeterminate update, and no read has seen
+    # its value.
     #
-    # The search then does not append an unconditional write. For example, in write(1), write(2), nothing ever sees the
-    # 1. Starting with write(2) gives the same value, and the search tries that order anyway.
+    # The search does not follow such an operation with an unconditional write. For example, it skips the order
+    # write(1), write(2), in which nothing sees the 1. It tries write(2) alone anyway, which leaves the same value.
     is_unobserved: bool
     trail: Trail | None
 
 
 class _Closure:
-    """Handles the return of one operation, by finding all ways in which that operation can have taken effect.
+    """Handles one return event: finds all ways to linearize the operation that returned.
 
-    Any of the concurrent operations may have taken effect before it.
+    Any of the concurrent operations may be linearized before that operation.
     """
 
     def __init__(self, sweep: Sweep, target: int) -> None:
@@ -304,7 +317,7 @@ class _Closure:
     def compute(self) -> bool:
         """Fills `reached` with the search states that are possible after the return event.
 
-        Returns False if there are too many.
+        Returns False if the number of search states exceeds the search's limit.
         """
         sweep, bit = self.sweep, self.target_bit
         for configuration, trail in sweep.frontier.items():
@@ -331,10 +344,10 @@ class _Closure:
         return True
 
     def _record_reached_configuration(self, configuration: _Configuration, trail: Trail | None) -> None:
-        """Saves one order in which the operation that is returning has taken effect.
+        """Saves a search state in which the operation that just returned has been linearized.
 
-        Each running operation is represented by one bit in the bit masks. The returning operation is no longer running,
-        so its bit is cleared for a later operation to reuse.
+        That operation is no longer running. So its bit is cleared in the bit masks of running operations, and a later
+        operation can reuse the bit.
         """
         state, done, hideable, used = configuration
         self.states.add(state)
@@ -420,9 +433,9 @@ class _Closure:
             ):
                 continue
             if any(not bit & (done | hideable) for bit in self._updates_by_class.get(op_class, {}).values()):
-                # We get here if, for example, both an indeterminate write(1) and a successful write(1) could go next.
-                # Use the successful one, because it must be linearized before it returns. The indeterminate one has no
-                # such deadline, so it can be saved for later.
+                # Prefer a successful update to an identical indeterminate one, for example if both are write(1). The
+                # successful one must be linearized before it returns. The indeterminate one has no such deadline, so
+                # save it for later.
                 continue
             next_used = used
             if not sweep.relaxed:
@@ -469,12 +482,13 @@ class _Closure:
         )
 
     def _can_any_op_observe_state(self, state: int, done: int) -> bool:
-        """Checks whether a pending operation could see the value `state`, such as a read that returns that value.
+        """Returns whether an operation that is not linearized yet, such as a read, could see the value `state`.
 
-        If none could, the search does not write that value for now. For an indeterminate write this is safe, because
-        the write need not take effect at all. For a successful write it is safe, because the search tries the write
-        again when it returns. If other writes were linearized in the meantime, the search also tries placing it just
-        before the latest one.
+        If not, the search postpones any write of that value. This cannot make it miss a valid order:
+
+        - An indeterminate write does not have to take effect at all.
+        - A successful write is tried again when it returns. If other writes were linearized in the meantime, the search
+          also tries to insert it just before the latest of them.
         """
         if (state, done) not in self._has_observer_cache:
             sweep = self.sweep

@@ -31,7 +31,10 @@ from .encode_operations_as_arrays import (
 from .encode_operations_as_integers import NEVER, NO_LIMIT, Problem
 
 _MAX_RELAXED_CONFIGURATIONS = 1 << 9
-"""Limits a relaxed sweep that calls the model, because reusable info appends create infinitely many states."""
+"""The maximum number of search states in an approximate (`relaxed`) search that has to call the model.
+
+Such a search may repeat an indeterminate append any number of times, which would create infinitely many states.
+"""
 
 
 class ObjectSearch:
@@ -44,7 +47,8 @@ class ObjectSearch:
     def __init__(self, problem: Problem, meter: BudgetMeter, *, witness: bool = True, large: bool = False) -> None:
         self._problem = problem
         self._witness = witness
-        # A caller can set this to None later, to switch from numba back to plain Python.
+        # Whether to use the searches compiled with numba. A caller may later set this to None to switch to plain
+        # Python.
         self.compiled: bool | None = large
         arrays, transitions, self._operations_at = encode_problem_as_arrays(problem, large=large)
         self._table: TransitionTable | None = None
@@ -69,7 +73,7 @@ class ObjectSearch:
 
     @cached_property
     def _plain_problem(self) -> Problem:
-        """Returns the operations that remain after simplification, in the form that the plain Python searches need."""
+        """The input for the plain Python searches, without the indeterminate operations that proved irrelevant."""
         if not self._is_reduced:
             return self._problem
         problem = Problem(self._problem.model, self._operations_at(self.arrays.rows), self._problem.meter)
@@ -78,27 +82,27 @@ class ObjectSearch:
 
     @property
     def has_info_ops(self) -> bool:
-        """Returns whether the search still has to decide, for some indeterminate operation, if it took effect."""
+        """Returns whether any indeterminate operations remain whose outcome could not be deduced before the search."""
         return bool((self.arrays.returned == NEVER).any())
 
     @property
     def has_too_many_open_ops(self) -> bool:
-        """Checks whether more operations are concurrent than fit into the bit masks of the compiled searches."""
+        """Returns whether too many operations run at once for the compiled searches, which need one bit for each."""
         codes = encode_invoke_and_return_order(self.arrays)
         is_completed = self.arrays.returned[codes >> 1] != NEVER
         open_counts = np.cumsum(np.where(codes & 1, -1, 1) * is_completed)
         return bool(open_counts.max(initial=0) > SLOT_COUNT)
 
     def check_info_ops(self) -> Outcome:
-        """Looks for a value that was read before its only write began, where that write is indeterminate.
+        """Checks whether a read returned a value before the only write of that value was invoked.
 
-        Returns `Invalid` if there is such a value. Otherwise returns `GaveUp`, because this test cannot prove a history
-        valid.
+        Only indeterminate writes are considered. Returns `Invalid` if there is such a read. Otherwise returns `GaveUp`,
+        because this test cannot prove a history valid.
         """
         return self._refutation or GaveUp("no value was observed before its writer was invoked")
 
     def check_zones(self) -> Outcome:
-        """Checks a register with the Gibbons-Korach algorithm, which needs a unique writer for each value read."""
+        """Checks a register with the Gibbons-Korach algorithm. Each value read must have been written only once."""
         return self._to_outcome(
             unique_value_registers.check_register_with_unique_values(self.arrays, witness=self._witness)
         )
@@ -106,9 +110,10 @@ class ObjectSearch:
     def run_depth_first(
         self, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = NO_LIMIT
     ) -> Outcome:
-        """Runs the depth-first search.
+        """Runs the depth-first search for a linearization.
 
-        The search gives up after visiting `limit` nodes in total, or `patience` nodes in a row without progress.
+        The search gives up after visiting `limit` nodes of the search tree. It also gives up after `patience` nodes in
+        a row that get it no further in the history.
         """
         if not self.compiled:
             return depth_first.run_depth_first_search(
@@ -138,7 +143,7 @@ class ObjectSearch:
         return Sweep(self._plain_problem, meter, limit, width=width, relaxed=relaxed).decide()
 
     def _to_outcome(self, result: OrderFound | Refuted | GaveUp) -> Outcome:
-        """Converts a result that refers to operation indices into one that holds the operations."""
+        """Converts a search's result to an `Outcome`, replacing operation indices with the operations themselves."""
         if isinstance(result, GaveUp):
             return result
         if isinstance(result, Refuted):

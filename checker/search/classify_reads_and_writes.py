@@ -13,12 +13,12 @@ from .encode_operations_as_arrays import NONE, Int64Array, ProblemArrays
 from .encode_operations_as_integers import ILLEGAL, OpKind, Transitions
 
 MAX_STEP_CALLS = 1 << 14
-"""Inference calls the model's `step` at most this often, which takes a few hundredths of a second."""
+"""The maximum number of calls to the model's `step` for classifying operations. They take tens of milliseconds."""
 _BASE_STEP_CALLS = 256
 _STEP_CALLS_PER_OP = 4
-"""A small problem has a lower limit: `_BASE_STEP_CALLS` plus this many calls per operation."""
+"""How many calls to the model's `step` are allowed per operation in a short history, on top of `_BASE_STEP_CALLS`."""
 _TIME_DIVISOR = 20
-"""A model's `step` may be slow, so inference gets only the remaining time divided by this number."""
+"""Classifying the operations gets at most 1/20 of the remaining time, because the model's `step` may be slow."""
 
 
 def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> ProblemArrays:
@@ -34,7 +34,7 @@ def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, met
         return arrays
     state_count = len(next_states)
     is_legal = next_states != ILLEGAL
-    # The following arrays have one entry per class of interchangeable operations.
+    # The following arrays have one entry per distinct operation. For example, all calls of write(1) share an entry.
     is_reader = (~is_legal | (next_states == np.arange(state_count)[:, None])).all(axis=0)
     result_state = next_states.max(axis=0, initial=ILLEGAL)
     has_one_result = (~is_legal | (next_states == result_state)).all(axis=0)
@@ -46,8 +46,8 @@ def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, met
     is_assignment = (is_reader | has_one_result) & ((legal_count <= 1) | is_always_legal)
     if not is_assignment.all():
         return arrays._replace(kinds=kinds)
-    # `requires` names the one state in which each operation is legal. Some operations are never legal, such as a read
-    # of a value that nobody wrote. For those, it names a dummy state that never occurs.
+    # For each operation that is legal in only one state, store that state in `requires`. An operation may also never be
+    # legal, like a read of a value that was never written. It then requires a dummy state that never occurs.
     unreachable_state = state_count
     only_legal_state = np.where(legal_count == 1, is_legal.argmax(axis=0), unreachable_state)
     requires = np.where(is_always_legal, NONE, only_legal_state)

@@ -30,14 +30,17 @@ from .encode_operations_as_integers import OpKind
 
 _INITIAL_STEPS_PER_CALL = 1 << 12
 _MAX_STEPS_PER_CALL = 1 << 17
-"""These two bound the number of steps that the kernel takes between two checks of the budget."""
+"""The maximum number of steps that the compiled search takes between two checks of the time and memory limits."""
 _INITIAL_CAPACITY = 1 << 10
 _QUEUE_FACTOR = 4
-"""The queue of paths initially has this many times as many rows as the frontier."""
+"""The initial size of the search's work queue, as a multiple of `_INITIAL_CAPACITY`."""
 _MIN_NEW_GROUPS = 8
-"""At least this many columns are added when the kernel needs one for a new group of info operations."""
+"""The minimum number of columns to add when the search runs out of room for distinct indeterminate operations."""
 _MAX_GENERATION = 1 << 29
-"""The hash tables are cleared after this many generations, because an entry has only 31 bits for its generation."""
+"""The value at which the hash tables' generation counter is reset to 0, and the tables are zeroed.
+
+The counter must fit into the 31 bits that a table entry has for it.
+"""
 
 
 class CompiledSweep:
@@ -104,9 +107,9 @@ class CompiledSweep:
         if self._width:
             return GaveUp(f"a beam of {self._width} configurations found no order")
         if self._relaxed:
-            # This search ran in relaxed mode, which lets an indeterminate operation take effect many times. The history
-            # fails even under that lenient rule, so it is invalid. But the lenient rule may have hidden an earlier
-            # violation. So do not name any operation as the first impossible one.
+            # The history is invalid even in relaxed mode, where an indeterminate operation may take effect many times.
+            # So it really is invalid. But relaxed mode may have missed an earlier violation, so we cannot tell which
+            # operation was the first impossible one.
             return Refuted()
         return Refuted((result.impossible_op,))
 
@@ -189,7 +192,7 @@ class CompiledSweep:
         return True
 
     def _get_capacities(self) -> tuple[int, int]:
-        """Returns how many search states fit into the current set (the frontier), and how many into the work queue."""
+        """Returns the maximum sizes of the set of current search states, and of the queue of states to extend."""
         capacity = int(self._memory.scalars[kernel.CAPACITY])
         return capacity, len(self._memory.rows) - 2 * capacity
 
@@ -222,8 +225,8 @@ class CompiledSweep:
         """
         inputs = self._input
         memory = copy.deepcopy(self._memory)
-        # The operation at `index` is being replaced by a read. The search treats operations with the same entry in
-        # `classes` as identical. The read may be unlike any other operation, so give it a number of its own.
+        # Give the new read its own ID in `classes`. The search treats operations with the same ID as identical, and
+        # this read may differ from every existing operation.
         classes = inputs.classes.copy()
         classes[index] = len(memory.steps.requires)
         kinds = inputs.kinds.copy()
@@ -241,10 +244,10 @@ class CompiledSweep:
 
 
 def count_events_before(arrays: ProblemArrays, position: int, *, end: bool = False) -> int:
-    """Counts how many invocations and returns in `arrays` come before the event index `position`.
+    """Returns how many invocations and returns in `arrays` come before event number `position`.
 
-    An invocation and a return can have the same event index, and the invocation then comes first. So to count the
-    events before a return, pass `end=True`. That includes the invocations at `position` itself.
+    With `end=True`, invocations at `position` itself are counted too. Use this to count the events before a return: if
+    an invocation and a return share an event number, the invocation comes first.
     """
     return int(np.count_nonzero(arrays.invoked < position + end) + np.count_nonzero(arrays.returned < position))
 

@@ -35,12 +35,12 @@ from .encode_operations_as_arrays import (
 from .encode_operations_as_integers import NEVER, OpKind
 from .numba_helpers import compile_with_numba, find_lowest_set_bit_index, hash_int, look_up_next_state
 
-# The compiled functions return one of the following status codes.
+# The status codes that the compiled functions return.
 #
-# `_SUCCESS` means that a linearization was found. From `_descend_to_next_successor`, it means only that one more
-# operation was linearized.
+# `_SUCCESS` normally means that a complete linearization was found. When `_descend_to_next_successor` returns it, it
+# only means that one more operation was linearized.
 _SUCCESS = 0
-_EXHAUSTED = 1  # The search has no moves left to try.
+_EXHAUSTED = 1  # There is no operation left that the search could try next.
 # The compiled code needs to know what an operation does in some state, but the answer is not cached. Only Python can
 # ask the model. So the caller must cache the answer and then resume the search. `cursor[_MISSING_KEY]` identifies the
 # state and the operation.
@@ -52,13 +52,19 @@ _READER = int(OpKind.READER)
 _BLIND = int(OpKind.BLIND)
 
 _MAX_COMPARISONS = 64
-"""To see if a new search node is redundant, it is compared with at most this many others. Any limit is sound."""
+"""The maximum number of comparisons made to find out whether a new search node is redundant.
+
+Any limit is safe, because exploring a redundant node only causes extra work.
+"""
 _INITIAL_STEPS_PER_CALL = 1 << 12
 _MAX_STEPS_PER_CALL = 1 << 17
-"""These two bound the number of steps that the kernel takes between two checks of the budget."""
+"""The maximum number of steps that the compiled search takes between two checks of the time and memory limits."""
 _INITIAL_NODE_CAPACITY = 1 << 12
 _REHASH_CHUNK_NODES = 1 << 17
-"""This many nodes are rehashed between checks of the budget. With a cache miss for each, that takes tens of ms."""
+"""How many search nodes are rehashed between checks of the budget.
+
+That takes tens of milliseconds if each node causes a CPU cache miss.
+"""
 _HASH_BYTES_PER_NODE = 20
 """An upper bound on the memory per node in `_NodeStore.buckets` and `_NodeStore.next_node`."""
 
@@ -72,18 +78,18 @@ _COUNTER_BITS = 16
 _MAX_COUNTER = (1 << 15) - 1
 _COUNTER_TOP_BITS = -9223231297218904064  # 0x8000800080008000 as a signed integer.
 
-# Columns of `_EventTable.operations`.
+# Column indices of `_EventTable.operations`, an array with one row per operation.
 _CLASS = 0
 _KIND = 1
-_SLOT = 2  # The number of the bit that stands for this operation in the bit masks of running operations.
+_SLOT = 2  # The index of this operation's bit in the bit masks of running operations.
 _RETURN_EVENT = 3  # This column holds the index of the operation's return in `events`.
-_GROUP = 4  # For an indeterminate operation, the index of its group of interchangeable ones; otherwise -1.
+_GROUP = 4  # An index that identical indeterminate operations share. It is -1 for a completed operation.
 _OPERATION_COLUMNS = 5
 
 # Column indices of the `groups` array. It has one row for each distinct indeterminate operation. For example, all
 # indeterminate write(1) share a row, and are called a group.
 _GROUP_CLASS = 0
-# 1 if the operation depends on the current state, as a cas does. 0 if it is an unconditional write.
+# This column is 1 if the operation depends on the current state, as a cas does, and 0 for an unconditional write.
 _IS_OBSERVER = 1
 _AVAILABLE = 2  # How many copies of this indeterminate operation have been invoked so far.
 _USED = 3  # How many operations in this group of identical indeterminate operations the search has linearized.
@@ -97,10 +103,10 @@ _NODE_DONE = 2
 # many operations of its group are linearized.
 _NODE_USED = 3
 
-# Columns of `_NodeStore.path`.
+# Column indices of `_NodeStore.path`, which has one row per level of the current branch of the search tree.
 _PATH_NODE = 0
-# The operation that was linearized to reach this search node. A number from 0 up is the index of a completed operation.
-# A negative number, `-1 - g`, means one of the indeterminate operations in row g of `groups`.
+# This column holds the operation that was linearized to reach a search node. A completed operation is stored as its
+# index. An indeterminate one is stored as `-1 - g`, where g is its row in the array `groups`.
 _PATH_MOVE = 1
 _PATH_TRIED = 2  # How many candidates for the next operation have been tried at this search node.
 _PATH_COLUMNS = 3
@@ -110,16 +116,17 @@ _PATH_COLUMNS = 3
 _EVENT = 0
 _STATE = 1
 _DONE = 2  # `cursor[_DONE]` is the bit mask of the running operations that are already linearized.
-_OPEN = 3  # `cursor[_OPEN]` is the bit mask of the open operations.
-_READERS = 4  # `cursor[_READERS]` is the bit mask of the open read-only operations.
+_OPEN = 3  # `cursor[_OPEN]` is the bit mask of all running operations.
+_READERS = 4  # `cursor[_READERS]` is the bit mask of the running read-only operations.
 _BLIND_WRITES = 5  # `cursor[_BLIND_WRITES]` is the bit mask of the running unconditional writes.
-_UPDATE_COUNT = 6  # This entry holds the number of open updates.
+_UPDATE_COUNT = 6  # `cursor[_UPDATE_COUNT]` is the number of running updates.
 _DEPTH = 7  # This entry holds the current depth of the search, as an index into the `path` array.
 _NODE_COUNT = 8
 _FURTHEST_EVENT = 9
-# How many nodes the search had visited when it last got further in the history than ever before.
+# This entry holds the number of visited search nodes at the time when the search first reached its furthest event.
 _NODES_AT_LAST_PROGRESS = 10
-# The search gives up after visiting this many search nodes without getting any further in the history.
+# This entry holds the maximum number of search nodes to visit without getting further in the history. After that, the
+# search gives up.
 _MAX_STALLED_NODES = 11
 _STEPS = 12
 _PAUSE_AT_STEPS = 13
@@ -127,12 +134,13 @@ _PAUSE_AT_STEPS = 13
 # model itself. The entry is `state * steps.width + op_class`, where `op_class` is the ID that identical operations
 # share.
 _MISSING_KEY = 14
-# Each open operation is assigned one bit in the masks above. `cursor[_SLOT_OPS + b]` is the operation that has bit b.
+# The start of a table that maps bits to operations. `cursor[_SLOT_OPS + b]` is the running operation that bit b of the
+# bit masks stands for.
 _SLOT_OPS = 15
-_OPEN_UPDATES = _SLOT_OPS + SLOT_COUNT  # The start of the list of open updates, in invocation order.
+_OPEN_UPDATES = _SLOT_OPS + SLOT_COUNT  # Where the list of running updates starts. It is in invocation order.
 _CURSOR_SIZE = _OPEN_UPDATES + SLOT_COUNT + 1
 
-# Values of the `change` argument of `_update_open_ops`.
+# These constants tell `_update_open_ops` whether to add an operation to the running ones, or to remove it.
 _OPENS = 1
 _CLOSES = -1
 
@@ -166,10 +174,10 @@ class _EventTable(NamedTuple):
 
 @compile_with_numba
 def _assign_slots(events: Int32Array, operations: Int32Array) -> bool:
-    """Assigns each operation the bit (slot) that represents it in bit masks while it is open.
+    """Assigns each operation a bit (its slot) in the bit masks of running operations.
 
-    The bit is reused after the operation returns. Indeterminate operations need none. Returns False if more operations
-    are open at once than there are bits.
+    A bit is reused after its operation returns. Indeterminate operations get no bit. Returns False if too many
+    operations run at once for each to have a bit.
     """
     occupied = int64(0)
     all_slots = (int64(1) << SLOT_COUNT) - 1
@@ -228,7 +236,7 @@ def _update_open_ops(
 
 @compile_with_numba
 def _seek_event(operations: Int32Array, events: Int32Array, groups: Int64Array, cursor: Int64Array, event: int) -> None:
-    """Moves the cursor backwards or forwards to an event, and updates the set of open operations."""
+    """Moves the search backwards or forwards to an event, and updates the set of running operations to match."""
     while cursor[_EVENT] > event:
         cursor[_EVENT] -= 1
         event_code = events[cursor[_EVENT]]
@@ -295,7 +303,10 @@ def _advance_past_linearized_returns(
 
 @compile_with_numba
 def _look_up_transition(steps: StepArrays, cursor: Int64Array, state: int, op_class: int) -> int:
-    """Returns the cached state after an operation. On a cache miss, records which transition the model must compute."""
+    """Looks up the state after an operation in the cache of state transitions.
+
+    On a cache miss, returns UNKNOWN and records the missing transition, so that the Python caller can ask the model.
+    """
     next_state = look_up_next_state(steps, state, op_class)
     if next_state == UNKNOWN:
         cursor[_MISSING_KEY] = state * steps.width + op_class
@@ -322,10 +333,10 @@ def _find_bucket(nodes: Int64Array, buckets: Int32Array, node: int) -> int:
 
 @compile_with_numba
 def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Array) -> bool:
-    """Records the current search node as visited, and returns True. Returns False instead if the node can be skipped.
+    """Marks the current search node as visited and returns True, or returns False if the node is redundant.
 
-    A node can be skipped if the search has been there before. That also holds if this visit needed extra indeterminate
-    operations to get there. The earlier visit still had those to spare, so it had every option that this one has.
+    A node is redundant if it was visited before. It is also redundant if it differs from a visited node only by having
+    used up more indeterminate operations, because the visited node then had all of the same options.
     """
     nodes = store.nodes
     new = cursor[_NODE_COUNT]
@@ -513,7 +524,7 @@ def _descend_to_next_successor(
                 path[depth + 1, _PATH_TRIED] = 0
                 cursor[_DEPTH] += 1
                 return _SUCCESS
-            # The search cannot continue from the new node, so take back the operation that led to it.
+            # Undo the last operation. The new search node is redundant, or needs a transition that is not cached yet.
             if move < 0:
                 groups[-1 - move, _USED] -= 1
             _seek_event(operations, events, groups, cursor, event)
@@ -541,7 +552,8 @@ def _run_search_loop(
     """
     nodes, path = store.nodes, store.path
     if cursor[_NODE_COUNT] == 0:
-        # Start from scratch, because an earlier call may have stopped halfway through this initialization.
+        # Create the root of the search tree. Reset the cursor first, because an earlier call may have been interrupted
+        # halfway through this setup.
         cursor[_DONE] = 0
         _seek_event(event_table.operations, event_table.events, groups, cursor, 0)
         if (
@@ -689,10 +701,9 @@ def run_compiled_depth_first_search(
 
 
 def _find_blocking_op(event_table: _EventTable, furthest_event: int) -> tuple[int, ...]:
-    """Returns the operation to blame after a failed search, as a tuple with that operation's index.
+    """Returns the index of the operation at which a failed search got stuck, as a one-element tuple.
 
-    This is the operation that returns at `furthest_event`, where the search got stuck. The tuple is empty if that event
-    is not a return.
+    This is the operation that returns at `furthest_event`. If that event is not a return, the tuple is empty.
     """
     if furthest_event >= len(event_table.events):
         return ()
@@ -752,7 +763,7 @@ def _allocate_node_store(capacity: int, node_words: int, path: Int32Array) -> _N
 
 
 def _grow_node_store(old_store: _NodeStore, capacity: int, meter: BudgetMeter) -> _NodeStore:
-    """Copies a full store into a new one with room for `capacity` nodes.
+    """Copies the visited search nodes into larger arrays, which have room for `capacity` nodes.
 
     Raises `OutOfBudgetError` if time or memory runs out.
     """

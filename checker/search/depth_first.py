@@ -22,9 +22,12 @@ from .encode_operations_as_integers import ILLEGAL, NEVER, NO_LIMIT, OpKind, Pro
 NODE_BYTES = 300
 """The memory per visited node (a 4-tuple, its integers and a hash table entry), measured on CPython 3.11."""
 OPEN_OP_BYTES = 200
-"""The memory that `_ReturnTable` needs per open operation and return, measured on CPython 3.11."""
+"""The memory that `_ReturnTable` needs for each operation running at each return event, measured on CPython 3.11."""
 _MAX_COMPARISONS = 64
-"""To see if a new search node is redundant, it is compared with at most this many others. Any limit is sound."""
+"""The maximum number of comparisons made to find out whether a new search node is redundant.
+
+Any limit is safe, because exploring a redundant node only causes extra work.
+"""
 
 # A node of the search tree holds four things:
 # - how many return events the search has passed,
@@ -61,7 +64,8 @@ class _ReturnTable:
         # The running operations whose outcome depends on the state, such as reads and cas operations. Each entry holds
         # the operation's bit from `self.bits`, and an ID that identical operations share.
         self.observers: list[list[tuple[int, int]]] = []
-        # How many indeterminate operations have been invoked so far, with one count for each entry of `info_ops`.
+        # For each return event, the number of indeterminate operations invoked before it. Each group of identical
+        # operations in `info_ops` is counted separately.
         self.available: list[tuple[int, ...]] = []
         self.info_ops = list(problem.info_ops_by_class.items())
         self.info_observers = [
@@ -134,8 +138,8 @@ def run_depth_first_search(
         if move is None:
             path.pop()
             if not path:
-                # There is no linearization. Blame the operation at the furthest point that the search reached, because
-                # no order could linearize it.
+                # There is no linearization. Report the operation at which the most successful attempt got stuck,
+                # because no order could linearize that operation.
                 return Invalid(problem.operations_at([table.returning_ops[furthest]]))
             continue
         node, linearized = move
@@ -169,11 +173,10 @@ class _VisitedNodes:
         self._used_counts: dict[tuple[int, int, int], list[tuple[int, ...]]] = {}
 
     def add(self, node: _Node) -> bool:
-        """Records a search node as visited, and returns True. Returns False instead if the node can be skipped.
+        """Marks a search node as visited and returns True, or returns False if the node is redundant.
 
-        A node can be skipped if the search has been there before. That also holds if this visit needed extra
-        indeterminate operations to get there. The earlier visit still had those to spare, so it had every option that
-        this one has.
+        A node is redundant if it was visited before. It is also redundant if it differs from a visited node only by
+        having used up more indeterminate operations, because the visited node then had all of the same options.
         """
         passed, state, done, used = node
         visited = self._used_counts.setdefault((passed, state, done), [])
@@ -187,7 +190,8 @@ class _VisitedNodes:
 def _iter_moves_by_progress(problem: Problem, table: _ReturnTable, node: _Node) -> Iterator[_Move]:
     """Yields the children of a search node, with the most promising ones first.
 
-    A child is promising if it has linearized the next operation to return.
+    A child is promising if it gets the search past the next return event, by linearizing the operation that returns
+    there.
     """
     return iter(sorted(_iter_successor_moves(problem, table, node), key=lambda move: move[0][0] == node[0]))
 
@@ -202,8 +206,8 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
         return
     step = problem.transitions.step
     for index, bit, op_class, earlier_bits in table.updates[passed]:
-        # Of two equivalent updates, such as two write(1), the one that returns first is linearized first.
-        # The other order need not be tried: the two do the same, so they can swap places in any linearization.
+        # Linearize identical updates, such as two calls of write(1), in the order of their returns. They have the same
+        # effect, so trying the opposite order would find nothing new.
         if done & bit or earlier_bits & ~done:
             continue
         next_state = step(state, op_class)
@@ -246,12 +250,12 @@ def _can_any_op_observe_state(problem: Problem, table: _ReturnTable, passed: int
 
 
 def _advance_past_linearized_returns(problem: Problem, table: _ReturnTable, node: _Node) -> _Move:
-    """Moves the search forward through the history until it has a choice to make.
+    """Moves the search forward through the history until it has to choose between operations.
 
-    The search passes each return event whose operation is already linearized, and stops at the first other one.
+    The search stops at the first return event whose operation is not linearized yet.
 
-    Reads need no choice. If the register holds 3, for example, every running read of 3 is linearized on the way. That
-    is safe, because a read does not change the state.
+    Reads are linearized along the way. For example, if the register holds 3, every running read of 3 is linearized at
+    once. That is safe, because a read does not change the state.
     """
     passed, state, done, used = node
     step = problem.transitions.step

@@ -37,9 +37,9 @@ NONE = -1
 UNKNOWN = -2
 """Marks a cell of a transition table that has not been computed yet."""
 SLOT_COUNT = 62
-"""The maximum number of open operations in a compiled search.
+"""The maximum number of concurrent operations that a compiled search can handle.
 
-Each open operation occupies a slot, which is one bit of an int64. The sign bit and one spare bit are not used.
+Each running operation takes one bit (a slot) of an int64. The sign bit and one spare bit are not used.
 """
 MAX_DENSE_CELLS = 1 << 22
 """The size limit of a dense transition table (16 MiB). A larger table becomes a hash table of the computed cells."""
@@ -49,9 +49,12 @@ EMPTY_KEY = -1
 """Marks a free bucket of a transition table that is stored as a hash table."""
 
 _MAX_STATES_PER_OP = 4
-"""Up to this many states per operation, arrays that are indexed by state are not worth compacting."""
+"""The number of states per operation above which states are renumbered, to keep arrays indexed by state small."""
 _MAX_CLASSES_FOR_ROW_FILL = 64
-"""Up to this many classes, all transitions of a state are computed at once, to save stopping the kernel for each."""
+"""The maximum number of distinct operations for which all transitions out of a state are computed at once.
+
+This saves interrupting the compiled search for each missing transition.
+"""
 _INITIAL_TABLE_ROWS = 64
 
 
@@ -85,7 +88,7 @@ class ProblemArrays(NamedTuple):
 
     @property
     def has_assignment_form(self) -> bool:
-        """True if the operations are register-like: each requires at most one state and produces at most one state."""
+        """True if, as in a register, each operation expects at most one value and writes at most one value."""
         return self.table_classes is None
 
     @property
@@ -110,9 +113,10 @@ class ProblemArrays(NamedTuple):
         return dense_classes
 
     def select(self, indices: Int64Array, returned: Int64Array) -> ProblemArrays:
-        """Returns a copy that has only the operations at `indices`, with their return positions taken from `returned`.
+        """Returns a copy that contains only the operations at `indices`.
 
-        `returned` must have one entry for each operation of the original. The model's states keep their numbers.
+        The argument `returned` replaces `self.returned`, and must have the same length. The IDs of the model's states
+        do not change.
         """
         assert self.has_assignment_form
         return self._replace(
@@ -135,9 +139,9 @@ def build_register_search_arrays(
     state_count: int,
     rows: Int64Array,
 ) -> ProblemArrays:
-    """Builds the search's input arrays from the state that each operation requires and the state that it produces.
+    """Builds the search's input arrays from the value that each operation expects and the value that it writes.
 
-    An operation that leaves the state unchanged counts as a read.
+    An operation that leaves the register's value unchanged counts as a read.
     """
     is_reader = (produces == NONE) | (produces == requires)
     update_kinds = np.where(requires == NONE, OpKind.BLIND, OpKind.OTHER)
@@ -191,8 +195,9 @@ def encode_non_register_history(
 ) -> tuple[ProblemArrays, Transitions] | None:
     """Encodes a history as arrays, for a model that is more complex than a register.
 
-    For speed, operations with equal fields are grouped, and the model examines only one operation per group. Returns
-    None if that could be wrong: if the model overrides `effect` or `identity`, or reads custom fields of the events.
+    For speed, operations with equal fields are grouped, and the model examines only one operation per group. The
+    grouping is unsafe if the model overrides `effect` or `identity`, or reads custom fields of the events. In those
+    cases this returns None.
 
     Operations that cannot affect the verdict are left out. The result's `rows` gives the index in `operations` of each
     remaining one.
@@ -308,9 +313,10 @@ def encode_problem_as_arrays(
 
 
 def encode_invoke_and_return_order(arrays: ProblemArrays) -> Int32Array:
-    """Returns the events in order: 2 * index for an operation's invocation, and 2 * index + 1 for its return.
+    """Returns all invocations and returns in history order, each encoded as an integer.
 
-    At equal positions, invocations come before returns.
+    The invocation of operation i is 2 * i, and its return is 2 * i + 1. If an invocation and a return share an event
+    number, the invocation comes first.
     """
     op_count = len(arrays.invoked)
     completed = np.flatnonzero(arrays.returned != NEVER)
@@ -328,13 +334,13 @@ def encode_invoke_and_return_order(arrays: ProblemArrays) -> Int32Array:
 
 
 class OrderFound(NamedTuple):
-    """Reports that the operations are linearizable. `order` holds the indices of a linearization, if requested."""
+    """The result of a successful search. If the caller asked for it, `order` is the linearization, as indices."""
 
     order: Int64Array | None = None
 
 
 class Refuted(NamedTuple):
-    """Reports that no linearization exists. `evidence` holds the indices of the operations to blame, if known."""
+    """A search's result when no linearization exists. `evidence` holds the offending operations' indices, if known."""
 
     evidence: tuple[int, ...] = ()
 

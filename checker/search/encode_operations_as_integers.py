@@ -50,11 +50,11 @@ from ..models.versioned_key_value import Versioned
 _Item = TypeVar("_Item")
 
 NEVER = history_columns.NEVER
-"""The return position of an info operation. It is greater than the position of every event."""
+"""The event index that stands for the return of an indeterminate operation. It is greater than all real indices."""
 ILLEGAL = -1
 """The state number that `Transitions.step` returns for an operation that is not legal in the given state."""
 NO_LIMIT = 1 << 62
-"""A limit on nodes or configurations that no search reaches."""
+"""A limit on the size of a search that is too high ever to be reached."""
 STATE_BYTES = 600
 """The memory overhead per state on CPython 3.11: its number, its row of transitions and two dictionary entries."""
 
@@ -93,10 +93,10 @@ class Transitions:
         self.size_bytes = 0
 
     def class_of(self, op: Op, effect: Effect | None) -> int:
-        """Returns the operation's class: a number that it shares with all operations that behave identically.
+        """Returns the operation's class: an ID that it shares with all operations that behave identically.
 
-        Operations with an `effect` are compared by that effect. Others are compared by every field that `Model.step`
-        may read.
+        If `Model.effect` describes two operations, they are identical if their effects are equal. Other operations must
+        be equal in every field that `Model.step` may read.
         """
         class_key: Hashable = effect
         if effect is None:
@@ -123,7 +123,7 @@ class Transitions:
         return next_state
 
     def state_number(self, state: State | None) -> int:
-        """Returns the number of a state, and allocates a number if the state is new. Returns ILLEGAL for None."""
+        """Returns a state's integer ID, assigning one if the state is new. Returns ILLEGAL if the state is None."""
         if state is None:
             return ILLEGAL
         number = self._state_numbers.setdefault(state, len(self.states))
@@ -150,7 +150,7 @@ class Problem:
         self.meter = meter
 
     def iter_with_budget(self, items: Iterable[_Item]) -> Iterable[_Item]:
-        """Yields the items and checks the budget periodically. Use it for loops over all operations or events."""
+        """Yields the items, and periodically checks the search's budget. Use it for loops over a whole history."""
         if self.meter is None:
             return items
         return self.meter.iter_with_budget(items)
@@ -186,7 +186,7 @@ class Problem:
 
     @cached_property
     def info_ops_by_class(self) -> dict[int, list[int]]:
-        """Maps each class of interchangeable operations to its indeterminate members, in invocation order."""
+        """Maps the ID of each distinct operation, such as write(3), to its indeterminate calls in invocation order."""
         by_class: dict[int, list[int]] = {}
         info_ops = (index for index, position in enumerate(self.returned) if position == NEVER)
         for index in sorted(info_ops, key=self.invoked.__getitem__):

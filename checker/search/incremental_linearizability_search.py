@@ -19,14 +19,14 @@ from .breadth_first_search import Sweep
 from .encode_operations_as_integers import NEVER, Problem, can_affect_verdict, classify_as_read_or_blind_write
 
 _RENUMBER_AFTER_OPS = 512
-"""After this many operations, the states and operations that are still needed are renumbered and the rest are freed."""
+"""The number of operations between cleanups. A cleanup frees unneeded states and operations, and renumbers the rest."""
 
 _MAX_WAITING_EVENTS = 1024
-"""When this many events are waiting for an operation to end, that operation is presumed to be an info operation."""
+"""How many events may queue up behind a running operation before the search treats that operation as indeterminate."""
 
 
 class CannotCheckOnlineError(Exception):
-    """Raised when an object cannot be checked while its history grows, such as when the search gets too large."""
+    """Raised when a key can no longer be checked incrementally, for example because the search grew too large."""
 
 
 def raise_if_not_checkable_online(model: Model, op: Op) -> None:
@@ -103,14 +103,16 @@ class OnlineSweep:
         return [states[number] for number in dict.fromkeys(state for state, *_ in self._sweep.frontier)]
 
     def invoke(self, op: Op) -> None:
-        """Records an invocation. `op` has the form of an info operation, because its outcome is not known yet."""
+        """Records the start of an operation. `op` looks like an indeterminate one, as its outcome is not known yet."""
         self._running_ops[op.invoked] = op
 
     def complete(self, op: Op) -> None:
         """Records that an operation ended as ok, fail or info.
 
-        Raises `CannotCheckOnlineError` if the meaning of the operation's result depends on the whole history, or if the
-        operation has a definite outcome but was already treated as indeterminate.
+        Raises `CannotCheckOnlineError` in two cases:
+
+        - The operation's result can be interpreted only once the whole history is known.
+        - The operation ended as ok or fail, but took so long that the search has already treated it as indeterminate.
         """
         raise_if_not_checkable_online(self._model, op)
         # If an operation runs for too long, the search stops waiting and treats it as indeterminate. If it then ends as
@@ -133,9 +135,10 @@ class OnlineSweep:
                 heapq.heappush(self._waiting_events, (op.returned, 1, op))
 
     def advance(self) -> Op | None:
-        """Processes all events that are ready. Returns the first operation that cannot be linearized, or None.
+        """Processes events up to the first invocation whose result is still unknown.
 
-        Raises `CannotCheckOnlineError` if the search gets too large.
+        Returns the first operation that cannot be linearized, or None. Raises `CannotCheckOnlineError` if the search
+        gets too large.
         """
         while self._waiting_events:
             if self._waiting_events[0][0] >= self.processed_until:
@@ -150,9 +153,9 @@ class OnlineSweep:
                 continue
             _, is_return, op = heapq.heappop(self._waiting_events)
             if is_return:
-                # A violation found here is real, but it may be reported a few events early. The reason is that the
-                # search already knows the results of the operations that are still running at this event. For example,
-                # it knows which element a running dequeue is going to return.
+                # A violation found here is real, but the history may prove it only a few events later. That is because
+                # the search already uses the results of operations that are still running at this event. For example,
+                # it knows which element a running dequeue will return.
                 if not self._process_return(op):
                     return op
             elif op.returned is None:

@@ -14,7 +14,7 @@ from numba.core.dispatcher import Dispatcher
 
 
 class _RecoveringCache(FunctionCache):
-    """Treats a cache entry that cannot be loaded as a miss, so that numba compiles the kernel and replaces it."""
+    """Treats an unreadable cache entry as a miss, so that numba recompiles the function and replaces the entry."""
 
     def load_overload(self, sig: Any, target_context: Any) -> Any:
         try:
@@ -36,6 +36,6 @@ def enable_disk_cache(kernel: object) -> None:
 
     Numba has no public option for that, so this sets a private attribute.
     """
-    if isinstance(kernel, Dispatcher):  # With NUMBA_DISABLE_JIT, a kernel is a plain function.
+    if isinstance(kernel, Dispatcher):  # With NUMBA_DISABLE_JIT set, `kernel` is a plain function with no cache.
         cache = _RecoveringCache(kernel.py_func)  # type: ignore[no-untyped-call]
         kernel._cache = cache  # type: ignore[attr-defined]  # noqa: SLF001

@@ -36,7 +36,10 @@ _Function = TypeVar("_Function", bound=Callable[..., object])
 
 
 def _can_cache_on_disk() -> bool:
-    """Checks whether numba can write its cache next to the modules, in the user's cache or in NUMBA_CACHE_DIR."""
+    """Returns whether numba has a writable directory for its cache of compiled code.
+
+    Numba can use a directory next to the modules, the user's cache directory, or NUMBA_CACHE_DIR.
+    """
     try:
         # Numba raises an error here if it finds no writable cache directory. It does not matter which function is
         # passed.
@@ -56,9 +59,10 @@ _CACHE_ON_DISK = _can_cache_on_disk()
 
 
 class _CompileListener(event.Listener):
-    """Logs one warning when numba starts compiling, and keeps the compile time out of all budgets."""
+    """Warns once when numba starts compiling, and stops compile time from counting toward the check's time limit."""
 
-    has_warned = not _CACHE_ON_DISK  # Without a cache, `_can_cache_on_disk` has already warned.
+    # If there is no disk cache, `_can_cache_on_disk` has already warned about compiling, so do not warn again.
+    has_warned = not _CACHE_ON_DISK
 
     def on_start(self, event: object) -> None:
         CLOCK.pause()
@@ -86,7 +90,10 @@ def compile_with_numba(function: _Function) -> _Function:
 
 @functools.cache
 def jit_compile_with_callees(loop: FunctionType) -> Callable[..., int]:
-    """Compiles a plain Python function, such as those in `transactions/numba_kernels.py`, and its callees."""
+    """Compiles a plain Python function with numba, together with the functions that it calls.
+
+    The functions in `transactions/numba_kernels.py` are compiled this way.
+    """
     for name in loop.__code__.co_names:
         callee = loop.__globals__.get(name)
         if isinstance(callee, FunctionType):
@@ -103,10 +110,10 @@ _INNER_KERNEL_OPTIONS = {
 
 
 def jit_compile_without_refcounting(function: _Function) -> _Function:
-    """Compiles a small helper function as part of the compiled function that calls it.
+    """Decorates a small helper function, so that numba compiles it into its callers without reference counting.
 
-    The compiled helper does no reference counting of arrays, which would cost more than its actual work. That is safe
-    because the Python code that started the compiled call keeps all arrays alive.
+    Counting references to the array arguments would cost more than the helper's real work. Skipping it is safe, because
+    the Python code that started the compiled call keeps all arrays alive.
 
     The helper must not allocate arrays, and cannot be called from Python.
     """
@@ -149,7 +156,8 @@ def look_up_next_state(steps: StepArrays, state: int, op_class: int) -> int:
     `op_class` identifies the operation: identical operations share this number. Returns NONE if the operation is
     illegal in `state`, and UNKNOWN if the transition has not been computed yet.
     """
-    # A register-like model has no transition table: each operation just requires one state and produces one.
+    # A register-like model needs no transition table. Each operation is described by the value that it expects and the
+    # value that it writes.
     if len(steps.cells) == 0:
         requires, produces = steps.requires[op_class], steps.produces[op_class]
         if requires != NONE and requires != state:  # noqa: PLR1714 - a tuple is slower to compile and to test

@@ -24,13 +24,17 @@ from .encode_operations_as_integers import Problem
 
 _CONCURRENT_WRITES = 12
 _NODE_LIMIT = 1 << 13
-"""This exceeds the initial size of the depth-first search's node table, so the kernel that grows the table runs too."""
+"""The node limit for the depth-first search that is run to trigger compilation.
+
+It exceeds the initial size of the table of visited nodes, so that the code that grows the table is compiled too.
+"""
 
 
 def compile_all_kernels() -> bool:
-    """Runs every kernel once on a small problem, and returns True on success. Cached kernels take only milliseconds.
+    """Makes numba compile the checker's functions by running them on small inputs. Returns True on success.
 
-    Two processes share the work, because compiling is slow and uses only one core.
+    Two processes share the work, because compiling is slow and uses only one core. A function that is already in
+    numba's cache takes only milliseconds.
     """
     sweep_process = multiprocessing.get_context("spawn").Process(target=precompile_breadth_first_search)
     sweep_process.start()
@@ -83,7 +87,7 @@ def _disable_compile_notice() -> None:
 
 
 def main() -> int:
-    """Compiles all kernels, prints how long that took, and returns the exit status."""
+    """Compiles all of the checker's numba functions, prints how long that took, and returns the exit status."""
     meter = BudgetMeter(Budget(seconds=None))
     _disable_compile_notice()
     print("compiling the search ... ", end="", flush=True)

@@ -33,8 +33,8 @@ class _Observations(NamedTuple):
     Both arrays have an extra last entry, so that they can be indexed with NONE (-1).
     """
 
-    # For each register value, the event index of the earliest return of an operation that saw the value, such as a
-    # read. NEVER if no completed operation saw the value.
+    # For each register value, the earliest event index at which an operation that saw the value (such as a read)
+    # returned. The entry is NEVER if no completed operation saw the value.
     first_return: Int64Array
     first_observer: Int64Array
 
@@ -56,11 +56,12 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
     producer_counts[arrays.initial_state] += 1
     dropped: list[Int64Array] = []
     while len(info_ops):
-        # Drop each indeterminate operation whose value nothing needs. A value is needed if a completed read or cas saw
-        # it. The need also passes backward through an indeterminate cas: if 2 is needed, cas(1, 2) makes 1 needed.
+        # Drop each indeterminate operation that writes an unneeded value. A value is needed if a completed read or cas
+        # saw it, or if an indeterminate cas could turn it into a needed value. For example, if 2 is needed, then an
+        # indeterminate cas(1, 2) makes 1 needed too.
         #
-        # This never changes the verdict. Every read or cas that remains expects a needed value, and no write of a
-        # needed value is dropped. So a valid linearization stays valid without the dropped operations.
+        # This never changes the verdict. Every remaining read or cas expects a needed value, and all writes of needed
+        # values are kept. So a valid linearization stays valid without the dropped operations.
         is_observable = _observable_states(arrays, observations, info_ops)[arrays.produces[info_ops]]
         dropped.append(info_ops[~is_observable])
         np.subtract.at(producer_counts, arrays.produces[info_ops[~is_observable]], 1)
@@ -93,7 +94,7 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
 def _record_observations(
     observations: _Observations, arrays: ProblemArrays, returned: Int64Array, completed_ops: Int64Array
 ) -> None:
-    """Updates `observations` with the values that `completed_ops` saw, keeping the earliest return for each value."""
+    """Records which values `completed_ops` saw. For each value, only the first operation to return is kept."""
     observers = completed_ops[arrays.requires[completed_ops] >= 0]
     required = arrays.requires[observers]
     np.minimum.at(observations.first_return, required, returned[observers])

@@ -26,7 +26,10 @@ from .guarantee_definitions import (
 )
 
 MAX_COMPARISONS = 4_000_000
-"""If the reads disagree on the order of the elements, each must be examined. Beyond this limit the check gives up."""
+"""The maximum number of element comparisons for one list. If more are needed, the check gives up.
+
+The limit applies only if the reads disagree on the order of the elements, so that every read must be examined.
+"""
 _ALREADY_FROZEN_TYPES = {int, str}
 
 Elements = tuple[Hashable, ...]
@@ -47,7 +50,7 @@ class _IndexedRead(NamedTuple):
 
 
 def check_list_session_guarantees(initial: Sequence[Hashable], operations: Sequence[Op]) -> dict[str, GuaranteeResult]:
-    """Returns the result for each of the four guarantees."""
+    """Checks the four session guarantees on an append-only list, and returns the result of each."""
     reads = {op.invoked: get_elements_returned_by_read(op) for op in operations if op.f == "read" and op.type == OK}
     append_counts = Counter(initial)
     append_counts.update(freeze(op.value) for op in operations if op.f == "append" and op.type != FAIL)
@@ -79,10 +82,10 @@ def get_elements_returned_by_read(op: Op) -> Elements:
 
 
 def drop_redundant_list_reads(operations: Sequence[Op], reads: ElementsByRead) -> list[Op]:
-    """Returns enough of the list reads to show every order of elements that any read saw.
+    """Returns the reads of a list that must be examined to check the order of its elements.
 
-    If all reads are prefixes of the longest one, that read alone is enough. Otherwise all reads are returned, the
-    shortest first.
+    If all reads are prefixes of the longest one, the shorter ones add nothing, so only the longest is returned.
+    Otherwise all reads are returned, shortest first.
     """
     by_length = sorted((op for op in operations if op.invoked in reads), key=lambda op: len(reads[op.invoked]))
     lists = [reads[op.invoked] for op in by_length]
@@ -132,8 +135,8 @@ def _monotonic_writes_violations(
 ) -> Iterator[GuaranteeResult]:
     """Finds violations of monotonic writes: reads that show a client's appends out of order.
 
-    For example, a client appends 1 and then 2. Any read that contains 2 must then contain 1 before it. By induction, it
-    is enough to compare consecutive appends.
+    For example, a client appends 1 and then 2. Any read that contains 2 must then contain 1 before it. Only consecutive
+    appends are compared, because if each such pair is in order, all of the client's appends are.
     """
     for session in sessions:
         appends = [op for op in session if op.f == "append"]
@@ -159,8 +162,8 @@ def _writes_follow_reads_violations(
     for session in sessions:
         for read in representatives:
             # Suppose that this session read 1 and 2, and then appended 3. If `read` contains 3, it must show both 1 and
-            # 2 before the 3. It is enough to check whichever of 1 and 2 comes last in `read`. An element that is
-            # missing from `read` counts as coming last.
+            # 2 before the 3. So track which of the elements that the session has read appears last in `read`, and check
+            # only that one. An element that is missing from `read` counts as appearing last.
             last_element: Hashable = None
             last_index = -1
             for op in session:

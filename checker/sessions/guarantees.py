@@ -34,7 +34,7 @@ from .staleness import StaleRead, StaleReads
 
 SESSIONS = "one process number on one key; after an info a client goes on under a new number, as a new session"
 _PHRASES_IF_HELD = {READ_YOUR_WRITES: "read its own writes", MONOTONIC_READS: "never went back to an older value"}
-"""The summary mentions these two guarantees if they hold. It mentions the other two only if they are violated."""
+"""The summary's wording for two session guarantees when they hold. The other two are mentioned only if violated."""
 
 
 class ObjectGuarantees(NamedTuple):
@@ -115,7 +115,7 @@ def _result_as_dict(result: GuaranteeResult) -> dict[str, Any]:
 
 
 def _combine_results(results: Sequence[GuaranteeResult], undecided_keys: int) -> GuaranteeResult:
-    """Combines the results of several objects: violated if any is violated, else undecided if any is undecided."""
+    """Merges the per-key results for one guarantee. A violation takes priority, followed by an undecided result."""
     for holds in (False, None):
         for result in results:
             if result.holds is holds:

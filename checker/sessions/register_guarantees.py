@@ -79,14 +79,14 @@ class _Versions(NamedTuple):
     gets one extra index, after those of all operations.
     """
 
-    # True for each operation that is an update and is known to have taken effect. This array and the next three have
-    # one extra entry at the end, for the register's initial value. Here that entry is True.
+    # True for each update that is known to have taken effect. This array and the next three have one entry per
+    # operation, plus a last entry for the register's initial value. In this array, the last entry is True.
     is_version: BoolArray
     # A chain of updates such as write(1), cas(1, 2), cas(2, 3) is called a block. This holds the ID of each update's
     # block. The register's initial value belongs to block 0.
     block: Int64Array
     index_in_block: Int64Array
-    end: Int64Array  # The event index by which the update had certainly taken effect.
+    end: Int64Array  # For each update, the event index by which it must have taken effect.
     # Maps a register value to the index of the update that wrote it. Only values that were observed have a valid entry.
     by_state: Int64Array
     # The next two fields have one entry per block, which is a chain of updates such as write(1), cas(1, 2).
@@ -94,7 +94,7 @@ class _Versions(NamedTuple):
     # A chain of updates such as write(1), cas(1, 2) is called a block. Sorting the blocks by time gives a first guess
     # at the order in which they took effect. `rank[b]` is the position of block b in that order.
     rank: Int64Array
-    # True if the updates alone have a legal order that respects real time. Stale reads do not make this False.
+    # True if the updates can be put in a legal order that respects real time. This can be true even if reads are stale.
     respects_real_time: bool
 
 
@@ -116,7 +116,7 @@ class _RegisterHistory(NamedTuple):
     operations_at: Callable[[Int64Array], Sequence[Op]]
 
     def describe_access(self, index: int, *, is_write: bool) -> tuple[Op, str]:
-        """Returns the operation at `index`, and the text of the value that it wrote (if `is_write`) or read."""
+        """Returns the operation at `index` and its value as text: the value written if `is_write`, or the one read."""
         op = self.operations_at(self.ops.rows[[index]])[0]
         effect = self.model.effect(op)
         assert effect is not None
@@ -137,8 +137,9 @@ def check_register_session_guarantees(
     if register is None:
         return make_all_guarantees_undecided("some operation is not a plain read, write or cas"), None
     ops = register.ops
-    # Work out which indeterminate updates took effect. The function below refuses to answer if a value was read before
-    # its write was invoked. We need an answer even then, so pretend that every operation was invoked at time 0.
+    # Work out which indeterminate updates took effect. If a value was read before its write was invoked,
+    # `resolve_indeterminate_operations` would only report that violation. To get an answer even then, pretend that
+    # every operation was invoked at time 0.
     resolved = resolve_info_ops.resolve_indeterminate_operations(
         ops._replace(rows=np.arange(len(ops.rows)), invoked=np.zeros_like(ops.invoked))
     )
@@ -201,7 +202,7 @@ def _describe_ambiguous_value(register: _RegisterHistory, resolved: ProblemArray
     ambiguous = observers[writer_counts[resolved.requires[observers]] != 1]
     if len(ambiguous):
         is_indeterminate = register.ops.returned[resolved.rows[ambiguous]] == NEVER
-        # For the message, prefer a completed operation to an indeterminate one.
+        # Pick an operation to show in the message, preferably one that is not indeterminate.
         example = ambiguous[np.argmin(is_indeterminate)]
         _, value = register.describe_access(int(resolved.rows[example]), is_write=False)
         if writer_counts[resolved.requires[example]]:
@@ -217,7 +218,8 @@ def _describe_ambiguous_value(register: _RegisterHistory, resolved: ProblemArray
 
 
 def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_value_registers.Blocks) -> _Versions:
-    # A version is numbered by the index of the operation that wrote it. The initial value gets the next free number.
+    # Each value of the register is identified by the index of the operation that wrote it. No operation wrote the
+    # initial value, so it gets the first unused index.
     initial = len(ops.rows)
     updates = resolved.rows[resolved.produces != NONE]
     is_version = np.zeros(initial + 1, np.bool_)
@@ -283,10 +285,11 @@ def _tighten_effect_deadlines(
     limit = 2 + int(max(ops.invoked.max(initial=0), ops.returned[ops.returned != NEVER].max(initial=0)))
     offset = block[updates] * limit
     latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
-    # In the chain write(1), cas(1, 2), the cas cannot take effect until both the write and the cas have been invoked.
+    # Check that each chain of updates agrees with real time. For example, in the chain write(1), cas(1, 2), the cas
+    # cannot have taken effect before both operations were invoked.
     is_consistent = not (end[updates] < latest_invocation).any()
-    # Each chain of updates is shifted into its own range of `limit` numbers. NEVER is a huge number that would not fit
-    # into that range. So replace it with the highest number that fits, and restore it afterwards.
+    # `offset` gives each chain of updates its own range of `limit` event indices. The huge sentinel NEVER would
+    # overflow that range, so temporarily replace it with the highest index that fits.
     stand_in_for_never = limit - 1
     shifted_ends = np.minimum(end[updates], stand_in_for_never) + offset
     tightened = np.minimum.accumulate(shifted_ends[::-1])[::-1] - offset
@@ -358,21 +361,21 @@ class _SessionAccesses:
     def check_guarantees(self) -> dict[str, GuaranteeResult]:
         """Checks the four session guarantees, and returns the result for each by name.
 
-        It is enough to compare each operation with the nearest relevant one in its session. For example, a session
-        writes 1, writes 2 and then reads. Read-your-writes compares the read only with the write of 2. A value that is
-        at least as new as 2 is also newer than 1.
+        Each operation is compared only with the nearest read or write in its session. For example, a session writes 1,
+        writes 2 and then reads. The check for read-your-writes compares the read only with the write of 2, because a
+        value that is at least as new as 2 is also newer than 1.
         """
         reads = np.flatnonzero(~self._is_write)
         writes = np.flatnonzero(self._is_write)
         previous_write = np.maximum.accumulate(np.where(self._is_write, np.arange(len(self._op_index)), -1))[reads]
         next_write = np.append(writes, -1)[np.searchsorted(writes, reads)]
         spans = self._versions.spans
-        # "Monotonic writes" requires a session's writes to take effect in the order in which they were sent. Assuming
-        # real-time order would take that for granted. So pretend that all writes are concurrent. Only cas operations
-        # then reveal their order: cas(1, 2) shows that 1 came before 2.
+        # "Monotonic writes" requires a session's writes to take effect in the order in which they were sent. If we
+        # assumed that writes follow real time, this check could never fail. So pretend that all writes are concurrent.
+        # Their order is then revealed only by cas operations: cas(1, 2) shows that 1 came before 2.
         #
-        # Reads are no evidence here. A client may read 2 and then 1 simply because it switched to a stale replica. That
-        # violates only "monotonic reads".
+        # Reads do not reveal the order. A client may read 2 and then 1 simply because it switched to a stale replica,
+        # which violates only "monotonic reads".
         is_initial = np.arange(len(spans.ends)) == 0
         timeless_spans = _BlockSpans(
             ends=np.where(is_initial, BEFORE_ALL - 1, NEVER), starts=np.where(is_initial, BEFORE_ALL - 1, BEFORE_ALL)
@@ -441,8 +444,8 @@ def _assign_sessions(process: Int64Array, is_indeterminate: BoolArray) -> Int64A
     The sessions must match those of `split_into_sessions`, which does the same job without NumPy.
     """
     by_process = np.argsort(process, kind="stable")
-    # A process starts a new session after each indeterminate operation. So two of its operations are in the same
-    # session exactly if the same number of indeterminate operations came before them.
+    # A process starts a new session after each indeterminate operation. So the number of its earlier indeterminate
+    # operations tells which session an operation belongs to.
     earlier_indeterminate = np.zeros(len(process), np.int64)
     earlier_indeterminate[by_process] = np.cumsum(is_indeterminate[by_process]) - is_indeterminate[by_process]
     return np.unique(process, return_inverse=True)[1] * (len(process) + 1) + earlier_indeterminate
@@ -455,12 +458,12 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
     """
     ops, metadata = register.ops, register.metadata
     updates = np.flatnonzero(versions.is_version[: len(ops.rows)])
-    # `versions.end` holds the event index by which each update had certainly taken effect. For each i, find the update
-    # in `updates[i:]` with the smallest `end`. `earliest_from[i]` is that update's index in `updates`.
+    # For each i, find the update in `updates[i:]` that was the first known to have taken effect, that is, the one with
+    # the smallest `versions.end`. `earliest_from[i]` is its index in `updates`.
     earliest_from = len(updates) - 1 - _running_argmin(versions.end[updates][::-1])[::-1]
 
-    # A value is certainly overwritten by any update that began after the value had been written.
-    # A read is stale if an update had certainly overwritten its value before the read began.
+    # A read is stale if its value was overwritten before the read began. We know that this happened if another update
+    # started after the value was written, and took effect before the read began.
     reads = np.flatnonzero((ops.requires != NONE) & (ops.produces == NONE) & (ops.returned != NEVER))
     reads = reads[ops.invoked[reads] < before_position]
     read_versions = versions.by_state[ops.requires[reads]]
@@ -471,8 +474,8 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
     is_stale = replaced_at < ops.invoked[reads]
     reads, replaced_at = reads[is_stale], replaced_at[is_stale]
 
-    # Each stale value had certainly been overwritten when the event `replaced_at` occurred. Look up that event's
-    # timestamp.
+    # For each stale read, `replaced_at` is the event by which its value must have been overwritten. Look up that
+    # event's timestamp.
     completed = np.flatnonzero(ops.returned != NEVER)
     completed = completed[np.argsort(ops.returned[completed])]
     replaced_ns = metadata.return_time[completed[np.searchsorted(ops.returned[completed], replaced_at)]]
@@ -489,9 +492,9 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
 def _measure_stale_reads(
     register: _RegisterHistory, versions: _Versions, reads: Int64Array, replaced_ns: Int64Array
 ) -> list[StaleRead]:
-    """Computes bounds on the staleness of each read, both in milliseconds and as a number of missed updates.
+    """Computes lower and upper bounds on how stale each read was, in milliseconds and in missed updates.
 
-    `replaced_ns` holds, for each read, the time by which its value had certainly been overwritten.
+    `replaced_ns` holds, for each read, the time by which the value that it returned must have been overwritten.
     """
     ops = register.ops
     initial = len(ops.rows)

@@ -63,7 +63,7 @@ class StaleReads(NamedTuple):
 
 
 class _EffectiveAppend(NamedTuple):
-    """An append that is known to have taken effect, at the latest by the event index `end` and the time `end_time`."""
+    """An append that is known to have taken effect no later than event number `end`, whose timestamp is `end_time`."""
 
     invoked: int
     invoke_time: int | None
@@ -138,10 +138,11 @@ def _find_stale_divergent_reads(
 ) -> list[_StaleListRead]:
     """Finds the stale reads of a list when the reads disagree on the order of the elements.
 
-    A read is stale if it lacks an element that was appended before the read began, and shows an earlier state of the
-    list. Appends only add to the end, so an earlier state is a prefix of a later state. A read therefore counts only if
-    its result is a prefix of a longer result. For example, if another read returned [1, 2], then [1] can be an earlier
-    state, but [2] cannot.
+    A read counts as stale if both of these hold:
+
+    - It lacks an element that was appended before the read began.
+    - It shows an earlier state of the list, which means that its result is a prefix of a longer read's result. For
+      example, if another read returned [1, 2], then [1] is an earlier state, but [2] is not.
 
     This is slow, because each read must be compared with all appends.
     """
@@ -160,9 +161,9 @@ def _find_stale_divergent_reads(
 
 
 def _find_proper_prefixes(lists: Collection[Elements]) -> set[Elements]:
-    """Returns the lists that are a proper prefix of another list.
+    """Returns those lists that are a prefix of another, longer list.
 
-    After sorting, such a list directly precedes a list that extends it.
+    Only neighbors in sorted order are compared, because sorting puts a prefix directly before a list that extends it.
     """
     # Sorting the lists would compare their elements, which fails for a mix such as 1 and "a".
     # So each element is replaced by an arbitrary number for the sort.
@@ -206,14 +207,14 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
     missing = [append for append in appends if append.element not in present]
     certain_count = sum(1 for append in missing if append.end < op.invoked)
     possibly_missed = [append for append in missing if append.invoked < _return_position(op)]
-    # Find the earliest time at which the read's result could have become outdated. The read is at most as stale as the
-    # time from then until its return, which gives the upper bound.
+    # For the upper bound on staleness, find the earliest time at which the read's result could have become outdated.
+    # The bound is the time from then until the read returned.
     #
-    # For example, a read returned [1, 2] and missed 3. That result became outdated only once both 2 and 3 had been
-    # appended. So it cannot have been outdated until both append(2) and append(3) had been invoked.
+    # For example, a read returned [1, 2] and missed 3. That result cannot have been outdated before both append(2) and
+    # append(3) were invoked, so take the later of the two invocations.
     #
     # But ignore append(2) if it began after append(3) had already taken effect. Reading 2 without 3 then means that 3
-    # was lost, not that the read was behind.
+    # was lost, not that the read lagged behind.
     included = (append for append in appends if append.element in present and append.invoked < first_missed.end)
     earliest = min(possibly_missed, key=lambda append: append.invoked)
     newest_included = max(included, key=lambda append: append.invoked, default=None)

@@ -20,8 +20,9 @@ def can_order_write_groups(ends: Sequence[int], starts: Sequence[int], edges: Se
         if source != target:
             in_degree[target] += 1
             successors.setdefault(source, []).append(target)
-    # `by_end` and `ready` hold the groups of writes (blocks) that are still to be sorted. Deleting from their middle
-    # would be slow. So a sorted block is only marked in `is_removed`, and is discarded once it reaches the top.
+    # `by_end` and `ready` hold the groups of writes (blocks) that have not been placed in the order yet. Deleting from
+    # the middle of a stack or heap is slow. So a placed block is only marked in `is_removed`, and is popped when it
+    # reaches the top.
     by_end = sorted(range(len(ends)), key=ends.__getitem__, reverse=True)  # a stack, with the earliest end on top
     # A heap of the blocks of writes that have no remaining predecessor in `edges`, with the earliest start on top.
     ready = [(starts[block], block) for block in by_end if not in_degree[block]]
@@ -35,11 +36,11 @@ def can_order_write_groups(ends: Sequence[int], starts: Sequence[int], edges: Se
             by_end.pop()
         while ready and is_removed[ready[0][1]]:
             heappop(ready)
-        # Choose the next group of writes (block). It must have no predecessor left in `edges`; `ready` holds those
-        # blocks. It must also start no later than every other remaining block ends.
+        # Choose the next group of writes (block) to place. A block can go next if it is in `ready`, so that no edge
+        # makes it wait, and if no other remaining block ends before it starts.
         #
-        # The earlier a block starts, the better its chances, so try the earliest in `ready`. The block that ends first
-        # gets a separate try, because it only has to start by the second earliest end.
+        # Only two candidates need a test. One is the block in `ready` that starts first. The other is the block that
+        # ends first: its own end does not count, so its start is compared with the second earliest end.
         if ready and ready[0][1] != first_to_end and ready[0][0] <= ends[first_to_end]:
             chosen = ready[0][1]
             by_end.append(first_to_end)

@@ -47,8 +47,8 @@ _COMMON_NAMES = {
 class TransactionAnalysis:
     """The anomalies and dependency cycles that were found in a history of transactions.
 
-    `incomplete_reason` says why the analysis stopped early, if it did. `refutation` is used when the order of some
-    writes is unknown. It proves that every possible order violates the consistency model.
+    `incomplete_reason` says why the analysis stopped early, if it did. `refutation` applies to histories that do not
+    reveal the order of all writes. If set, it is a proof that every possible order violates the consistency model.
     """
 
     def __init__(
@@ -81,10 +81,10 @@ class TransactionAnalysis:
 def analyze_history(
     history: History, meter: BudgetMeter, *, of_lists: bool, linearizable_keys: bool = False
 ) -> TransactionAnalysis:
-    """Infers the dependencies of a history and searches them for cycles.
+    """Infers the dependencies between a history's transactions, and searches them for cycles.
 
-    The history is list-append if `of_lists` is true, and rw-register otherwise. Raises `HistoryError` if an operation
-    is not such a transaction.
+    The history is treated as Elle's list-append workload if `of_lists` is true, and as rw-register otherwise. Raises
+    `HistoryError` if an operation is not a transaction of that workload.
     """
     cycles = CycleReport()
     findings = Findings(TransactionTable(history.operations))
@@ -185,10 +185,10 @@ def _forbids_any_anomaly(consistency_model: str, counts: dict[str, int]) -> bool
 def _undecided_because_stronger_model_fails(
     consistency_model: str, stronger_model: str, cause: str
 ) -> ConsistencyDecision:
-    """Returns "unknown" for a consistency model that the checker cannot verify directly.
+    """Returns the verdict "unknown" after an indirect check of a consistency model has failed.
 
-    The checker tried to verify a stronger model instead, and the history violates that one. The weaker model may or may
-    not hold.
+    The checker can confirm some models only by confirming a stronger one. If the history violates the stronger model,
+    the requested one may or may not hold.
     """
     reason = (
         f"the checker can't find all that {consistency_model} forbids, "
@@ -247,7 +247,7 @@ def build_verdict(
 def _add_counterexample(
     verdict: Verdict, analysis: TransactionAnalysis, violations: list[str], consistency_model: str
 ) -> None:
-    """Fills in the explanation and the transactions of the most severe violation, which is `violations[0]`."""
+    """Adds the most severe violation (`violations[0]`) to the verdict, with its explanation and its transactions."""
     operations = analysis.findings.table.operations
     cycle = _select_cycle(analysis, violations)
     if cycle is None or violations[0] in analysis.anomalies:
@@ -268,10 +268,10 @@ def _select_cycle(analysis: TransactionAnalysis, violations: list[str]) -> Cycle
 
 
 def _find_stale_reader(analysis: TransactionAnalysis, cycle: Cycle | None, txns: list[int]) -> int:
-    """Chooses the transaction among `txns` that the report blames, preferably one that read an outdated value.
+    """Chooses which of `txns` the report names as the offender, preferably one that read an outdated value.
 
-    An anti-dependency (rw) edge leads from a reader to a write that the reader missed. So this returns the first of
-    `txns` in the cycle that has an outgoing rw edge. If there is none, it returns the last of `txns`.
+    A transaction with an outgoing anti-dependency (rw) edge missed a write. So this returns the first of `txns` that
+    has such an edge in the cycle. If none has, it returns the last of `txns`.
     """
     if analysis.refutation and analysis.refutation.proof:
         cycle = analysis.refutation.proof[0].cycle

@@ -22,11 +22,11 @@ from .version_order_constraints import G2_ITEM, G_NONADJACENT, G_SINGLE, PROCESS
 STRICT = "strict-serializable"
 SUFFIXES = ("", PROCESS_SUFFIX, REALTIME_SUFFIX)
 SERIALIZABLE_BY_SUFFIX = {"": "serializable", PROCESS_SUFFIX: "strong-session-serializable", REALTIME_SUFFIX: STRICT}
-"""The models that forbid every cycle, by the kind of edges that they add to the dependencies."""
+"""Maps an anomaly suffix, such as "-realtime", to the variant of serializability that forbids all such cycles."""
 CYCLE_KINDS = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
 
-# The following anomalies are not found by the cycle search, but by a separate one in `visibility_anomalies.py`.
-# That search runs only if the dependency cycles have not already decided the verdict.
+# The anomalies that `visibility_anomalies.py` looks for. That check is separate from the search for dependency cycles,
+# and runs only if the cycles have not already decided the verdict.
 OBSERVED_TXN_VANISHES = "observed-transaction-vanishes"
 FRACTURED_READ = "fractured-read"
 G_MONOTONIC = "G-monotonic"
@@ -144,9 +144,10 @@ _CONFIRMED_THROUGH = {
     "monotonic-atomic-view": "parallel-snapshot-isolation",
     "monotonic-view": "consistent-view",
 }
-"""Maps each model that `_DIRECTLY_FORBIDDEN` does not fully define to the next stronger model that it does define.
+"""Maps each consistency model that cannot be checked directly to the next stronger model that can.
 
-The checker confirms such a model only by confirming the stronger one.
+`_DIRECTLY_FORBIDDEN` does not list everything that such a model forbids. So the checker can confirm the model only by
+confirming the stronger one.
 """
 
 
@@ -166,7 +167,7 @@ class OrderQuery(NamedTuple):
     # dependencies between transactions: "-process" adds the order of each process's transactions, "-realtime" adds
     # real-time order, and "" adds nothing.
     suffix: str
-    # Some models cannot be checked directly. For those, this names a stricter model that is checked instead.
+    # A stricter consistency model to check instead, if the requested one cannot be checked directly.
     stronger_model: str | None = None
 
 
@@ -181,7 +182,7 @@ def get_forbidden_cycle_kinds(model: str) -> OrderQuery:
 
 
 def resolve_consistency_model_alias(name: str) -> str:
-    """Resolves an alias of a model. Raises `ModelError`, with a suggestion, if the name is unknown."""
+    """Returns a consistency model's canonical name. Raises `ModelError`, with a suggestion, for an unknown name."""
     model = ALIASES.get(name, name)
     if model in WEAKER_MODELS:
         return model

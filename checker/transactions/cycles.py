@@ -44,11 +44,17 @@ _MAX_COMPONENTS = 1_000
 _MAX_REALTIME_STARTS = 64
 """The search for a shortest real-time cycle starts from at most this many transactions."""
 _MAX_EDGE_VISITS = 20_000_000
-"""Limits one search. In a component that spans the history, a short cycle turns up early, but the shortest may not."""
+"""The maximum number of edges that one search for a cycle may visit.
+
+In a huge strongly connected component, a short cycle is found quickly, but finding the shortest may take much longer.
+"""
 _MAX_EDGE_VISITS_IN_SMALL_COMPONENT = 400_000
 _MAX_EDGES_OF_SMALL_COMPONENT = 4_096
 _MAX_STARTS_IN_ONE_ROUND = 64
-"""A search with more start edges than this proceeds in rounds; see `_ComponentSearch.find_shortest_cycle`."""
+"""The maximum number of edges from which to search for cycles all at once.
+
+With more edges, `_ComponentSearch.find_shortest_cycle` works in several rounds.
+"""
 _EDGES_PER_BUDGET_STEP = 64
 
 
@@ -70,7 +76,7 @@ class CycleStep(msgspec.Struct, frozen=True):
 
 
 class Cycle(msgspec.Struct, frozen=True):
-    """A cycle of transactions. Each step starts where the previous one ends, and the last ends at the first."""
+    """A dependency cycle between transactions. Each step leads to the start of the next, and the last to the first."""
 
     kind: str
     steps: tuple[CycleStep, ...]
@@ -99,8 +105,8 @@ class CycleReport(msgspec.Struct):
 class _CyclePattern(msgspec.Struct, frozen=True):
     """Describes how to search for one kind of dependency cycle, such as G1c.
 
-    The cycle starts with an edge of the type `first_edge`, and returns to its start on a path that obeys `rule`.
-    `all_edges` is the bit mask of all edge types (ww, wr, rw) that the cycle may contain.
+    The search follows an edge of type `first_edge`, and then looks for a path back. `rule` says which edges that path
+    may use. `all_edges` is the bit mask of all edge types (ww, wr, rw) that the cycle may contain.
     """
 
     all_edges: int
@@ -128,10 +134,13 @@ _REALTIME_PATH_RULES = {
     "G-nonadjacent": PathRule(NONADJACENT_RW, _WW_WR, initial_state=0, accepting_states=0b11),
     "G2-item": PathRule(BASE_ONLY, _DEPENDENCIES, initial_state=0, accepting_states=0b01),
 }
-"""For each kind of cycle, the paths that one real-time edge turns into such a cycle."""
+"""For each kind of cycle with one real-time edge, the rule that the cycle's other edges must follow."""
 
 _IMPLIED_BY = {"G1c": ("G0",), "G-nonadjacent": ("G-single",), "G2-item": ("G-single", "G-nonadjacent")}
-"""A component is not searched for a kind of cycle if it has one of these more severe kinds, which imply it."""
+"""Maps a kind of cycle to the more severe kinds that imply it.
+
+If a strongly connected component has one of the more severe kinds, it is not searched for the milder one.
+"""
 
 
 def find_cycles(graph: DependencyGraph, committed: Ints, report: CycleReport, meter: BudgetMeter) -> None:
@@ -158,7 +167,7 @@ def find_cycles(graph: DependencyGraph, committed: Ints, report: CycleReport, me
 
 
 def _charge_budget_for_graph_pass(meter: BudgetMeter, graph: CsrGraph) -> None:
-    """Charges the budget for the time and memory of one pass over the graph."""
+    """Counts one pass over the graph against the check's time and memory limits."""
     edge_count = len(graph.target)
     meter.spend(1 + edge_count // _EDGES_PER_BUDGET_STEP, 8 * (8 * graph.node_count + 5 * edge_count))
 
@@ -207,7 +216,7 @@ def _build_nonadjacent_rw_graph(graph: CsrGraph, extra_edges: int) -> CsrGraph:
 
 
 def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) -> list[str]:
-    """Returns the kinds of cycles, among `candidates`, that appear once real-time order is taken into account."""
+    """Returns those kinds of cycles in `candidates`, such as G1c, that appear when real-time edges are added."""
 
     def has_path_to_the_past(kind: str) -> bool:
         starts, _ = _find_realtime_starts(graph, kind)
@@ -218,9 +227,9 @@ def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) ->
     if not candidates or not has_path_to_the_past(candidates[-1]):
         return []
     kinds = {kind for kind in candidates if kind != "G-nonadjacent" and has_path_to_the_past(kind)}
-    # The G-nonadjacent test is expensive. It passes for any cycle that does not have two anti-dependency (rw) edges in
-    # a row. G0, G1c and G-single cycles have at most one rw edge. So if one of those was found, the test would
-    # certainly pass and need not run.
+    # Skip the expensive G-nonadjacent test if a G0, G1c or G-single cycle was found. The test looks for any cycle
+    # without two anti-dependency (rw) edges in a row. Those cycles have at most one rw edge, so the test would be sure
+    # to find them.
     if "G-nonadjacent" in candidates and (kinds & {"G0", "G1c", "G-single"} or has_path_to_the_past("G-nonadjacent")):
         kinds.add("G-nonadjacent")
     return [kind for kind in candidates if kind in kinds]
@@ -236,14 +245,15 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
     Returns two arrays. The first lists every such T. The second holds, for each T, the earliest event index at which
     such a U returned.
     """
-    # It is enough to look for cycles with one real-time edge, because any other cycle can be shortened to such a cycle.
+    # This function looks only for cycles with one real-time edge. That misses no anomaly, because a cycle with several
+    # real-time edges can always be shortened to a cycle with one.
     #
-    # Take a cycle with two real-time edges, A -> B and C -> D. Say that A returned before C did. C returned before D
-    # began, so A also returned before D began. So the cycle can jump straight from A to D, on one real-time edge.
-    # Repeat this until only one is left.
+    # Take two real-time edges of a cycle, A -> B and C -> D, where A returned before C did. C returned before D began,
+    # so A did too. So A -> D is also a real-time edge, and the cycle can take it as a shortcut. Repeat this until only
+    # one real-time edge is left.
     #
-    # The jump adds no dependency, and never puts two anti-dependency (rw) edges in a row. So the shorter cycle is at
-    # least as severe an anomaly as the original.
+    # The shortcut adds no dependency, and never puts two anti-dependency (rw) edges in a row. So the shorter cycle is
+    # at least as severe an anomaly as the original.
     search_graph: CsrGraph = graph
     returned = graph.completion_indices()
     base_edges = {"G0": WW, "G1c": _WW_WR, "G-single": _WW_WR}.get(kind, _DEPENDENCIES)
@@ -264,8 +274,8 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
         numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
     )
     if kind == "G-single":
-        # A G-single cycle has exactly one anti-dependency (rw) edge. So far, `find_earliest_reachable_completions` has
-        # fully covered only the paths without an rw edge. Run it again to extend those paths by one rw edge.
+        # A G-single cycle has exactly one anti-dependency (rw) edge. The first pass above computed the results for
+        # paths with no rw edge. A second pass builds on those to cover the paths with one.
         run_interpreted_or_compiled(
             numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
         )
@@ -345,11 +355,12 @@ class _ComponentSearch:
         starts = np.flatnonzero(subgraph.kind == pattern.first_edge)
         component, starts = _keep_edges_on_cycles(subgraph, mask, starts)
         round_size = len(starts)
-        # If there are many edges to search from, take a few at a time and delete them after their search. Begin with
-        # the edges that point furthest back in time.
+        # If a cycle could start at many edges, search from a few at a time, and then delete those edges from the graph.
+        # Begin with the edges that point furthest back in time.
         #
-        # The G2-item search (LEADING_RW) cannot delete edges. From an edge E, it finds only the cycles in which an
-        # anti-dependency (rw) edge directly follows E. Deleting E could destroy other G2-item cycles through E.
+        # This does not work for G2-item (LEADING_RW). That search finds a cycle through an edge E only if an
+        # anti-dependency (rw) edge directly follows E. Deleting E could destroy G2-item cycles that have not been found
+        # yet.
         if round_size > _MAX_STARTS_IN_ONE_ROUND and rule.mode != LEADING_RW:
             time_advance = self.invoked[subgraph.target[starts]] - self.invoked[subgraph.source[starts]]
             starts = starts[np.argsort(time_advance, kind="stable")]
@@ -389,7 +400,7 @@ class _ComponentSearch:
         return self._build_cycle(best_cycle)
 
     def find_any_cycle(self, mask: int) -> Cycle:
-        """Returns any one cycle that uses only the kinds of edges in `mask`."""
+        """Returns an arbitrary cycle that uses only the edge types in the bit mask `mask`."""
         start = np.flatnonzero(self.subgraph.kind & mask)[:1]
         rule = PathRule(BASE_ONLY, mask, initial_state=0, accepting_states=0b01)
         path, _ = self._find_return_path(start, np.zeros(self.subgraph.node_count, np.int32), rule, _MAX_EDGE_VISITS)
@@ -399,7 +410,7 @@ class _ComponentSearch:
         return cycle
 
     def _find_return_path(self, edges: Ints, component: Ints, rule: PathRule, max_visits: int) -> tuple[list[int], int]:
-        """Finds the shortest path that closes a cycle with one of `edges`. For an edge A -> B, it leads from B to A."""
+        """Finds the shortest path that turns one of `edges` into a cycle: for an edge A -> B, a path from B to A."""
         no_limits = np.full(len(edges), -1, np.int64)
         return self.path_finder.find_shortest_path(
             self.subgraph.target[edges], self.subgraph.source[edges], no_limits, component, rule, max_visits
@@ -443,7 +454,11 @@ class _PathFinder:
     def find_shortest_path(
         self, starts: Ints, goals: Ints, limits: Ints, component: Ints, rule: PathRule, max_visits: int
     ) -> tuple[list[int], int]:
-        """Returns the edges of a shortest path (empty if there is none), and the index of its start in `starts`."""
+        """Finds the shortest path that leads from one of the nodes in `starts` to that node's goal.
+
+        Returns the path's edges (an empty list if there is no path), and the index in `starts` of the node where it
+        begins.
+        """
         graph = self.graph
         counters = self._buffers.counters
         counters[numba_kernels.EDGES_LEFT] = max_visits
@@ -459,8 +474,8 @@ class _PathFinder:
 def _edges_to_steps(graph: DependencyGraph, edges: list[int]) -> tuple[CycleStep, ...]:
     """Converts a path in the graph to a list of dependencies between transactions.
 
-    The graph also has helper (auxiliary) nodes that are not transactions. Consecutive edges through such nodes become
-    one step, which has the kind of the first edge.
+    To save edges, the graph routes some dependencies through intermediate nodes that are not transactions. The edges of
+    such a route are merged into one dependency, whose type (ww, wr or rw) is that of the first edge.
     """
     steps: list[CycleStep] = []
     first_edge = edges[0]
@@ -508,7 +523,8 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     if any(f"{more_severe}-realtime" in report.counts for more_severe in _IMPLIED_BY.get(kind, ())):
         return
     if kind in {"G-nonadjacent", "G2-item"} and {"G0-realtime", "G1c-realtime"} & report.counts.keys():
-        # Skip the search, because it might only find the G0 or G1c cycle that is already reported.
+        # A G0 or G1c cycle with a real-time edge has already been reported. Skip this search, which might just find the
+        # same cycle again.
         return
     _charge_budget_for_graph_pass(meter, graph)
     all_starts, returned = _find_realtime_starts(graph, kind)
@@ -524,11 +540,11 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     )
     path_steps = _edges_to_steps(graph, path)
     steps = (*path_steps, CycleStep(path_steps[-1].target, path_steps[0].source, REALTIME))
-    # The report counts strongly connected components, so cycles that are connected must count only once. Each cycle has
-    # one real-time edge, which spans the time from one transaction's return to another's invocation.
+    # Connected cycles must count as one anomaly, because the report counts strongly connected components. Each cycle
+    # has one real-time edge, which spans the time from one transaction's return to another's invocation.
     #
-    # Suppose that the edges A -> B and C -> D of two cycles overlap in time. Then A -> D and C -> B are real-time edges
-    # too, and they connect the two cycles. So merge the overlapping time spans, and count what remains.
+    # Two cycles are connected if these time spans overlap: if A -> B overlaps C -> D, then A -> D and C -> B are
+    # real-time edges too. So merge the overlapping spans, and count the merged ones.
     report.add(Cycle(classify_cycle(steps), steps), _count_merged_intervals(returned, invoked))
 
 

@@ -15,7 +15,7 @@ _MAX_ITEMS = 12
 """Limits the micro-operations that are printed for a transaction, and the elements that are printed for a list."""
 _LEADING_STEPS = 16
 _TRAILING_STEPS = 2
-"""The description of a long cycle omits all but its leading and trailing steps."""
+"""When a long cycle is printed, only its first `_LEADING_STEPS` and last `_TRAILING_STEPS` edges are shown."""
 _EDGE_NAMES = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "realtime"}
 
 
@@ -44,7 +44,7 @@ def describe_cycle(cycle: Cycle, findings: Findings) -> str:
 
 
 def cycle_to_json(cycle: Cycle, findings: Findings) -> list[dict[str, str]]:
-    """Returns one JSON object per step, with the two transactions, the kind of the edge, and the reason for it."""
+    """Returns one JSON object per edge of the cycle, with its two transactions, its type and an explanation."""
     steps = rotate_cycle_for_display(cycle)
     names = _name_transactions(steps)
     return [
@@ -77,7 +77,7 @@ def _name_transactions(steps: tuple[CycleStep, ...]) -> dict[int, str]:
 
 
 def describe_dependency_edge(step: CycleStep, findings: Findings, names: dict[int, str]) -> str:
-    """Returns "T1 < T2, because ..." for one step. `names` gives the name of each transaction."""
+    """Explains one edge of a dependency cycle as "T1 < T2, because ...". `names` holds the transactions' labels."""
     return f"{names[step.source]} < {names[step.target]}, because {_explain_edge(step, findings, names)}"
 
 
@@ -204,5 +204,5 @@ def _format_completion_time(op: Op) -> str:
 
 def _format_time(time_ns: int | None, recorded_index: int | None, event_index: int | None) -> str:
     if time_ns is not None and recorded_index is not None:
-        return f"at {time_ns / 1e9:.6f} s"  # Recorded transactions are often only microseconds apart.
+        return f"at {time_ns / 1e9:.6f} s"  # Print microseconds, because transactions are often only that far apart.
     return text_formatting.format_event_time(time_ns, recorded_index, event_index)

@@ -20,7 +20,7 @@ from .jit import run_interpreted_or_compiled
 from .transaction_table import NEVER, Ints, TransactionTable
 
 MIN_PAIRS_FOR_AUXILIARY_NODES = 256
-"""`EdgeList.add_all_pairs` adds one edge per pair below this number of pairs, and uses auxiliary nodes otherwise."""
+"""The number of pairs at which `EdgeList.add_all_pairs` switches from direct edges to shared intermediate nodes."""
 
 
 class EdgeList:
@@ -54,10 +54,11 @@ class EdgeList:
     def add_all_pairs(self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int) -> None:
         """Adds a dependency from every transaction in `sources` to every transaction in `targets`.
 
-        Each entry of the two lists holds a transaction, and the index of its read or write that causes the dependency.
+        Each entry of the two lists is a pair: a transaction, and the index of the read or write that causes the
+        dependency.
 
-        For long lists, one edge per pair would be too many. The sources then point to a few shared helper nodes in the
-        graph, and paths lead from those nodes to the targets.
+        With long lists, one edge per pair would make the graph too large. The dependencies are then routed through
+        shared intermediate graph nodes, which are not transactions.
         """
         # One edge per target transaction is enough, so keep only the first entry of each transaction in `targets`.
         distinct_targets = list(dict(reversed(targets)).items())[::-1]
@@ -74,22 +75,22 @@ class EdgeList:
     def _connect_through_auxiliary_nodes(
         self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int
     ) -> None:
-        """Adds a dependency from each source to each target except itself, using only a linear number of edges.
+        """Adds a dependency from every source to every other transaction in `targets`, with only O(n) edges.
 
-        The edges pass through helper nodes, which are not transactions. A path through them counts as one dependency.
+        The edges pass through extra graph nodes that are not transactions. A path through them counts as one
+        dependency.
 
-        One shared helper node would not work. A transaction that is both a source and a target would reach itself,
-        which would be a false cycle. So there is one helper node for each prefix of `targets`, and one for each suffix.
-        For example, if the targets are A, B, C and D, the source C points to the prefix [A, B] and to the suffix [D].
+        A single extra node would not work. A transaction that is both a source and a target would reach itself,
+        creating a false cycle. So there is one extra node for each prefix of `targets`, and one for each suffix. For
+        example, if the targets are A, B, C and D, then the source C points to the nodes for [A, B] and for [D].
         """
         size = len(targets)
         index_of_target = {target: index for index, (target, _) in enumerate(targets)}
-        # Reserve `size` helper nodes, so that one edge can replace separate edges to the first i targets. The variable
-        # `prefix` is the base for their node numbers: node `prefix + i` has paths to all of `targets[:i]`, for i from 1
-        # to `size`.
+        # Add one graph node for each prefix of `targets`. Node number `prefix + i` leads to all of `targets[:i]`, for i
+        # from 1 to `size`. So one edge to that node replaces i separate edges.
         prefix = self.node_count - 1
-        # Reserve a helper node for each suffix of `targets`. The node with the number `suffix + i` has paths to all of
-        # `targets[i:]`, for i from 0 up. So a source reaches all targets with one edge to the node `suffix`.
+        # Add one graph node for each suffix of `targets`. Node number `suffix + i` leads to all of `targets[i:]`. In
+        # particular, one edge to node number `suffix` reaches all targets.
         suffix = self.node_count + size
         self.node_count += 2 * size
         for index, (target, mop) in enumerate(targets):
@@ -120,10 +121,10 @@ class EdgeList:
 
 
 class CsrGraph:
-    """A directed graph whose edges are sorted by source.
+    """A directed graph in compressed sparse row (CSR) form, which keeps the edges sorted by source node.
 
     The edges that leave node v are `range(first_edge[v], first_edge[v + 1])`. The first `txn_count` nodes are
-    transactions, and the rest are auxiliary nodes.
+    transactions. The rest are intermediate nodes on the paths between transactions.
     """
 
     def __init__(self, source: Ints, target: Ints, kind: Ints, node_count: int, txn_count: int) -> None:
@@ -136,9 +137,10 @@ class CsrGraph:
         self._components_by_mask: dict[int, tuple[Ints, int]] = {}
 
     def find_components(self, mask: int) -> tuple[Ints, int]:
-        """Returns each node's strongly connected component over the kinds of edges in `mask`, and the component count.
+        """Finds the strongly connected components, using only the edge types in the bit mask `mask`.
 
-        Components are numbered in reverse topological order.
+        Returns the component of each node, and the number of components. They are numbered in reverse topological
+        order.
         """
         if mask not in self._components_by_mask:
             component, *buffers = (np.full(self.node_count, -1, np.int32) for _ in range(6))
@@ -152,7 +154,7 @@ class CsrGraph:
         return self._components_by_mask[mask]
 
     def is_acyclic(self, mask: int) -> bool:
-        """Checks whether the kinds of edges in `mask` form no cycle."""
+        """Returns whether the graph is acyclic when only the edge types in the bit mask `mask` are considered."""
         _, component_count = self.find_components(mask)
         return component_count == self.node_count
 
@@ -189,7 +191,7 @@ class DependencyGraph(CsrGraph):
     def with_process_edges(self, committed: Ints) -> DependencyGraph:
         """Returns a copy of the graph with an edge from each committed transaction to the next one of its process.
 
-        One chain per process gives the same reachability as edges between all pairs of its transactions.
+        Edges to the process's later transactions are unnecessary, because these can be reached along the chain.
         """
         table = self.table
         txns = np.flatnonzero(committed)

@@ -21,15 +21,18 @@ from .version_order_constraints import OrderConstraints
 
 _NODES_PER_BUDGET_STEP = 64
 _MAX_LOOKAHEAD_NODES = 32
-"""Limits the search for writers that must go first. Missing such a writer may leave the scheduler stuck."""
+"""How many transactions are examined to find out whether another writer of the same key must run first.
+
+If the scheduler misses such a writer, it may get stuck.
+"""
 
 
 class GreedyScheduler:
-    """Builds a serial order greedily. Tracks which graph nodes are scheduled and what the others are waiting for."""
+    """Builds a serial order of transactions greedily, and tracks what each unscheduled transaction is waiting for."""
 
     def __init__(self, constraints: OrderConstraints, meter: BudgetMeter) -> None:
-        # This class puts the nodes of a graph in order. Most nodes are transactions. Some are helpers, such as the node
-        # that stands for the initial state (see `OrderConstraints`).
+        # Most nodes of the graph are transactions. The others stand for things such as the database's initial state
+        # (see `OrderConstraints`).
         node_count = len(constraints.time_hints)
         self._meter = meter
         self._time_hints = constraints.time_hints
@@ -48,7 +51,7 @@ class GreedyScheduler:
                     self._keys_read[reader].append(key)
                     self._add_edge(writer, reader)
 
-        # The following lists have one entry per node.
+        # The following lists have one entry per node of the transaction graph.
         self._pending_predecessors = [len(nodes) for nodes in self._predecessors]
         self._has_run = [False] * node_count
         self._is_risky = [False] * node_count
@@ -56,11 +59,11 @@ class GreedyScheduler:
         self._current_writer = [-1] * len(constraints.writers)
         self._pending_readers = [0] * len(constraints.writers)
         self._blocked_writers: list[list[int]] = [[] for _ in constraints.writers]
-        # Both heaps hold the transactions to try next, earliest first, as (event index, graph node). Entries are not
-        # deleted when a transaction runs or has to wait again, so each one is rechecked when it is popped.
+        # Two heaps of the transactions to try next, as (event index, graph node), earliest first. An entry can become
+        # outdated when its transaction runs or has to wait again, so each entry is rechecked when it is popped.
         #
-        # A transaction is risky if running it now might be a dead end, because its readers may not be able to run next.
-        # `_risky_heap` holds those transactions, and is used only when `_ready_heap` is empty.
+        # `_risky_heap` is used only when `_ready_heap` is empty. It holds the transactions that might lead to a dead
+        # end, because the readers of their writes may be unable to run right after them.
         self._ready_heap: list[tuple[int, int]] = []
         self._risky_heap: list[tuple[int, int]] = []
 
@@ -69,9 +72,9 @@ class GreedyScheduler:
         self._successors[source].append(target)
 
     def run_until_stuck(self) -> list[int]:
-        """Schedules as many transactions (graph nodes) as possible, and returns the others, earliest first.
+        """Puts as many transactions as possible into a serial order, and returns the leftover ones, earliest first.
 
-        An empty list means that a serial order was found. Raises `OutOfBudgetError` if the budget runs out.
+        An empty list means that the order is complete. Raises `OutOfBudgetError` if the budget runs out.
         """
         remaining = len(self._time_hints)
         self._mark_ready([node for node, count in enumerate(self._pending_predecessors) if not count])

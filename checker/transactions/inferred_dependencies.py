@@ -63,9 +63,8 @@ class Findings:
         # True for each transaction that is known to have committed.
         # An indeterminate transaction starts as False, and becomes True if some read turns out to have seen its writes.
         self.committed: Ints = table.status == COMMITTED
-        # For each append, a number that sorts it among the appends to the same list: the earlier append has the lower
-        # number. The number is -1 if no read returned the element. This is None unless the history is a list-append
-        # history.
+        # The position of each append in the order of its list: an earlier append has a lower number. An entry is -1 if
+        # no read returned the appended element. The field is None unless this is a list-append history.
         self.append_position: Ints | None = None
         # Explains why dependencies cannot be inferred, for example because a value was written twice. Otherwise None.
         self.malformed_reason: str | None = None
@@ -92,7 +91,7 @@ class Findings:
         )
 
     def add_anomalies(self, kind: str, count: int, examples: Iterable[AnomalyExample]) -> None:
-        """Records `count` anomalies of one kind. `examples` may be lazy, and is consumed only as far as needed."""
+        """Records `count` anomalies of one kind. Only the first few `examples` are used, so it may be a generator."""
         if not count:
             return
         anomaly = self.anomalies.setdefault(kind, Anomaly(kind))
