@@ -13,6 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from splitbrain.harness.__main__ import COMMANDS
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
 from tests.support.source_tree import (
     DEVELOPMENT_FOLDERS,
@@ -294,7 +295,7 @@ def test_every_module_is_reachable_from_an_entry_point() -> None:
     """
     by_name = {module.name: module for module in product_modules()}
     texts = [(module.name, module.text) for module in product_modules()] + [("", (ROOT / "splitbrain").read_text())]
-    commands = set(re.findall(r'(?m)^    "(\w+)": "', (ROOT / "harness/__main__.py").read_text()))
+    commands = {entry.module_name for entry in COMMANDS.values()}
     pending = []
     for name, module in by_name.items():
         started = any(re.search(rf'"splitbrain\.{re.escape(name)}"', text) for other, text in texts if other != name)
