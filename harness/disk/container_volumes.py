@@ -15,7 +15,10 @@ from splitbrain.harness.disk.syscall_arguments import AT_FDCWD, resolve_path_thr
 from splitbrain.harness.process.seccomp import SystemCall
 
 MountTable = dict[str, str | None]
-"""Maps each mount point of a container to its source relative to the data folder, or to None if it is no volume."""
+"""Maps each mount point in a container to the host path that is mounted there, relative to the node's data folder.
+
+The value is None if the mount comes from outside the data folder.
+"""
 
 
 def read_mount_table(pid: int, data_folder: Path) -> MountTable:

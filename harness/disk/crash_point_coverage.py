@@ -82,8 +82,8 @@ RELATED_VIOLATION_COST = REPEAT_COST
 # node never made it. The penalty is added for each such wait, and is cleared as soon as a node makes the call.
 MISS_COST = 6
 # Crashes with a cost up to this value are considered likely to find a bug. (Crashes with lower costs are tried first.)
-# From time to time, the harness holds back crashes so that it can discover a node's rarer system calls. It puts that
-# off while one of these promising crashes is available.
+# From time to time, the harness holds back crashes so that it can discover a serving node's rarer system calls. Except
+# for the first time, it puts that off while one of these promising crashes is available.
 PROMISING_COST = 2
 # The highest cost (that is, the lowest priority) of a crash that is allowed while the harness is discovering which
 # system calls a node makes. A crash hides all later calls, so by default only the top-priority crashes are allowed.

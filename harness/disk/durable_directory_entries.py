@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 Inode = tuple[int, int]
-"""The device and the inode number, which identify a file whatever its names are."""
+"""Identifies a file by (device number, inode number). The pair stays the same when the file is renamed."""
 
 EntryKey = tuple[Inode, str]
-"""The inode of a directory, and the name of an entry in that directory."""
+"""Identifies a directory entry by the inode of its parent directory and its name."""
 
 
 def inode_from_stat_result(status: os.stat_result) -> Inode:
@@ -41,7 +41,7 @@ class DirectoryEntry(NamedTuple):
 
 
 FileTree = Mapping[Path, DirectoryEntry]
-"""A directory and everything below it, by relative path. Each directory comes before its entries."""
+"""Maps the relative path of each file and directory in a tree to its metadata. Parents come before their children."""
 
 
 class DurableNames:

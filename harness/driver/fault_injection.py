@@ -49,7 +49,7 @@ def end_or_cancel_remaining_faults(loop: LoopState) -> None:
 
 
 def inject_extra_fault_for_coverage(loop: LoopState, name: str) -> None:
-    """Starts an additional fault now. A run gets such faults if too few of its faults or operations have succeeded.
+    """Starts an additional fault now, in a run that has been extended because it has tested too little to pass.
 
     `name` is either a fault type such as `kill`, or a type with a kind of node such as `kill:cache`. For a plain type,
     the fault is one of the variants of that type that `--faults` allows.

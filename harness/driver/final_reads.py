@@ -30,8 +30,8 @@ class PendingFinalRead(NamedTuple):
 def await_convergence(loop: LoopState) -> set[str]:
     """Waits for the nodes of a weakly consistent store to converge after the faults. A later step checks that they did.
 
-    Returns the nodes that served no reads within the recovery timeout. If some key could not be read from any node, the
-    result also contains the placeholder `ANY_NODE`.
+    Returns the nodes that have not served a read of each weakly consistent workload within the recovery timeout. If
+    some key could not be read from any node, the result also contains the placeholder `ANY_NODE`.
     """
     reads = [op for op in loop.load.final_ops() if _may_return_stale_state(op, loop.plan.promises)]
     if not reads or loop.log.has_node_failure:

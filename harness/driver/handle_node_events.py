@@ -11,7 +11,7 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 REQUIRED_EVENT_KINDS = frozenset({"leader-elected", "resigned", "process-exited", "invariant-broken", "refused"})
-"""The loop needs these kinds of events in every run, whatever is recorded and whichever triggers are waiting."""
+"""The main loop always subscribes to these node events, even if they are not recorded and no fault waits for them."""
 
 COMMIT_SAMPLE_INTERVAL_NS = 500 * MILLISECOND
 

@@ -24,8 +24,8 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.units import SECOND
 
-# If a fault schedule is longer than the run, the error message suggests a duration for the run: the end of the last
-# fault plus this margin.
+# If a scheduled fault would start too late in the run, the error message suggests a longer run: the start time of the
+# last fault plus this margin.
 SUGGESTED_SECONDS_AFTER_LAST_FAULT = 4
 
 

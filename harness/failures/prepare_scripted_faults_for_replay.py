@@ -38,7 +38,7 @@ from splitbrain.harness.util.units import SECOND
 SLOWDOWN_ALLOWANCE = 0.5
 LOAD_AFTER_FAULTS_NS = 2 * SECOND
 SINGLE_CRASH_PARAMETERS: dict[str, Any] = {"again": [], "promote": False, "restart_again": False, "survives": 0}
-"""These parameters describe a single crash, after which the node simply restarts."""
+"""These parameters reduce a `crash` fault to its simplest form: the node crashes once, and then restarts normally."""
 
 
 def is_scripted_fault(fault: Fault) -> bool:

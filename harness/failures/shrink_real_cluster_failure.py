@@ -288,8 +288,8 @@ class _RealShrinker:
         if suspects:
             yield self._candidate_with_repeated_fault(suspects[0], small_load)
 
-        # A multi-step fault (of type `crash` or `compound`) can do damage that stays hidden until the end of the run.
-        # So try each multi-step fault alone, even if it ran long before the violation.
+        # A multi-step fault, such as `crash`, can do damage that stays hidden until the end of the run. So try each
+        # multi-step fault alone, even if it ran long before the violation.
         for fault in filter(is_scripted_fault, suspects[MAX_TOP_SUSPECTS:]):
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
         yield build_short_scenario(self.best, suspects, violation_ns)
@@ -462,7 +462,9 @@ class _RealShrinker:
         return replace_scenario_fields(candidate, recovery_seconds=recovery_seconds)
 
     def _reproduces_violation(self, scenario: Scenario, status: str, budget_share: float) -> bool:
-        """Runs the scenario, and returns whether the original violation occurs again. Retries inconclusive runs.
+        """Runs the scenario, and returns whether the original violation occurs again.
+
+        A run is retried if it ends in an infrastructure error, or stops early at a different violation.
 
         Raises:
             ShrinkBudgetExceeded: There is no time left for another run.

@@ -47,9 +47,9 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
-# The number of random seeds in each of the two stages that test a smaller scenario. Each seed gives a different timing,
-# and the scenario must fail with at least as many seeds as the original did. The first stage rejects most scenarios
-# cheaply. The second guards against accepting a scenario by luck.
+# A smaller scenario is tested in two stages, and these are the total numbers of random seeds after each stage. Each
+# seed gives a different timing, and the scenario must fail with at least as many seeds as the original did. The first
+# stage rejects most scenarios cheaply. The second guards against accepting a scenario by luck.
 #
 # 12 seeds alone are too few. In one measurement, shrinking with 12 seeds lowered the failure rate from 25 % to 6 %.
 # With 36 seeds, the rate stayed at 25 %.

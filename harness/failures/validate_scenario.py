@@ -360,7 +360,7 @@ VALUE_FORMATS: dict[str, tuple[Callable[[Any], bool], str]] = {
     ),
     "txn": (_is_transaction_value, f"a list of steps, each [{' or '.join(TRANSACTION_STEPS)}, key, value]"),
 }
-"""Maps each operation that needs a structured value to a check for that value and a description of its format."""
+"""Maps an operation's name to a function that validates its value, and to the format that error messages show."""
 
 
 def _find_operation_problems(path: str, operation: PlannedOp, plan: Plan) -> Iterator[ScenarioProblem]:

@@ -83,7 +83,7 @@ OPT_IN_VARIANTS = tuple(
     if fault_type.schedule_policy
     for variant in fault_type.schedule_policy.opt_in_variants
 )
-"""Some correct stores do not survive these variants, so chaos includes them only if the user names them."""
+"""Some correct stores do not survive these faults, so `--faults chaos` includes them only if the user names them."""
 
 NODE_KILLING_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() if fault_type.kills_nodes)
 
@@ -91,16 +91,22 @@ SIMULTANEOUS_OUTAGE_TYPES = NODE_KILLING_TYPES - {RESTART.name, VERSION.name, CR
 """A fault of these types keeps all of its target nodes down at the same time, until it is healed."""
 
 OUTAGE_TYPES = NODE_KILLING_TYPES | {PAUSE.name, DISK.name, REPLACE.name}
-"""Faults of these types take nodes down, or may do so. They must respect a role's `at_most_down`."""
+"""Faults of these types can take nodes down.
+
+They must respect `at_most_down`, the adapter's limit on how many nodes of one group (role) may be down at once.
+"""
 
 LEADERLESS_KIND_NAMES = {"isolate-leader": "isolate", "leaders-apart": "partial", "slow-leader": "slow-one"}
-"""Reports use these names for the kinds of faults that mention a leader, if the store has no leader."""
+"""Maps fault subtypes whose names mention a leader to the names that reports show for a leaderless store."""
 
 SIM_CHAOS_TYPES = tuple(name for name, fault_type in FAULT_TYPES.items() if fault_type.sample_for_chaos)
-"""Chaos in the simulator samples faults of these types."""
+"""In the simulator, `--faults chaos` picks its random faults from these types."""
 
 TIMED_SIM_CHAOS_TYPES = tuple(name for name in SIM_CHAOS_TYPES if name != MEMBERS.name)
-"""Any simulated chaos run may have these fault types at random times. Membership changes get separate runs."""
+"""In the simulator, `--faults chaos` may inject these fault types at random times.
+
+Membership changes are left out, because they are tested in separate runs.
+"""
 
 
 def parse_fault_type_from_name(name: str) -> str:

@@ -39,7 +39,10 @@ CRASH_METHODS = {
     "stall": {"stall before": TrapMode.BEFORE},
     "error": {"error in": TrapMode.FAIL},
 }
-"""This table lists, for each kind of crash fault, the methods of applying it at a crash point, and their trap modes."""
+"""Maps each subtype of the `crash` fault to the ways in which it can hit a node at a system call.
+
+The `TrapMode` determines whether the node is stopped before the call, is stopped after it, or gets an error from it.
+"""
 
 TRAP_MECHANISM = "a trap on the node's file system calls"
 

@@ -155,8 +155,8 @@ class _DamageScript:
         """Chooses how to corrupt the killed node's files without making a correct store lose acknowledged updates.
 
         Some corruption makes the node forget its latest log entries. That is safe only if the other nodes have those
-        entries. So this method first waits until the other nodes commit a new entry, which proves that they have all
-        earlier committed entries too.
+        entries. For such corruption, this method waits until the other nodes commit a new entry. A node that stores the
+        new entry also stores all entries before it.
 
         Raises `DamageSkippedError` if no file can be corrupted in the requested way, or if doing so would be unsafe.
         """

@@ -18,8 +18,8 @@ MIN_AVAILABLE_TIME_SHARE = 1 / 3
 # No new fault starts while the store's throughput is below 20 % of what it was before the faults. A run needs 10 % to
 # pass, so this leaves a safety margin.
 MIN_THROUGHPUT_SHARE = 0.2
-# The initial period during which faults start on schedule even if the cluster is unavailable. This lets the first
-# faults overlap as planned. Afterwards, new faults wait for the cluster to recover.
+# New faults are delayed if the cluster's availability or throughput has been too low since the faults began. Neither is
+# required for this initial period, so that the first faults can overlap as planned.
 INITIAL_GRACE_NS = 4 * SECOND
 # Fault schedules assume that the cluster is unavailable for about this long after a fault.
 EXPECTED_OUTAGE_NS = 2 * SECOND

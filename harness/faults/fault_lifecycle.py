@@ -28,13 +28,20 @@ ALL_TARGETS_DOWN = "all of its nodes were down until its end"
 NO_FSYNC_CALLED = "the store called no fsync meanwhile; writes to files opened with O_DSYNC cannot be held back"
 
 Evidence = dict[str, Any]
-"""The observations that accompany a phase in `faults.jsonl`. Each fault type chooses its own keys."""
+"""Holds observations, such as exit statuses, which show that a fault has taken effect or has been healed.
+
+They are saved in `faults.jsonl`. Each fault type chooses its own keys.
+"""
 
 EvidenceProbe = Callable[[], Evidence | None]
-"""Inspects the cluster once, and returns None if there is no evidence yet."""
+"""A function that checks once whether a fault has taken effect or healed. It returns the evidence, or None."""
 
 FaultProgressCallback = Callable[[str, FaultPhase, dict[str, Any], Evidence], None]
-"""Receives a fault's id, its new phase, its resolved targets, and the evidence. Any thread may call it."""
+"""A function that is called, from any thread, when a fault reaches a new phase, such as installed or healed.
+
+The arguments are the fault's id, the phase, the choices made at run time (such as which nodes were hit), and the
+observations that confirm the phase.
+"""
 
 Result = TypeVar("Result")
 

@@ -26,19 +26,23 @@ The arguments are the fault, the current leader, all nodes in the fault's random
 FaultDescriber = Callable[[Fault, Sequence[str], Mapping[str, Any]], str | None]
 """Returns a clause for the summary of a failure, such as "n1 is paused", or None if there is nothing to mention.
 
-The arguments are the fault, its target nodes, and the `resolved` field of its progress report.
+The arguments are the fault, its target nodes, and the choices made at run time (`FaultProgress.resolved`).
 """
 
 RealFaultTranslator = Callable[[Fault], tuple[Fault | None, str | None]]
 """Translates a simulated fault for a cluster of processes or containers.
 
-Returns the equivalent fault and a message about how it differs, which is None if it does not. If real nodes have no
-equivalent, returns None and the reason.
+Returns (real fault, message). The message describes how the two faults differ, and is None if they do not. If the fault
+is impossible on real nodes, returns (None, reason).
 """
 
 
 VARIANT_PARAMETER = "card"
-"""An aimed fault, or one of chaos, stores its variant (the `leader` of `kill:leader`) in this parameter."""
+"""The key in `Fault.parameters` that holds the part of the fault's name after the type: `db:one` for `kill:db:one`.
+
+It is set for faults that target a named node or group of nodes, and for those that `--faults chaos` picks on real
+nodes.
+"""
 
 
 class SampledFault(NamedTuple):
@@ -199,7 +203,8 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     sample_for_chaos: Callable[[Random, tuple[str, ...]], SampledFault] | None = None
     # `select_edges` returns the network links that a fault affects. It is None if the fault leaves the network alone.
     select_edges: EdgeSelector | None = None
-    # True if the fault targets nodes, as a kill does. False if it targets network links, as a partition does.
+    # True if the fault affects whole nodes (a kill) or all of their traffic (packet loss). False if it affects selected
+    # network links, as a partition does.
     targets_nodes: bool = True
     parameters: tuple[NumberParameter | ChoiceParameter, ...] = ()
     # If `valid_kinds` is not empty, a scenario file may use only these subtypes of the fault.

@@ -30,7 +30,10 @@ SNAPSHOT_METHODS = frozenset({"take_snapshot", "position"})
 SNAPSHOT_CONTRACT = "after take_snapshot, position must show a newer snapshot that includes all that was applied before"
 
 LogPosition = Mapping[str, int]
-"""The result of an adapter's `position` method, with the log indexes `first`, `snapshot` and `applied`."""
+"""Holds three indexes of a node's Raft log, as the adapter's `position` method reports them.
+
+`first` is the start of the log, `snapshot` is the last entry in the snapshot, and `applied` is the last applied entry.
+"""
 
 
 def _snapshot_unsupported_reason(ctx: FaultContext) -> str | None:

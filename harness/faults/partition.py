@@ -74,7 +74,7 @@ KINDS_TARGETING_LEADER = frozenset({"isolate-leader", "leader-hears-not", "leade
 SYMMETRIC_PARTITION_KINDS = frozenset(
     {"halves", "majority-minority", "isolate-one", "isolate-leader", "isolate", "bridge", "leaders-apart"}
 )
-"""These kinds block their links in both directions and without interruption, for nodes and clients alike."""
+"""These kinds of partition block links in both directions, do not flap, and affect clients as well as nodes."""
 
 # In a one-way partition, a "deaf" node receives nothing, and a "mute" node's messages reach no other node.
 ONE_WAY_DIRECTIONS = ("deaf", "mute")

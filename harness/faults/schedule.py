@@ -148,7 +148,7 @@ def generate_extra_fault_for_coverage(
     at_ns: int,
     time_scale: float = 1.0,
 ) -> Fault:
-    """Returns an extra fault for a run that cannot pass yet, because too few of its faults have taken effect.
+    """Returns an extra fault for a run that has been extended because it has tested too little to pass.
 
     The fault targets the leader, because most of the pass criteria require faults that hit the leader.
     """

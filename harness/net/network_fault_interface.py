@@ -25,7 +25,7 @@ Impairment = dict[str, float]
 """The parameters of one packet fault, such as {"delay": 0.1}. `netns/packet_fault_daemon.py` lists the keys."""
 
 ProbeArrival = tuple[int, float]
-"""The sequence number of a probe that arrived, and its latency in milliseconds."""
+"""Describes a test packet that has arrived: (sequence number, latency in milliseconds)."""
 
 
 def is_port_open(address: str, timeout_seconds: float) -> bool:

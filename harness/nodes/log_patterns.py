@@ -137,6 +137,9 @@ NETWORK_ERROR = re.compile(
 EXPECTED_EXCEPTION_HINT = re.compile(
     r"\b(TRACE|DEBUG|INFO|FINE(R|ST)?)\b|(\[|level=)(trace|debug|info)\b|(?i:\bignor(e|ed|ing)\b)"
 )
-"""A match in the line before a logged Java exception shows that the program expects the exception."""
+"""Matches log messages that have a level of INFO or lower, or that mention ignoring something.
+
+If such a message introduces a Java stack trace, the store expected the exception, so it does not count as a bug.
+"""
 
 WARNING_LEVEL = re.compile(r"\b(WARN|WARNING|ERROR|SEVERE|FATAL)\b")

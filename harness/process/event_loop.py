@@ -40,11 +40,11 @@ class EventLoop:
         self._timer_ids = itertools.count()
 
     def set_reader(self, fd: int, callback: Callback | None) -> None:
-        """Makes the loop call `callback` whenever `fd` is readable or its peer has hung up. Pass None to stop."""
+        """Makes the loop call `callback` in every iteration in which `fd` is readable or hung up. Pass None to stop."""
         self._set_callback(self._readers, fd, callback)
 
     def set_writer(self, fd: int, callback: Callback | None) -> None:
-        """Makes the loop call `callback` whenever `fd` is writable or its peer has hung up. Pass None to stop."""
+        """Makes the loop call `callback` in every iteration in which `fd` is writable or hung up. Pass None to stop."""
         self._set_callback(self._writers, fd, callback)
 
     def _set_callback(self, callbacks: dict[int, Callback], fd: int, callback: Callback | None) -> None:

@@ -35,7 +35,10 @@ MAX_FDS_PER_CALL = 3
 UCRED = struct.Struct("3i")  # struct ucred holds the pid, uid and gid of an SCM_CREDENTIALS message.
 
 STATUS_REPLY_ID = 0
-"""The id of replies that belong to no call. The first reports whether the daemon started; later ones report errors."""
+"""The call id of the status messages that a daemon sends without a request.
+
+The first such message reports whether the daemon has started. Later ones report errors.
+"""
 
 DEFERRED_REPLY = object()
 """A handler returns this value if it will send its reply later."""

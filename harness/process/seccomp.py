@@ -70,7 +70,8 @@ class FlagCondition(NamedTuple):
 InterceptedSyscalls = Mapping[str, FlagCondition | None]
 """Maps the name of each system call to intercept to its condition. None intercepts every call."""
 
-# The system calls that can flush data to disk. `harness/disk/sync_syscalls.py` works out which data each call flushes.
+# The system calls that can make data durable, by syncing it or by requesting synchronous writes.
+# `harness/disk/sync_syscalls.py` works out which data each call makes durable.
 SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
     **dict.fromkeys(("fsync", "fdatasync", "sync", "syncfs", "io_submit", "openat2")),
     "msync": FlagCondition(2, MS_SYNC),

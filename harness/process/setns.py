@@ -12,7 +12,7 @@ from typing import TypeVar
 from splitbrain.harness.util.errors import HostError
 
 CURRENT_NETNS = ""
-"""The path that stands for the network namespace of this process."""
+"""Pass this value in place of a network namespace's path to stay in the namespace of this process."""
 
 CLONE_NEWNET = 0x40000000
 

@@ -89,4 +89,4 @@ ARCHITECTURES = {
     "x86_64": Architecture(AUDIT_ARCH_X86_64, X86_64_SYSCALL_NUMBERS),
     "aarch64": Architecture(AUDIT_ARCH_AARCH64, AARCH64_SYSCALL_NUMBERS),
 }
-"""The keys are values of `platform.machine()`."""
+"""Maps each supported value of `platform.machine()` to its seccomp architecture id and its system call numbers."""

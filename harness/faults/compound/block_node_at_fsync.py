@@ -114,8 +114,8 @@ class CampaignBlocker(SyncBlocker):
 async def wait_until_started(script: Script, nodes: Sequence[str], blockers: Sequence[CampaignBlocker]) -> None:
     """Waits until the nodes accept connections.
 
-    The wait also polls `blockers`. A blocker stops its starting node at every file system call, and lets the node
-    continue only when the blocker is polled.
+    This function also polls `blockers`, or their nodes could not finish starting. A `CampaignBlocker` stops its node at
+    every file system call, and releases a startup call only when it is polled.
     """
 
     def poll_blockers_and_check_serving() -> bool:
@@ -151,7 +151,7 @@ async def identify_log_fsync(script: Script) -> TrapSpec:
 
 
 async def wait_until_all_blocked(script: Script, blockers: Sequence[SyncBlocker], timeout_seconds: float) -> bool:
-    """Waits until every blocker has blocked its node, and returns whether that happened in time."""
+    """Waits until the node of each `SyncBlocker` is blocked in a system call. Returns False after a timeout."""
 
     def are_all_nodes_blocked() -> bool:
         # Check every node, even if an earlier one is not blocked yet. A starting node stops at each file system call,

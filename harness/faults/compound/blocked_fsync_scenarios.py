@@ -204,7 +204,10 @@ async def _expose_state_as_leader(script: Script, node: str) -> None:
 
 
 async def cut_leader_power_during_sync(script: Script) -> None:
-    """Finds leaders that count themselves toward a majority before they have synced the entry."""
+    """Cuts the leader's power during an fsync, and then forces an election without the followers that are up to date.
+
+    If the leader counts itself toward a majority before it has synced an entry, acknowledged updates are lost.
+    """
     leader = await script.wait_for_stable_leader()
     script.controls.prepare_power_cut([leader])
     # Test for a leader that counts itself toward a majority before it has synced an entry. Kill a minority, so that no

@@ -210,7 +210,8 @@ def try_start_tracking_fsyncs(ctx: FaultContext) -> None:
 def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
     """Runs the steps of a multi-step fault, and waits until the cluster has recovered.
 
-    The fault's planned end time is ignored.
+    The steps continue past the fault's planned end, as long as the clients are still sending updates and
+    `MAX_SCRIPT_SECONDS` has not run out.
     """
     controls = RealControls(lifecycle, ctx)
     if reason := _compound_unsupported_reason(compound, controls):

@@ -143,7 +143,7 @@ class Script:
     async def wait_until(
         self, condition: Callable[[], object], timeout_seconds: float, poll_seconds: float = POLL_SECONDS
     ) -> bool:
-        """Polls until the condition holds, and returns whether it does.
+        """Polls until `condition` holds. Returns False if the timeout expires first.
 
         The timeout is used as given. It is not multiplied by `time_scale` for slow stores.
         """
@@ -169,7 +169,10 @@ class Script:
         return await self.wait_until(has_progressed, timeout_seconds)
 
     async def wait_for_updates(self, count: int = FEW_UPDATES, timeout_seconds: float | None = None) -> bool:
-        """Waits until the store has acknowledged `count` more updates, and returns whether it did so in time."""
+        """Waits until the store has acknowledged `count` more updates.
+
+        Returns False if the timeout expires or the clients stop first.
+        """
         controls = self.controls
         if timeout_seconds is None:
             timeout_seconds = max(UPDATE_TIMEOUT_SECONDS * controls.time_scale, 2 * self.failover_seconds)

@@ -87,7 +87,7 @@ async def _hold_responses_to_leader(script: Script, leader: str) -> ActiveInject
 
 
 async def _await_overwrites_and_stale_reads(script: Script) -> None:
-    """Waits until the new leader has changed the data, and clients have sent new reads to the old leader."""
+    """Waits until the new leader has changed the data, and then gives clients time to read from the old leader."""
     await script.wait_for_updates(OVERWRITING_UPDATES)
     await script.sleep(READING_SHARE * script.failover_seconds)
 

@@ -127,7 +127,7 @@ BRIDGE_CHAINS = (
     NftablesChain("forward", NF_BR_FORWARD),
     NftablesChain("output", NF_BR_LOCAL_OUT),
 )
-"""These chains see all frames of a bridge: those to its host, between its ports, and from its host."""
+"""These chains see every frame on a bridge: sent to the host, forwarded between ports, or sent by the host."""
 
 
 class AddressPairTable:

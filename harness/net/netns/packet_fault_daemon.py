@@ -65,7 +65,10 @@ STDIN_FILENO = 0
 STDOUT_FILENO = 1
 
 Impairment = dict[str, float]
-"""The type is also defined in `harness/net/network_fault_interface.py`, which would be slow to import here."""
+"""Holds the parameters of one packet fault, such as {"delay": 0.1}.
+
+This repeats the definition in `harness/net/network_fault_interface.py`, because that module is slow to import.
+"""
 
 
 class ImpairedLink:

@@ -33,7 +33,7 @@ ALREADY_CLOSED_ERRORS = {errno.ENOENT, errno.ENOTCONN, errno.ESRCH}
 
 
 def reset_connections_between_addresses(source_netns_path: str, pair: AddressPair) -> int:
-    """Resets all TCP connections from the source to the target, and returns how many there were.
+    """Resets the TCP connections between the two addresses, whichever side opened them. Returns how many there were.
 
     This works by destroying the source's sockets. The target receives a TCP reset, as it would if the source process
     had been killed.
