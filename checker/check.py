@@ -43,11 +43,14 @@ from .watches import anomalies as watch_anomalies
 _EXPLAIN_SECONDS = 2.0
 """The time that an interrupted check may still spend on explaining a violation that it has already proved."""
 _UNKNOWN_ADVICE = "; a larger budget may decide it, or fewer clients per key, unique values and fewer timeouts"
-"""A search is short if few operations are concurrent and each result can come from only one operation."""
+"""The advice that is added to an "unknown" verdict.
+
+It helps because a search is short if few operations are concurrent, and each result can come from only one operation.
+"""
 _FIRST_ROUND_SHARES = 4
-"""The first round over several interpretations takes at most a quarter of the budget."""
+"""If a history has several interpretations, the first attempts at them together get a quarter of the budget."""
 _RELAXED_SHARES = 4
-"""A relaxed interpretation takes at most a quarter of the budget."""
+"""The preliminary check of a simplified history (`Interpretation.relaxed`) gets a quarter of the budget."""
 
 
 class Interrupted(KeyboardInterrupt):

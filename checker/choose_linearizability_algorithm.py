@@ -43,10 +43,16 @@ Algorithms = Iterator[tuple[str, Callable[[], Outcome]]]
 """A sequence of algorithms to try, each given as its name and a function that runs it."""
 
 MIN_OPS_FOR_COMPILED_SEARCH = 200
-"""Smaller problems are searched in plain Python. They take milliseconds, and loading compiled code takes a second."""
+"""The minimum number of operations for using the searches that are compiled with numba.
+
+Plain Python checks a shorter history in milliseconds, whereas loading the compiled code takes a second.
+"""
 
 _MAX_OPS_FOR_DIRECT_SWEEP = 20
-"""Sweeping a problem of this size is faster than preparing it for any other algorithm."""
+"""The maximum number of operations on a set element for which the breadth-first search is tried right away.
+
+On such a short history, that search is faster than preparing the input for the other searches.
+"""
 
 
 class AlgorithmResult(NamedTuple):

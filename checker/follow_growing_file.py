@@ -41,7 +41,10 @@ _WORKLOAD_FIELD = b'"workload":"'
 _MAX_SAMPLE_EVENTS = 1000
 """The number of events that suffice to guess the model, or to find out whether values contain keys."""
 _MODELS_GUESSED_AT_END = frozenset({"queue"})
-"""The last operations can still rule these models out: a final `drain` shows that a queue is not meant to be FIFO."""
+"""The models that are guessed only at the end of the file, because the last operations can still rule them out.
+
+For example, a final `drain` shows that a queue is not meant to be FIFO.
+"""
 _COMPARED_BYTES = 64
 """This many of the most recently read bytes are read again on each poll. They differ if the file was rewritten."""
 _END_OF_BATCH = (0, b"")

@@ -17,11 +17,14 @@ from .value_interning import Integers, ValueTable
 
 OK_CODE, FAIL_CODE, INFO_CODE = 0, 1, 2
 NEVER = 1 << 62
-"""The return position of an operation that never returned. It is greater than the position of every event."""
+"""The event index that stands for the return of an operation that never returned. It exceeds all real indices."""
 UNKNOWN = -1
 """Stands for an index, a time or a line that is not known."""
 NAMED_PROCESS_BASE = -NEVER
-"""A named process is stored as this number minus the code of its name. Numbered processes are stored above it."""
+"""The base for storing process names in the integer column `process`.
+
+A name is stored as this number minus the name's ID in the `ValueTable`. Process numbers are greater than this number.
+"""
 
 
 class Columns(msgspec.Struct, kw_only=True, eq=False):

@@ -19,7 +19,7 @@ Flags: TypeAlias = npt.NDArray[np.bool_]
 NONE_CODE = 0
 """The code of None, which stands for a missing argument or result."""
 MAX_NESTING = 100
-"""The limit for lists and maps within each other. It keeps all recursive code far from the interpreter's limit."""
+"""The maximum nesting depth of lists and maps in a value. It keeps recursive code far from Python's recursion limit."""
 TOO_DEEP = f"a value that can't be read: lists in lists, too deep (the limit is {MAX_NESTING} levels)"
 
 _MAX_QUOTED_LENGTH = 60
@@ -223,7 +223,7 @@ class ValueTable:
     def _locate_code_entry(self, value: Any, element_code: Callable[[Any], int | None]) -> tuple[dict[Any, int], Any]:
         """Returns where to look up or store a value's integer ID, as (dictionary, key).
 
-        Pairs, other lists and all remaining values each have a separate dictionary.
+        Pairs of scalars, other lists that `_pack_list` can encode, and all remaining values each have a dictionary.
         """
         kind = type(value)
         if kind is list or kind is tuple:

@@ -39,20 +39,20 @@ from .first_nonlinearizable_event import make_op_indeterminate
 from .register_value_lifetimes import BEFORE_ALL, NEVER
 
 _MIN_OPS_FOR_ARRAYS = 10_000
-"""From this size on, creating an `Op` for each row of a columnar history is slow, so arrays are used instead."""
+"""The minimum number of operations for analyzing a register as arrays. Creating that many `Op` objects is slow."""
 
 
 class WorstViolation(NamedTuple):
     """The most severe consistency violation in the history of one key."""
 
     rule: str | None
-    """A rule that represents the severity, or None if the severity is not known."""
+    """A kind of violation from `rules.py` that has this violation's severity, or None if the severity is unknown."""
     operations: Sequence[Op]
     """The part of the object's history that shows the violation."""
     evidence: Sequence[Op] = ()
-    """An algorithm's evidence against `operations`, if there is any."""
+    """The operations that a checking algorithm found to conflict within `operations`, if it reported any."""
     lost_from: int = NEVER
-    """If an acknowledged update was lost, no read from this position on contains it."""
+    """If an acknowledged update was lost, no read that starts at this event index or later sees that update."""
 
 
 def find_worst_violation(

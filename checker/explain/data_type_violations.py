@@ -23,7 +23,7 @@ from .append_list_violations import diagnose_missing_elements
 from .violation_diagnosis import Diagnosis
 
 _MAX_LOCK_OPS = 12
-"""A diagnosis of a lock names at most this many operations of each kind."""
+"""The explanation of a lock violation names at most this many acquires, and at most this many releases."""
 _PAST_TENSE = {"acquire": "acquired", "release": "released"}
 _OPPOSITE = {"acquire": "release", "release": "acquire"}
 

@@ -59,16 +59,25 @@ if TYPE_CHECKING:
     from .locate_register_violation import EncodedFailure
 
 _MAX_LOCATED_OBJECTS = 16
-"""The earliest violation is looked for in at most this many invalid objects."""
+"""If many keys have equally severe violations, only this many of the smallest are searched for the earliest one."""
 _MAX_CLASSIFIED_OBJECTS = 1_000
-"""At most this many invalid objects are checked for severity and weaker guarantees. The rest count as undecided."""
+"""The maximum number of non-linearizable keys to analyze for severity and for weaker consistency guarantees.
+
+The guarantees of all further keys count as undecided.
+"""
 _MAX_REPORTED_OPS = 200
-"""A verdict holds at most this many operations of the linearizable prefix, and as many of the core."""
+"""The maximum number of operations that a verdict lists from the minimal counterexample.
+
+The same limit applies to the linearization of the history before the violation.
+"""
 _MAX_STATE_LENGTH = 200
 _STATE_EXCERPT_LENGTH = 90
-"""The description of a longer state is reduced to this many characters at each end."""
+"""A state's description that exceeds `_MAX_STATE_LENGTH` is shortened to this many characters at each end."""
 _MAX_EVIDENCE_OPS = 12
-"""Evidence that is larger than this, including its sources, is not used as the starting point for a core."""
+"""The maximum number of conflicting operations from a checking algorithm that are shrunk to a counterexample.
+
+The count includes the writes of the values that those operations read.
+"""
 
 _CHECK_TIME_FACTOR = 9
 """An explanation may take this many times as long as the check did."""
@@ -78,7 +87,10 @@ _OVERTIME_FRACTION = 0.1
 """A violation that was found just before the time limit still gets this fraction of the limit for its explanation."""
 
 _VAGUE_RULES = {rules.NO_ORDER, rules.WRONG_SUM}
-"""A read that violates one of these rules is reported as stale if the object's only violations are stale reads."""
+"""The kinds of violation that tell the user little.
+
+A read with such a violation is reported as a stale read instead, if stale reads are its key's only violations.
+"""
 _DISAGREEMENT = (
     "The algorithms disagree: one of them calls these operations impossible, but the independent search found an order"
     " for all of them. This is an internal error of the checker and says nothing about the store: please report it"

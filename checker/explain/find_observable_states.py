@@ -31,11 +31,11 @@ from .register_value_lifetimes import (
 )
 
 MAX_PROBES = 100
-"""At most this many candidate states are probed."""
+"""The maximum number of states that are tested to see whether the operation could have observed them."""
 _MAX_SWEEP_WIDTH = 1 << 10
-"""The sweep that collects candidate states may hold this many configurations."""
+"""The maximum number of search states in the breadth-first search that collects the values to test."""
 _PROBE = "\\0look"
-"""The function name of a probe. No real history uses it."""
+"""The function name (`f`) of a probe, the artificial read that tests one state. No real history uses this name."""
 _UNREACHABLE_STATE = object()
 
 

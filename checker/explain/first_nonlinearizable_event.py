@@ -26,9 +26,10 @@ from ..search.encode_operations_as_integers import can_affect_verdict
 from ..verdict import Invalid, Outcome, Valid
 
 _MAX_STEPS_BACK = 3
-"""How many times the search tries the prefix that ends just before the evidence does.
+"""How many times the search for the first violation may step back by a single return event.
 
-If these prefixes keep being invalid, the search moves back only one event at a time, and bisection is faster.
+Once a prefix of the history has proved invalid, the search guesses that it is valid without its last return. If that
+guess keeps failing, bisection is faster.
 """
 
 
@@ -39,15 +40,18 @@ class FirstFailure(NamedTuple):
     relevant: list[Op]
     """The operations of the object that can affect the verdict."""
     impossible: Op
-    """The operation whose return is the first impossible event."""
+    """The first operation whose return makes the history non-linearizable."""
     prefix: list[Op]
-    """The operations as they were known right after that event; see `truncate_history_at`."""
+    """The history up to and including the return of `impossible`; see `truncate_history_at`."""
     evidence: tuple[Op, ...]
     """Operations that show that the prefix is invalid, if an algorithm provided any."""
     outcome_before: Outcome | None
-    """The result of checking the history up to, but not including, the impossible event."""
+    """The result of checking the history up to, but not including, the return of `impossible`."""
     window_start: int = -1
-    """If this is not negative, `prefix` has only some of the operations that returned at or before this position."""
+    """The event index up to which `prefix` is only an excerpt, or -1 if `prefix` is complete.
+
+    An excerpt has only some of the operations that returned at or before this event.
+    """
 
     @property
     def is_certain(self) -> bool:

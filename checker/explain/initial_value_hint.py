@@ -33,7 +33,7 @@ from .first_nonlinearizable_event import FirstFailure
 from .register_value_lifetimes import get_value_written_by_operation
 
 _MAX_OBJECTS = 16
-"""If more objects are invalid, only this many of the smallest are checked with the other initial value."""
+"""The maximum number of invalid keys to check again with another initial value. The smallest keys are chosen."""
 
 _OpsByKey = Mapping[Hashable, Sequence[Op]]
 

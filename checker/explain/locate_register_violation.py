@@ -48,12 +48,21 @@ from .register_value_lifetimes import BEFORE_ALL, get_value_written_by_operation
 from .register_violations import would_have_written_state
 
 _MAX_SWEEP_WIDTH = 1 << 12
-"""The sweep may hold this many configurations. The limit keeps it from taking longer than the check itself."""
+"""The maximum number of search states in the breadth-first search that locates the violation.
+
+The limit keeps that search from taking longer than the check itself.
+"""
 _MAX_SWEEPS = 3
 _WINDOW_RETURNS = 1 << 10
-"""The window reaches back this many returns from the invocation of the impossible operation."""
+"""The length of the excerpt of the history that is used to explain a violation.
+
+The excerpt starts this many return events before the invocation of the non-linearizable operation.
+"""
 _OLD_PRODUCERS_PER_STATE = 2
-"""The window includes this many older producers of each state. With just one, a repeated value would look unique."""
+"""How many older writes of each value are added to the excerpt of the history around a violation.
+
+With just one, a value that was written several times would look unique.
+"""
 _MAX_WITNESS_NODES = 1 << 20
 """The search for a linearization of the operations before the failure may visit this many nodes."""
 
@@ -114,7 +123,10 @@ class EncodedFailure(NamedTuple):
     order: Int64Array | None
     """A linearization of the operations before the failure, as indices, if one was found."""
     possible: PossibleStates | None = None
-    """The states that the impossible operation could have observed, or None if they must come from the window."""
+    """The states that the non-linearizable operation could have observed.
+
+    If this is None, `find_possible_states_at_failure` computes them from the operations near the violation.
+    """
 
     @property
     def impossible(self) -> Op:

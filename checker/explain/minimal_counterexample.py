@@ -36,18 +36,27 @@ from .first_nonlinearizable_event import FirstFailure, make_op_indeterminate
 from .register_value_lifetimes import collect_value_lifetimes, get_value_written_by_operation
 
 _STEPS_PER_TRIAL = 2_000
-"""The budget for checking one candidate. If that leaves it undecided, the operations in question stay in the core."""
+"""The limit on search steps for testing whether a smaller counterexample is still not linearizable.
+
+If the test reaches no verdict, the operations that were to be removed stay in the counterexample.
+"""
 _FIRST_WINDOW_RETURNS = 8
-"""The first window reaches back this many returns. Each further window is twice as large."""
+"""How many of the latest return events the search for a counterexample covers at first. Each retry doubles that."""
 _MAX_OPS_WITHOUT_WINDOW = 48
-"""A prefix of up to this many operations is minimized as a whole, starting from the initial state."""
+"""The maximum number of operations up to the violation for which the whole history is shrunk right away.
+
+In a longer register-like history, the most recent operations are searched for a counterexample first.
+"""
 _MAX_BRUTE_FORCE_OPS = 500
-"""The limit for cross-checking a whole object. Each node of the brute-force search scans all operations."""
+"""The maximum number of operations on a key for double-checking an "invalid" verdict by brute force.
+
+The limit is needed because each step of the brute-force search scans all operations.
+"""
 _OTHER_STATE = object()
-"""Represents all states that no operation requires, since the operations cannot distinguish between them."""
+"""Stands for all values that no read or cas expects. The operations cannot tell those values apart."""
 
 _IsInvalid = Callable[[Sequence[Op]], bool]
-"""Checks whether a candidate for the core is provably not linearizable."""
+"""A function that returns True if it can prove that a candidate counterexample is not linearizable."""
 _IsRead = Callable[[Op], bool]
 
 
@@ -60,7 +69,10 @@ class MinimalCore(NamedTuple):
 
     operations: list[Op]
     from_any_state: bool = False
-    """Whether that holds for every starting state. Otherwise, it holds for the model's initial state."""
+    """True if the operations are non-linearizable from every starting state.
+
+    If False, this is known only for the model's initial state.
+    """
 
 
 def copy_model_with_initial_state(model: Model, state: State) -> Model:

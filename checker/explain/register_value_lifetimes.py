@@ -18,9 +18,9 @@ from ..history import FAIL, Op
 from ..models.base import NOTHING, Effect, Model, State
 
 BEFORE_ALL = -1
-"""A position before every event. The initial value is produced here."""
+"""An event index before all real events. The initial value counts as written at this index."""
 NEVER = 1 << 62
-"""A position after every event."""
+"""An event index after all real events."""
 
 
 class ValueLifetime(msgspec.Struct):
@@ -124,7 +124,10 @@ class ValueBlock(msgspec.Struct):
     first_return: int
     last_invocation: int
     links: list[tuple[State, int]]
-    """Each value of the chain, with the first return among the operations on the values that follow it."""
+    """The values that the register takes in turn, each with the event index by which it must have been replaced.
+
+    That index is the first return of any operation that wrote or read a later value. It is NEVER for the last value.
+    """
 
     def include(self, invoked: int, returned: int) -> None:
         """Updates `first_return` and `last_invocation` to account for one more operation."""

@@ -129,9 +129,9 @@ class _Overwrite(NamedTuple):
 
     newer: State
     after_old: Op
-    """An operation on the newer value that was invoked after the observed value had become current."""
+    """An operation that wrote or read the newer value, and was invoked after the stale value had been written."""
     before_impossible: Op
-    """An operation on the newer value that returned before the impossible operation was invoked."""
+    """An operation that wrote or read the newer value, and returned before the non-linearizable operation began."""
     core: list[Op]
 
 

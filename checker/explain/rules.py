@@ -38,7 +38,10 @@ NAMED = {
 """The phrases that explanations use for violations that have a well-known name."""
 
 GENERAL = (REPLACED_TWICE, DIVERGED, NO_ORDER, STALE)
-"""The rules that any lost or late update can violate, the most informative first. Other rules point to a cause."""
+"""The kinds of violation that do not reveal their cause, with the most informative first.
+
+Any lost or delayed update can lead to these. The other kinds point to a specific cause.
+"""
 
 _LOSSES = {LOST, LOST_WRITE, "lost"}
 _UNEXPECTED_VALUES = {

@@ -24,7 +24,11 @@ from .first_nonlinearizable_event import FirstFailure, make_op_indeterminate
 from .minimal_counterexample import MinimalCore, search_for_minimal_counterexample
 
 _MAX_SAMPLES = 64
-"""A function counts as a read if this many of its operations leave this many states unchanged."""
+"""The sample size for guessing which functions of a user-defined model are reads.
+
+Up to this many calls of a function are tried on the initial state and on up to this many other states. The function
+counts as a read if no call changes a state.
+"""
 _STEPS_PER_TRIAL = 2_000
 
 

@@ -13,11 +13,11 @@ class Diagnosis(NamedTuple):
     """The reason why an operation cannot be linearized."""
 
     reason: str | None
-    """The second half of the explanation's sentence, or None if there is no specific reason."""
+    """The clause of the explanation that says why the result is illegal, or None if no specific reason is known."""
     core: list[Op]
-    """The operations that the argument relies on. If this is empty, a search has to find them."""
+    """The operations that prove the violation. If this is empty, a separate search has to find a counterexample."""
     from_any_state: bool = False
-    """Whether these operations are impossible regardless of the state before them."""
+    """True if the operations in `core` are non-linearizable whatever state they start from."""
     rule: str = rules.NO_ORDER
     """The rule that was violated; see `rules.py`."""
 

@@ -20,7 +20,7 @@ from .violation_diagnosis import Diagnosis
 _MAX_INDETERMINATE_STATES = 4
 """If more states than this come only from indeterminate updates, the message counts them instead of listing them."""
 _MAX_LISTED_OPS = 16
-"""The message lists only the last operations of a larger core, and counts the others."""
+"""The maximum number of a counterexample's operations that the message lists. Earlier ones are only counted."""
 
 
 class FailureAnalysis(NamedTuple):
@@ -30,7 +30,7 @@ class FailureAnalysis(NamedTuple):
     diagnosis: Diagnosis
     core: MinimalCore | None
     recorded: Sequence[Op]
-    """Operations in their original, unweakened form. They include at least those of the core."""
+    """Operations as they were recorded, before shrinking. They include at least those of the counterexample."""
 
 
 def find_original_operations(operations: Sequence[Op], recorded_ops: Sequence[Op]) -> dict[int, Op]:

@@ -36,13 +36,20 @@ from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 _NARROW_WIDTH = 24
 _FULL_WIDTH = 1 << 10
-"""The sweep keeps at most `_NARROW_WIDTH` configurations in its first run, and `_FULL_WIDTH` in its second."""
+"""The maximum number of search states that the breadth-first search keeps.
+
+If some adds are indeterminate, a cheaper search with only `_NARROW_WIDTH` states is tried first.
+"""
 
 _MAX_BITSET_SPAN = 1 << 14
 """A set of sums is stored as a bitset if its smallest and largest member are at most this far apart."""
 
 _Configuration = tuple[int, int, int, tuple[int, ...]]
-"""(sum, bit mask of the linearized open adds, bit mask of the linearized open reads, info adds used per amount)."""
+"""A search state, as the tuple (total, adds, reads, used).
+
+`total` is the counter's value. `adds` and `reads` are bit masks of the running adds and reads that are already
+linearized. `used` counts the linearized indeterminate adds, with one entry per amount.
+"""
 _Frontier = dict[_Configuration, Trail | None]
 
 

@@ -25,7 +25,10 @@ from ..search.encode_operations_as_integers import NEVER, Problem
 from ..verdict import GaveUp, Invalid
 
 END_OF_HISTORY = NEVER - 1
-"""An element that is never taken is treated as if its take were invoked here: after every event, but before NEVER."""
+"""An event index after all real events, but before NEVER.
+
+An element that is never removed is treated as if its dequeue or pop were invoked at this index.
+"""
 
 
 class Element(msgspec.Struct, gc=False):

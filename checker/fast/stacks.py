@@ -40,14 +40,21 @@ from .match_pushes_with_pops import (
 )
 
 _MAX_SMALL_COMPONENT = 40
-"""A component with up to this many elements is decided by a quadratic algorithm, without the segment tree."""
+"""A group of up to this many stack elements is ordered by a quadratic algorithm, without the segment tree."""
 _MAX_POPS_SCANNED = 10_000
-"""For each untaken element, at most this many later pops are examined to find its deadline."""
+"""The maximum number of later pops to examine for each element that no pop returned.
+
+The pop of an element that lay below it shows by when the element must have been removed.
+"""
 
 _StackOp = tuple[Element, bool]
 """(element, is_pop) identifies the push or the pop of an element."""
 _Component = tuple[int, int]
-"""A component in `_RemainingElements`: (the rank of its first element, the index of the first free gap after it)."""
+"""A group of elements in `_RemainingElements` that can be ordered independently of the others.
+
+The pair holds the index of its first element, and the index of the next time interval in which the stack could be
+empty.
+"""
 
 
 def check_stack_history(problem: Problem) -> Outcome:

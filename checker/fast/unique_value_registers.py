@@ -28,9 +28,9 @@ from ..transactions.numba_kernels import Column
 from ..verdict import GaveUp
 
 _INITIAL_PRODUCER = -2
-"""Stands for the producer of the initial value, which is not an operation."""
+"""Takes the place of the writer's operation index for the initial value, which no operation wrote."""
 _BEFORE_HISTORY = -1
-"""The position at which the initial value is produced."""
+"""An event index before all real events. The initial value counts as written at this index."""
 
 # The status codes that `index_writers_and_readers` and `group_writes_with_dependent_ops` return.
 _CONSISTENT = 0

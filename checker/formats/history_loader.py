@@ -43,7 +43,7 @@ _ETCD_START = re.compile(r'\s*\{\s*"(ClientId"\s*:|Request"\s*:\s*\{\s*"Key")')
 _PORCUPINE_START = re.compile(r'\s*\{\s*"(Partitions|Annotations)"\s*:')
 _JSON_LINES_START = re.compile(r'\{\s*"')
 _JSON_ARRAY_START = re.compile(r'\s*(\[\s*\{\s*|\{\s*\n\s*)"')
-"""Also matches a stream of multi-line objects, as jq prints them."""
+"""Matches the start of a JSON array of objects, or of a series of multi-line objects as jq prints them."""
 
 HistoryFileWriter: TypeAlias = Callable[[History, BinaryIO], list[str]]
 """Writes a history to a file and returns one message for each kind of information that was lost."""

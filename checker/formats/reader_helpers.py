@@ -23,7 +23,7 @@ _LONG_LINE_LENGTH = 1 << 16
 _KEYWORD_FIELDS = ("type", "f", "process", "client", "node", "op", "workload")
 """The values of these fields are identifiers, so the keyword `:read` and the string "read" mean the same."""
 _COMPLETION_ONLY_FIELDS = frozenset({"i", "index", "t", "time", "error"})
-"""These fields are not copied when an invocation is made up for a completion."""
+"""The fields that are not copied from a completion event when its missing invocation event is synthesized."""
 _TRANSACTION_STEPS = READS | WRITES | APPENDS
 
 

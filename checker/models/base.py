@@ -100,13 +100,13 @@ class Model:
     unfolds: frozenset[str] = frozenset()
     """The composite functions, which `unfolded` expands into several operations."""
     defaults: ClassVar[Mapping[str, Any]] = {}
-    """Maps an alias to the argument of a call that has none, such as 1 for `increment`."""
+    """Maps a function alias to its default argument. For example, `increment` without an argument adds 1."""
     meanings: Mapping[str, str] = MappingProxyType({})
     """The choices made with `--meaning`; see `make_model`."""
     any_start: bool = False
-    """True if, without an initial value, the model accepts any initial value that explains the history."""
+    """True if the model accepts any initial value that explains the history, unless the user specifies one."""
     waits: bool = False
-    """True if a history can be valid although one of its prefixes looks invalid."""
+    """True if the verdict must wait for the end of the history, because a valid history may look invalid midway."""
     init: State = None
 
     def step(self, state: State, op: Op) -> State | None:

@@ -120,7 +120,10 @@ _SECONDARY_MODELS = (
     *("register", "key-value", "set-full", "unordered-queue", "unordered-work-queue", "txn", "long-fork", "monotonic"),
     *("owner-lock", "reentrant-lock", "fencing-lock", "semaphore"),
 )
-"""These models have the same functions as a more common model, which is preferred, or are another name for it."""
+"""The models that are not the first choice when the checker guesses a model from a history's function names.
+
+Each has the same functions as a more common model, or is another name for one.
+"""
 _FALLBACK_MODELS = (
     *("total-queue", "sequential", "long-fork", "list-append", "rw-register", "txn"),
     *("comments", "key-value", "fencing-lock", "queue", "monotonic"),
@@ -143,7 +146,7 @@ _ALTERNATIVES = {
 _UNVERSIONED_MODELS = ("cas-register", "key-value", "kv")
 """The models for a history whose field `version` is only metadata."""
 _SAMPLE_SIZE = 1000
-"""If only one model has a history's functions, this many operations show whether it accepts the values."""
+"""If only one model supports a history's functions, this many operations are tested to see if it accepts them."""
 
 
 def find_models_supporting_functions(functions: Collection[str]) -> list[str]:

@@ -50,8 +50,8 @@ def _are_pairs_plain_values(lookups: Sequence[Op], updates: Sequence[Op]) -> boo
 
     Two conditions must hold:
 
-    - Some read returned a list that does not start with the key that was read. For example, read("y") returned ["x",
-      5].
+    - Some read returned a list that does not start with the key that was read. For example, read("y") returned
+      ["x", 5].
     - Every non-null result of a read equals a whole list that was written.
     """
     written = {freeze(op.value) for op in updates}

@@ -16,7 +16,7 @@ from .micro_operations import READS
 
 _READS = frozenset({"read", "get"})
 _OBSERVATIONS = _READS | {"head", "contains", "range", "dequeue", "pop", "poll", "receive", "drain", "release"}
-"""Functions that can only reveal or undo what another function did."""
+"""The functions that do not count as updates, because they only read or undo the effects of other functions."""
 _BATCH_SIZE = 64
 """Values are flattened in batches this small, so that they are freed before the garbage collector scans them."""
 

@@ -10,7 +10,7 @@ from ..history import FAIL, INFO, OK
 
 NOT_FOUND = 404
 REFUSALS = frozenset({409, 412})
-"""Conflict and Precondition Failed."""
+"""The HTTP statuses with which a server rejects a conditional request: Conflict and Precondition Failed."""
 _NOT_MODIFIED = 304
 _TIMEOUTS = frozenset({408, 499})
 USUAL_STATUSES = frozenset({200, 201, 202, 204, *_TIMEOUTS, *(int(code) for code in HTTPStatus if code >= 400)})

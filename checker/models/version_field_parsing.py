@@ -64,7 +64,10 @@ _CANONICAL_NAMES = {
 } | {"eTag": "etag"}
 _PROTOCOL_NAMES = frozenset({*VERSION_NAMES, *_MATCH_NAMES, *_NONE_MATCH_NAMES, *_STATUS_NAMES})
 FIELDS = frozenset({"value", *(spelling for spelling, name in _CANONICAL_NAMES.items() if name in _PROTOCOL_NAMES)})
-"""The extra fields that a `VersionLayout` reads. "value" is the value of a failed operation's completion."""
+"""The names of the non-standard event fields that `VersionLayout` reads.
+
+"value" is included because the value of a failed operation's completion is stored as such a field.
+"""
 
 
 class CallOutcome(enum.StrEnum):

@@ -42,7 +42,7 @@ class WatchResult(msgspec.Struct, forbid_unknown_fields=True):
     next: int | None = None
     """The revision at which the watcher would resume."""
     compacted: bool = False
-    """Whether the stream ended, because the store no longer has the changes that were due next."""
+    """True if the watch ended because the store had compacted away the changes that it was to deliver next."""
 
 
 class Watch(BuiltInModel):

@@ -38,7 +38,7 @@ class KeyResult(msgspec.Struct):
     furthest_position: int = 0
     """The position of the furthest event that any algorithm reached."""
     raised_exception: bool = False
-    """The model or the checker raised an unexpected exception."""
+    """True if the model or the checker raised an unexpected exception."""
     model_error: str | None = None
     """The message of a `ModelError`, if one occurred. `record_result` raises it again in the parent process."""
 

@@ -39,8 +39,7 @@ IN_PROCESS_SECONDS = 0.1
 
 _PR_SET_PDEATHSIG = 1
 _STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
-# These two constants set the time at which a worker is killed: after `time budget * _DEADLINE_FACTOR +
-# _DEADLINE_GRACE_SECONDS`.
+# A worker is killed when its task has run for `time budget * _DEADLINE_FACTOR + _DEADLINE_GRACE_SECONDS`.
 _DEADLINE_FACTOR = 1.1
 _DEADLINE_GRACE_SECONDS = 0.5
 _POLL_SECONDS = 0.1
@@ -213,7 +212,7 @@ class KeyWorkerPool:
         return process.exitcode or 0
 
     def _kill_overdue_workers(self, on_result: Callable[[KeyCheck], None]) -> None:
-        """Kills the workers that have overrun their deadline. Some algorithms never check the clock themselves."""
+        """Kills the workers that have overrun their deadline. A worker cannot stop itself within a long step."""
         now = self._meter.elapsed_seconds()
         for connection, task in list(self._running.items()):
             if task.deadline_seconds is None or now < task.deadline_seconds:

@@ -53,7 +53,7 @@ _FREE_RESTARTS = 4
 def find_linearizable_registers(
     model: Model, objects: Sequence[SelectedOperations], meter: BudgetMeter
 ) -> list[bool] | None:
-    """Checks many short register histories in one search. Returns one flag per register: True if it is linearizable.
+    """Checks many short register histories in one search. Returns one flag per register: True if proved valid.
 
     False means undecided, not invalid. Returns None if the model cannot describe every operation as a plain read, write
     or cas. Raises `OutOfBudgetError` if the budget runs out.

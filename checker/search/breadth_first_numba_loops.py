@@ -69,7 +69,7 @@ DONE = 1  # A bit mask of the operations that have not returned yet, but that th
 # just before write(2) and been overwritten at once. So write(1) is "hideable": the search can later count it as done
 # without changing the register's value.
 HIDEABLE = 2
-# This column is a flag that tells the search not to overwrite the current value in its next step. The flag is set only
+# This column is a flag that tells the search not to linearize an unconditional write next. The flag is set only
 # after an unconditional write or an indeterminate update whose value no read has seen yet.
 UNOBSERVED = 3
 NEXT = 4  # The index of the next row in a linked list of rows.

@@ -28,8 +28,8 @@ CONFIGURATION_BYTES = 500
 BEAM_PATHS_PER_CONFIGURATION = 4
 """Limits the work that a beam search does for one return event.
 
-The search moves on once it has found `width` search states, and has tried to extend `BEAM_PATHS_PER_CONFIGURATION *
-width` partial linearizations.
+The search moves on once it has found `width` search states, and has tried to extend
+`BEAM_PATHS_PER_CONFIGURATION * width` partial linearizations.
 """
 _MAX_COMPARISONS = 64
 """The maximum number of comparisons made to find out whether a search state is redundant.
@@ -56,7 +56,7 @@ _Configuration = tuple[int, int, int, tuple[int, ...]]
 Trail = tuple["Trail | None", int]
 """A linked list of the indices of the linearized operations, newest first.
 
-A write that was overwritten before anything saw it is stored as `~index`.
+An entry `~index` is a hidden write. It belongs earlier in the order, just before a write that overwrote it unseen.
 """
 
 

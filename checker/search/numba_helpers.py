@@ -106,7 +106,10 @@ _INNER_KERNEL_OPTIONS = {
     for name, value in {"_nrt": False, "no_cpython_wrapper": True, "no_cfunc_wrapper": True}.items()
     if hasattr(DefaultOptions, name)
 }
-"""These options are internal to numba. Without them the results are the same, but the code is five times slower."""
+"""Numba's internal options that turn off reference counting and the wrappers for calls from Python and C.
+
+Without these options the results are the same, but the code is five times slower.
+"""
 
 
 def jit_compile_without_refcounting(function: _Function) -> _Function:

@@ -41,7 +41,10 @@ _COMMON_NAMES = {
     "G-single-realtime": ", a stale read",
     "G-single-process": ", a stale read",
 }
-"""Everyday descriptions of some anomalies. For these, the verdict also names a read as the impossible operation."""
+"""Plain-language descriptions that are printed after the names of some anomalies.
+
+For these anomalies, the verdict also names the offending reader in `first_impossible`.
+"""
 
 
 class TransactionAnalysis:
@@ -270,8 +273,8 @@ def _select_cycle(analysis: TransactionAnalysis, violations: list[str]) -> Cycle
 def _find_stale_reader(analysis: TransactionAnalysis, cycle: Cycle | None, txns: list[int]) -> int:
     """Chooses which of `txns` the report names as the offender, preferably one that read an outdated value.
 
-    A transaction with an outgoing anti-dependency (rw) edge missed a write. So this returns the first of `txns` that
-    has such an edge in the cycle. If none has, it returns the last of `txns`.
+    A transaction with an outgoing anti-dependency (rw) edge missed a write. So this follows the cycle, and returns the
+    first member of `txns` that has such an edge. If none has, it returns the last of `txns`.
     """
     if analysis.refutation and analysis.refutation.proof:
         cycle = analysis.refutation.proof[0].cycle

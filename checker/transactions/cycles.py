@@ -456,6 +456,8 @@ class _PathFinder:
     ) -> tuple[list[int], int]:
         """Finds the shortest path that leads from one of the nodes in `starts` to that node's goal.
 
+        A path from `starts[i]` may end at `goals[i]`, or at any transaction that returned before event `limits[i]`.
+
         Returns the path's edges (an empty list if there is no path), and the index in `starts` of the node where it
         begins.
         """

@@ -63,8 +63,9 @@ class Findings:
         # True for each transaction that is known to have committed.
         # An indeterminate transaction starts as False, and becomes True if some read turns out to have seen its writes.
         self.committed: Ints = table.status == COMMITTED
-        # The position of each append in the order of its list: an earlier append has a lower number. An entry is -1 if
-        # no read returned the appended element. The field is None unless this is a list-append history.
+        # A sort key for each append: of two appends to the same list, the earlier has the lower number. The numbers run
+        # on from one list to the next, so they are not list indices. An entry is -1 if the longest read of the key
+        # lacks the appended element. The field is None unless this is a list-append history.
         self.append_position: Ints | None = None
         # Explains why dependencies cannot be inferred, for example because a value was written twice. Otherwise None.
         self.malformed_reason: str | None = None

@@ -10,9 +10,10 @@ from typing import Any, cast
 import numpy as np
 
 _THRESHOLD_STACK = [20_000]
-"""The last entry is the total number of array elements from which a kernel is compiled.
+"""A stack of thresholds for using numba, of which the last one applies.
 
-At the default, plain Python takes about 20 milliseconds, while importing numba takes half a second.
+A function is compiled if its array arguments have at least this many elements in total. At the default threshold, plain
+Python takes about 20 milliseconds, while importing numba takes half a second.
 """
 
 

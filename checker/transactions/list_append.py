@@ -487,8 +487,8 @@ def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order
     """Adds write-write edges between appends that were never read, in the order given by `assumed_order`.
 
     `assumed_order` follows from an assumption about the store. For example, if each key is linearizable, its appends
-    take effect in real-time order. If the reads of a key contradict that order, the key gets no edges and is reported
-    as the anomaly "cyclic-versions".
+    take effect in real-time order. That order also covers elements that were read, so the reads of a key may contradict
+    it. Such a key gets no edges, and is reported as the anomaly "cyclic-versions".
 
     Returns the pairs of writes that got an edge.
     """

@@ -25,7 +25,10 @@ from .inferred_dependencies import MAX_EXAMPLES, Anomaly, AnomalyExample, Findin
 from .transaction_table import COMMITTED, NEVER, NIL, WRITE, Ints, TransactionTable
 
 _MAX_TRANSACTIONS = 100_000
-"""Larger histories are not searched, because creating the operations of even one key may take too long."""
+"""The maximum number of transactions in a history that is searched for lost writes.
+
+In a larger history, creating the `Op` objects for even one key may take too long.
+"""
 
 
 def find_lost_writes(findings: Findings, meter: BudgetMeter) -> Anomaly | None:

@@ -25,8 +25,8 @@ RW = 4
 PROCESS = 8
 # AUXILIARY marks an edge that leaves an auxiliary node, which is a graph node that is not a transaction.
 #
-# Auxiliary nodes keep the graph small. Connecting m transactions to n others takes m * n direct edges, but only m + n
-# edges through a node in the middle. Only the first edge of such a path has the real dependency type, such as WW.
+# Auxiliary nodes keep the graph small. Connecting m transactions to n others takes m * n direct edges, but only
+# O(m + n) edges through auxiliary nodes. Only the first edge of such a path has the real dependency type, such as WW.
 AUXILIARY = 16
 REALTIME = 32
 
@@ -94,7 +94,7 @@ class GraphColumns(NamedTuple):
     transaction completed.
 
     `find_shortest_path` treats the first `len(returned)` nodes as transactions. The remaining nodes are junctions that
-    save edges: m transactions can reach n others through a junction with m + n edges instead of m * n.
+    save edges: m transactions can reach n others through junctions with O(m + n) edges instead of m * n.
     """
 
     first_edge: Column

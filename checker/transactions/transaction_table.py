@@ -37,7 +37,7 @@ ABORTED = 2
 NEVER = 1 << 62
 """The completion index of a transaction that did not complete. It is greater than every real index."""
 NIL = -(1 << 63)
-"""The code of the value nil."""
+"""The integer that represents nil in the table's arrays of values."""
 
 _NO_LENGTH = -1
 _ELEMENTS_PER_CHUNK = 1 << 20
@@ -390,8 +390,8 @@ def _store_revisions(
         if len(table.length) and isinstance(value, list | tuple):
             value = value[-1] if value else None
         key_code = key_codes.get(freeze(key))
-        # Skip a key that is missing from the table. Only uncommitted transactions read such a key, and nothing wrote
-        # it, so it has no writes to put in order.
+        # Skip a key that is missing from the table. The table leaves out the reads of uncommitted transactions, so it
+        # lacks a key that appears only in those reads. Such a key has no writes to put in order.
         if key_code is None:
             continue
         value_code = int(encoder.encode([value])[0])

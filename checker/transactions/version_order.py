@@ -20,7 +20,7 @@ from .inferred_dependencies import AnomalyExample, Findings
 from .transaction_table import NEVER, NIL, WRITE, TransactionTable
 
 Version: TypeAlias = tuple[int, int]
-"""A key and a value."""
+"""One version of a key, as the pair (key, value). Both are encoded as integers."""
 VersionOrder: TypeAlias = dict[int, dict[int, set[int]]]
 """A partial order of versions. `order[key][value]` is the set of values that are known to come after `value`."""
 

@@ -19,10 +19,14 @@ from .version_order_constraints import G2_ITEM, G_NONADJACENT, INITIAL, REALTIME
 
 _MAX_TXNS_FOR_EXACT_SEARCH = 1_000
 _MAX_STUCK_TXNS = 100
-"""The first exact search covers this many of the transactions that the scheduler could not run, and their neighbors."""
+"""The maximum number of transactions to examine first when the greedy scheduler gets stuck.
+
+The first exhaustive search covers this many unscheduled transactions, plus those that they read from and those that
+read from them.
+"""
 
 _WriterPair = tuple[int, int, int]
-"""A key and two nodes that write it."""
+"""A key and two transactions that write it, as (key, graph node, graph node)."""
 
 
 class UndecidedError(Exception):

@@ -21,7 +21,10 @@ from .version_order_constraints import INITIAL, ExternalRead, OrderFacts, WriteO
 from .version_order_search import minimize_transactions_without_valid_order
 
 _MAX_TRANSACTIONS = 24
-"""Limits the transactions in a proof. More remain only if the budget ran out while the subset was being minimized."""
+"""The maximum number of transactions in a counterexample for which a proof is built.
+
+A counterexample can be larger, for example if the budget ran out while it was being shrunk.
+"""
 
 
 class ProofStep(NamedTuple):

@@ -37,7 +37,10 @@ from .inferred_dependencies import Anomaly, AnomalyExample, Findings, make_anoma
 from .transaction_table import COMMITTED, NIL, READ, WRITE, TransactionTable
 
 _MAX_TRANSACTIONS_FOR_CLOSURE = 20_000
-"""The transitive closure takes one bit for each pair of transactions."""
+"""The maximum number of transactions for the checks that need the transitive closure of the reads-from relation.
+
+The closure takes one bit for each pair of transactions, so these checks are skipped for a larger history.
+"""
 
 
 class _VisibilityRule(NamedTuple):

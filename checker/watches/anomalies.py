@@ -45,7 +45,10 @@ class WatchAnomaly(NamedTuple):
     message: str
     operations: Sequence[Op]
     cause: str = ""
-    """For a gap, "delete" if only deletes were skipped, and otherwise "write". The two point to different bugs."""
+    """The kind of changes that a watch skipped, if any: "delete" if all were deletes, and otherwise "write".
+
+    The two cases point to different bugs in the store.
+    """
 
 
 def describe_key_change(change: KeyChange) -> str:

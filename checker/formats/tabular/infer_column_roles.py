@@ -50,10 +50,13 @@ _CANONICAL_NAMES = {"process", "f", "key", "type", "error"}
 For example, in a table with the column `f`, the column `op` is an operation ID and not the function.
 """
 _POSITION_COLUMNS = {"invoked": "start", "returned": "end"}
-"""In Splitbrain's tables, these columns define the order of events, and the index and time columns are not used."""
+"""The columns that define the order of events in a table that Splitbrain wrote, with their roles.
+
+If a table has both, its index and time columns are not used.
+"""
 _INDEX_OR_TIME_COLUMN = re.compile(r"(invoke|return)_(index|time)")
 _METADATA_NAMES = {"i", "index", "node", "op", "workload", "server", "host", "replica", "region", "zone"}
-"""These fields hold bookkeeping or identify the responding server. They never identify the object."""
+"""The names of fields that hold bookkeeping data or identify the responding server. They never hold the key."""
 _ROLE_LABELS = {"f": "function", "type": "status"}
 """Error messages use these words instead of the role names."""
 _MIN_HEADER_ROLES = 3

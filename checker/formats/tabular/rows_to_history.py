@@ -70,7 +70,10 @@ _ROLES_BY_EVENT_FIELD = {
     "key": ("key", "object"),
     "value": ("value", "result", "content"),
 }
-"""For each standard event field, the roles whose aliases can replace it, in order of preference."""
+"""Maps each standard event field to the column roles that can supply it, in order of preference.
+
+If an event lacks the standard field, a field whose name suggests one of these roles is renamed to it.
+"""
 _BUILTIN_FIELD_ALIASES = {"process": "client", "time": "t"}
 """`History` understands these field names without renaming."""
 _EVENT_TYPE_WITH_VALUE = {"write": INVOKE, "put": INVOKE, "read": OK, "get": OK, "dequeue": OK, "pop": OK}
@@ -443,8 +446,8 @@ class _TableReader:
     def _determine_outcome(self, row: TableRow, status: str | None, end: int | None, result: Any, error: Any) -> str:
         """Returns the outcome of the operation in this row: ok, fail or info.
 
-        Raises `HistoryError` if the row reports an error, but the table has no status column to say whether that means
-        "fail" or "info".
+        Raises `HistoryError` if the row has an error or a result that looks like a failure, but the table has no status
+        column to give the outcome.
         """
         if status == OK and is_never_returned_sentinel(row.cells[self._columns["end"].position]):
             return INFO

@@ -56,9 +56,12 @@ _MAY_MEAN_NEVER = re.compile(r"\s*(9[.,]?(223|007)|1[.,]?844|[+#]*inf)", re.IGNO
 _EPOCH_RANGE_SECONDS = (1_260_000_000, 2_200_000_000)
 """A number is assumed to be a Unix timestamp if it falls into this range, the years 2009 to 2039, in some unit."""
 _EPOCH_RANGE_BOUNDS = [bound * 1000**power for power in range(4) for bound in _EPOCH_RANGE_SECONDS]
-"""The bounds of that range in seconds, milliseconds, microseconds and nanoseconds, in ascending order."""
+"""The bounds of `_EPOCH_RANGE_SECONDS` in seconds, milliseconds, microseconds and nanoseconds, in ascending order."""
 _EPOCH_UNITS_NS = np.array([0, _SECOND, 0, _MILLISECOND, 0, _MICROSECOND, 0, 1, 0])
-"""The unit of a number that falls before, between or after those bounds. 0 means that it is not a Unix timestamp."""
+"""The time unit, in nanoseconds, for each interval before, between and after the `_EPOCH_RANGE_BOUNDS`.
+
+0 means that a number in this interval is not a Unix timestamp.
+"""
 
 _MIN_PLAUSIBLE_INTERVAL_NS = 10_000
 """No real store produces events at shorter average intervals, so such times cannot be in nanoseconds."""

@@ -21,10 +21,13 @@ from .rows_to_history import TableRow
 ZIP_MAGIC = b"PK\x03\x04"
 MAGICS = (ZIP_MAGIC, b"\xd0\xcf\x11\xe0")
 _CELL_BYTES = 32
-"""calamine allocates this many bytes for each cell of the rectangle, even an empty one."""
+"""calamine allocates this many bytes for each cell in the rectangle around a sheet's data, even an empty cell."""
 _SMALL_AREA = 100_000
 _MAX_AREA_PER_FILLED_CELL = 4
-"""A sheet is rewritten if its rectangle exceeds `_SMALL_AREA` by more than this many cells per filled cell."""
+"""Sets how sparse a sheet may be before it is rewritten without its empty rows and columns.
+
+The rectangle around the sheet's data may have `_SMALL_AREA` cells, plus this many for each filled cell.
+"""
 
 _XLSX_DATA = re.compile(rb"<((?:\w+:)?)sheetData\b[^>/]*>")
 _XLSX_TAG = re.compile(rb"<(?:\w+:)?(row|c)(?=[\s/>])([^<>]*)>")
