@@ -58,7 +58,11 @@ PRECOMPILED_IMPORTS = (
 PIP_WRAPPER_SCRIPT = '#!/bin/sh\nexec "$(dirname "$(realpath "$0")")/python" -m pip "$@"\n'
 
 StampFunction = Callable[[str], str]
-"""Takes the path of a lock file, and returns the stamp of an environment that is up to date with that file."""
+"""A function that takes a lock file's path, and returns the text that the virtualenv's stamp file should contain.
+
+The stamp file records the git clone, the Python and the lock file's hash with which the virtualenv was set up. If the
+file contains a different text, the virtualenv is out of date.
+"""
 
 
 class SetupError(Exception):

@@ -11,7 +11,7 @@ import msgspec
 
 UNNAMED_ROLE = ""
 NO_PORT = 0
-"""The port of a role whose nodes accept no connections, such as background workers."""
+"""The placeholder port for a kind of node (role) that accepts no connections, such as a background worker."""
 
 MULTI_NODE_TARGETS = frozenset({"minority", "majority", "all", "followers"})
 SYMBOLIC_TARGETS = MULTI_NODE_TARGETS | {"leader", "one", "actor"}

@@ -183,7 +183,7 @@ def build_applied_command_response(request: Asked, answer: Answer) -> HttpAnswer
 
 
 _RESULT_FIELD_BY_OPERATION = {Get: "value", Delete: "existed", Append: "length"}
-"""The field of `bodies.Result` that holds the value of a successful operation in a batch or transaction."""
+"""Maps each type of operation in a batch or transaction to the field of `bodies.Result` that holds its result."""
 
 
 def _build_operation_results(

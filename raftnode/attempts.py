@@ -91,7 +91,11 @@ class Got(msgspec.Struct, frozen=True):
 
 
 Plan: TypeAlias = Generator[Try | Pause, Got | None, T]
-"""A generator that yields instructions, receives the result of each (None for a pause), and returns a final result."""
+"""A client operation, written as a generator that does no I/O, so that real and simulated clients can share it.
+
+The generator yields `Try` to have an HTTP request sent, and receives the result as a `Got`. It yields `Pause` to sleep,
+and then receives None. Its return value is the result of the operation.
+"""
 
 
 def understood(node: str, status: int, content: bytes, location: str = "", members: str = "") -> Got:

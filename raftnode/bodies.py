@@ -421,7 +421,7 @@ BODY_TYPE_BY_COMMAND = {
     Noop: NoopOp,
     Register: RegisterOp,
 }
-"""Maps each command type of the log to its type in the API. Both have the same fields in the same order."""
+"""Maps each command class in the Raft log to its HTTP API class. Both have the same fields in the same order."""
 
 
 class LogEntry(msgspec.Struct, frozen=True):

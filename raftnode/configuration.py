@@ -14,17 +14,18 @@ IndexedConfiguration = tuple[int, Configuration]
 """The log index of a configuration's entry, and the configuration. A node's initial configuration has index 0."""
 
 ORIGIN = "origin="
-"""The setting that identifies a cluster: a random number that no other cluster has."""
+"""The name under which a configuration stores the cluster id, a random number that no other cluster has."""
 
 SESSIONS = "sessions="
-"""The setting for the maximum number of client sessions."""
+"""The name under which a configuration stores the maximum number of client sessions."""
 
 SETTINGS = (ORIGIN, SESSIONS)
-"""The settings that are fixed when a cluster is created.
+"""The names of the cluster-wide settings, whose values are fixed when the cluster is created.
 
-A setting is stored as a pseudo-member of the configuration: its id is a name that no node can have, and its incarnation
-is the value. Nodes of release 9a751d1 know nothing about settings, but with this encoding they can decode and store
-such a configuration, and they compute the same digest for it as newer nodes.
+A configuration stores each setting as a fake entry in its member list. `Member.id` holds the setting's name, which is
+not a valid node id, and `Member.incarnation` holds the value. Nodes of an old release (commit 9a751d1) know nothing
+about settings. With this encoding, they can still decode and store the configuration, and they compute the same log
+hash as newer nodes.
 """
 
 

@@ -23,7 +23,7 @@ from typing import Any
 from .events import EventLog
 
 MAX_PENDING_BYTES = 1024 * 1024
-"""New lines are dropped while more than this is waiting to be written."""
+"""The size limit of the event log's write buffer. While the buffer is over the limit, new events are dropped."""
 _OPEN_FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _CLOCK_SAMPLES = 20

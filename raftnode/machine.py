@@ -43,13 +43,18 @@ from .messages import (
 from .sorted_store import SortedStore
 
 MAX_CACHED_BYTES = 64 * 1024 * 1024
-"""Sessions expire when the encoded answers in the session table exceed this total size.
+"""The limit on the total size of the responses that client sessions cache for retries, measured as JSON.
 
-Replicas would diverge if they used different values, so this limit must never change.
+Above this limit, the least recently used sessions are evicted. Replicas would diverge if they used different values, so
+this limit must never change.
 """
 
 MAX_CACHED_ANSWER_BYTES = MAX_CACHED_BYTES // 4
-"""A session with a larger answer expires at once, instead of evicting other sessions. Its client opens a new one."""
+"""The size of the largest response that a client session may cache.
+
+A session with a larger response is evicted at once, so that it does not push out many other sessions. Its client then
+opens a new session.
+"""
 
 MAX_ANSWER_BYTES = 16 * 1024 * 1024
 """Limits the total encoded size of the results of one batch or transaction.
@@ -59,7 +64,7 @@ diverge if they used different values, so this limit must never change.
 """
 
 PAGE_BYTES = 1024 * 1024
-"""A scan page ends with the item that brings its keys and JSON values to this size."""
+"""The size limit of one page of scan results, counting keys and JSON values. The last item may exceed the limit."""
 
 NO_ANSWER = Answer("")
 
@@ -254,9 +259,9 @@ def execute_query(data: SortedStore, query: Query, index: int) -> Answer:
 def session_limit(entry_limit: int, local_limit: int) -> int:
     """Returns the maximum number of client sessions to enforce when a log entry opens a new session.
 
-    Normally the entry contains the limit, so that all nodes use the same one. Entries written by an old release (commit
-    9a751d1) have no limit, so each node falls back on its own setting. While that release is in use, all nodes must
-    therefore have the same setting.
+    Normally the entry contains the limit, so that all nodes use the same one. For entries written by an old release
+    (commit 9a751d1), `entry_limit` is 0, and each node falls back on its own setting. While that release is in use, all
+    nodes must therefore have the same setting.
     """
     return entry_limit or local_limit
 

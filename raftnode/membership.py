@@ -33,7 +33,10 @@ from .replica import (
 )
 
 MAX_CATCH_UP_ROUNDS = 10
-"""A node that needs more rounds to catch up is too slow, and would hold up the cluster as a voter (thesis 4.2.1)."""
+"""The maximum number of replication rounds in which a new node must catch up with the leader's log.
+
+A node that needs more rounds is too slow, and would delay commits if it became a voter (thesis 4.2.1).
+"""
 
 
 # --- client requests --------------------------------------------------------------------------------------------------

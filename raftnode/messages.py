@@ -21,9 +21,10 @@ Value = Any
 """A JSON value: None, bool, int, float, str, list or dict. It must not be modified once it is in an entry."""
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
-"""A term, index, sequence number or round from a peer or from the disk. The decoder checks its range.
+"""An integer, such as a term or a log index, whose range is checked when it is decoded from a peer or the disk.
 
-A negative value would index the log from its end, and a larger one could never be encoded again.
+A negative value would index the log from its end. The upper limit keeps out values that could grow too large to be
+encoded again.
 """
 
 
@@ -403,9 +404,11 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
 
 
 SavedSession = tuple[Count, str, Value, Count, Count]
-"""A session in a snapshot: (sequence, answer code, answer value, answer index, request fingerprint).
+"""The form in which a snapshot stores a client session.
 
-The code is "" if the session has no answer yet.
+The first item is the sequence number of the session's last request, and the last item is the checksum of that request's
+command. Between them are the status code, the value and the log index of the cached response. The status code is "" if
+the session has no cached response yet.
 """
 
 

@@ -45,9 +45,10 @@ By default TCP retransmits for minutes with exponential backoff, so it would res
 HELLO_TIMEOUT_SECONDS = 5.0
 MAX_ANONYMOUS_CONNECTIONS = 256  # The maximum number of inbound connections whose peer has not identified itself yet.
 MAX_UNKNOWN_PEERS = 16
-"""The limit on connected nodes that are not in this node's configuration.
+"""The maximum number of connected peers that this node does not know as members of the cluster.
 
-Such nodes must be accepted, because the configuration may be out of date. But they may also not be members at all.
+The node must accept such peers, because its configuration may be out of date. Their number is limited because they may
+not be members at all.
 """
 
 Address = tuple[str, int]

@@ -24,7 +24,10 @@ from .storage import DURABLE
 P = ParamSpec("P")
 R = TypeVar("R")
 CORRECT_RECORDS: dict[str, Any] = {"rules": RAFT, "machine": KEY_VALUE, "storage": DURABLE, "answers": HONEST}
-"""Maps each field of `Build` to its correct functions. A revision under test may use other ones in `CURRENT`."""
+"""Maps each field of `Build` that holds replaceable functions to the correct version of those functions.
+
+They are not taken from `CURRENT`, because a git revision that is being tested may have put other functions there.
+"""
 
 
 @dataclass(frozen=True, slots=True)

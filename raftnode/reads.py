@@ -30,12 +30,13 @@ from .replica import (
 from .rules import QUESTION, REFUSAL, max_value_reached_by_quorum
 
 REJECTED_INDEX = -1
-"""The index in a ReadIndexReply that rejects the request."""
+"""The value of `ReadIndexReply.index` that means that the request for a read index was rejected."""
 
 SCANS_PER_STEP = 8
-"""Limits a step to this many scan pages, or to reads of the same total size.
+"""The maximum number of scan pages that one call of `serve_reads` returns.
 
-One page can take several milliseconds. The remaining reads wait for the next step, so heartbeats can go out in between.
+Reads of single keys count towards this limit by their size. Building one page can take several milliseconds, so the
+remaining reads wait for the next call, and the node can send heartbeats in between.
 """
 
 

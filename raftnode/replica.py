@@ -64,7 +64,11 @@ NEVER = 1 << 62
 DURABLE_EVENT_INTERVAL_NS = 100_000_000
 
 LIFE = 1 << 32
-"""After its n-th start, a node counts rounds and read tickets from `n * LIFE`, so a restart never reuses a number."""
+"""The size of the range of sequence numbers that is reserved for each start of a node.
+
+After its n-th start, a node numbers its election attempts, heartbeats and ReadIndex requests from `n * LIFE`. So it
+never reuses a number, and cannot mistake a delayed reply from before a restart for a current one.
+"""
 
 
 @dataclass(slots=True)

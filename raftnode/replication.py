@@ -43,21 +43,27 @@ from .replica import (
 from .rules import ACKNOWLEDGEMENT, REFUSAL
 
 MAX_UNACKED_ROUNDS = 1_000
-"""The leader remembers the send time of at most this many unacknowledged heartbeat rounds."""
+"""The maximum number of unacknowledged heartbeat rounds whose send times the leader keeps for its read lease."""
 
 MAX_ANSWER_BYTES_PER_STEP = 4 * 1024 * 1024
-"""A step stops applying entries once their results exceed this size, which takes a few milliseconds to produce."""
+"""One call of `apply_entries` stops once the results of the applied entries exceed this total size.
+
+Producing that much data takes a few milliseconds. The remaining entries wait for the next call.
+"""
 
 NO_ROUND = 0
-"""The round of an AppendEntries message that only announces a new commit index. Real rounds start at 1.
+"""The sequence number (`round`) of an AppendEntries that only announces a new commit index. Real ones start at 1.
 
-A follower does not acknowledge such a message, which saves a fifth of all messages of a write. The leader does not need
-the reply: the follower acknowledges its entries when it receives them, or with the next heartbeat, which also shows
-that the follower is alive.
+A follower does not acknowledge such a message, which saves a fifth of the messages that a write needs. The leader does
+not need the reply: the follower acknowledges entries when it receives them, and its replies to heartbeats repeat that
+acknowledgement and show that it is alive.
 """
 
 MessageCache: TypeAlias = dict[tuple[int, int, int], AppendEntries]
-"""The messages that one broadcast has built so far, keyed by (first index, maximum number of entries, round)."""
+"""The AppendEntries messages that the leader has built during one broadcast, for reuse with other followers.
+
+A key is (first log index, maximum number of entries, sequence number of the message).
+"""
 
 
 # --- client requests --------------------------------------------------------------------------------------------------

@@ -38,12 +38,18 @@ from .messages import (
 from .replica import LEADER, Core
 
 MAX_STEPS = 200
-"""Steps beyond this number are dropped. The entry of a request that waits for a long time is sent again and again."""
+"""The maximum number of steps that a request's trace records. Further steps are dropped.
+
+Without a limit, the trace of a write that waits for a long time would grow whenever the leader resends its log entry.
+"""
 
 
 @dataclass(slots=True)
 class RequestTrace:
-    """Records the steps that a node has taken so far to process one request. Times are in nanoseconds."""
+    """Records the steps that a node has taken so far to process one request.
+
+    Times are in nanoseconds on that node's clock.
+    """
 
     node: str
     request: Request

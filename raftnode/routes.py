@@ -43,7 +43,7 @@ from .bodies import (
 )
 
 HTTP_VERSION = 1
-"""The version of the API's paths, bodies and semantics. Additions do not change it."""
+"""The version of this node's HTTP API, not of the HTTP protocol. Adding to the API does not change the version."""
 
 
 ResponseSpec: TypeAlias = type[msgspec.Struct] | tuple[str, ...] | None

@@ -20,12 +20,18 @@ from .messages import Answer, Command, Configuration, Entry, Outcome, Value
 
 Quorum: TypeAlias = Callable[[int], int]
 VoterSets: TypeAlias = tuple[tuple[str, ...], ...]
-"""A quorum needs a majority of each set. A configuration has one set, two if it is joint, or none if it is empty."""
+"""The groups of voters that must each reach a majority to form a quorum.
+
+Normally there is one group. A joint configuration has two, and a configuration without members has none.
+"""
 
 MILLION = 1_000_000
 
 LEASE_MARGIN_DIVISOR = 20
-"""A lease is shortened by one twentieth of the election timeout, because the driver reads its clock with a delay."""
+"""Sets the safety margin of a read lease, which ends early by one twentieth of the minimum election timeout.
+
+The margin is needed because the time that the server passes to the Raft logic is slightly out of date.
+"""
 
 # The kinds of message that a node sends. A correct node treats them alike: it sends a message only after earlier state
 # changes are on disk. The kinds exist so that a deliberate bug can send just one of them too early.

@@ -573,7 +573,10 @@ def drain_and_stop(node: RunningNode, deadline_seconds: float) -> None:
 
 
 def stop_after_internal_error(node: RunningNode, error: BaseException) -> None:
-    """Stops the node after an unexpected exception. Prints the traceback, and then an "assertion failed" line."""
+    """Stops the node after an unexpected exception, which means that the node has a bug.
+
+    Prints the traceback to stderr, followed by a last line that starts with "assertion failed".
+    """
     if node.exit_code is not None:
         return
     node.exit_code = EXIT_ASSERTION
@@ -600,7 +603,7 @@ def on_loop_exception(node: RunningNode, context: dict[str, Any]) -> None:
 
 
 async def shut_down(node: RunningNode, client_servers: list[asyncio.Server], peer_server: asyncio.Server) -> None:
-    """Closes all connections, and lets the log thread finish its queue if the disk still works."""
+    """Closes all connections. Unless the disk has failed, also waits a limited time for queued log writes."""
     peer_server.close()
     node.peers.close()
     node.connections.abort_all()
@@ -683,7 +686,7 @@ def _make_tls_options(context: ssl.SSLContext) -> dict[str, Any]:
 
 
 async def open_ports(node: RunningNode) -> tuple[list[asyncio.Server], asyncio.Server]:
-    """Listens for clients and for peers, and returns the servers in that order. Raises OSError if binding fails."""
+    """Opens the node's two ports, and returns (client servers, peer server). Raises OSError if binding fails."""
     settings = node.settings
     client_options: dict[str, Any] = {}
     peer_options: dict[str, Any] = {}
@@ -732,7 +735,10 @@ def _format_listen_address(server: asyncio.Server) -> str:
 
 
 def report_node_startup(node: RunningNode, client_address: str, peer_address: str, torn: TornTail | None) -> None:
-    """Reports the node's listen addresses, and any torn write that recovery removed, to stderr and the event log."""
+    """Reports the node's listen addresses, and any torn write that recovery removed.
+
+    Both go to stderr, and are also the first lines that this process writes to the event log.
+    """
     log_line(f"{node.settings.id}: ready for clients at {client_address} and for peers at {peer_address}")
     node.events.add("ready", {"pid": os.getpid(), "client": client_address, "peer": peer_address})
     if torn is not None:

@@ -22,7 +22,11 @@ from .sorted_store import SortedStore
 
 DATA, SESSIONS, MORE, LAST = range(4)
 MAX_PART_BYTES = 1024 * 1024
-"""The largest content of a part. It is far below the frame limit, and small enough for one step of the core."""
+"""The size above which a part of a snapshot is split into fragments.
+
+This is far below the size limit of a message between nodes (`wire.FRAME_LIMIT`), and small enough that handling one
+part does not block the Raft logic for long.
+"""
 # The MessagePack overhead of one snapshot part, [kind, {...}]: 1 byte for the array, 1 for the kind, 5 for the map.
 _PART_HEADER_BYTES = 7
 
@@ -139,8 +143,8 @@ def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedSt
                 sessions.update(_sessions_decoder.decode(part)[1])
             else:
                 pairs = _data_decoder.decode(part)[1]
-                # Convert huge lists to chunked form, so that later appends need not copy the whole list. An oversized
-                # snapshot part always contains such a list, because no single request can write a value that large.
+                # Convert huge lists to chunked form, so that later appends need not copy the whole list. Only an
+                # oversized snapshot part can contain a huge list, so smaller parts are not searched.
                 if len(part) > MAX_PART_BYTES:
                     _chunk_lists(pairs)
                 data.add_all(pairs)

@@ -51,7 +51,10 @@ PREFIX = "snapshot-"
 SUFFIX = ".snap"
 TEMPORARY_NAME = "snapshot.new"
 SYNC_INTERVAL_BYTES = 4 * 1024 * 1024
-"""A snapshot is synced at this interval. Otherwise the log's next fsync would wait for the entire snapshot."""
+"""The number of bytes that are written to a snapshot file between two fsyncs.
+
+Without these fsyncs, the next fsync of the Raft log could have to wait for the entire snapshot to reach the disk.
+"""
 
 
 class _SnapshotHeader(msgspec.Struct, frozen=True):

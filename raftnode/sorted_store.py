@@ -19,9 +19,9 @@ from heapq import merge
 from .messages import Value
 
 MAX_UNSORTED_KEYS = 4096
-"""New keys are sorted into a run once there are this many. That takes a millisecond or two."""
+"""The number of new keys that are collected before they are sorted into the index, which takes 1 to 2 ms."""
 MAX_MERGED_RUN_KEYS = 16 * MAX_UNSORTED_KEYS
-"""Runs of this length are not merged further, so that no write takes more than a few milliseconds."""
+"""Sorted lists with at least this many keys are not merged further, so that a write takes a few ms at most."""
 # The number of keys that one cleanup pass examines. These passes gradually remove deleted keys from the sorted index.
 KEYS_PER_PURGE = 1024
 REMOVALS_PER_PURGE = 64
@@ -37,8 +37,8 @@ class SortedStore(dict[str, Value]):
 
     def __init__(self, items: Mapping[str, Value] | None = None) -> None:
         super().__init__()
-        # The total size of all values returned to clients so far. The Raft logic watches this count to limit how many
-        # entries it applies at a time.
+        # The total size of the results of the log entries applied so far. Reads that bypass the log do not count. The
+        # Raft logic watches this number to limit how many entries it applies at a time.
         self.response_bytes = 0
         # The index of the keys consists of several sorted lists (`_runs`) and one unsorted list (`_unsorted_keys`).
         # Every key is in one of these lists. Deleting a key does not remove it from its list at once; that happens

@@ -59,7 +59,10 @@ _message_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Message
 
 
 def encode(message: Message | Hello | Welcome) -> bytes:
-    """Encodes a message as one length-prefixed frame. Raises FrameError if it is larger than `FRAME_LIMIT`."""
+    """Encodes a message as one length-prefixed frame.
+
+    Raises FrameError ("too-long") if the message is larger than `FRAME_LIMIT`, because the receiver would reject it.
+    """
     payload = _encoder.encode(message)
     if len(payload) > FRAME_LIMIT:
         raise FrameError("too-long", f"a frame of {len(payload)} bytes, at most {FRAME_LIMIT} are allowed")

@@ -23,7 +23,7 @@ THROUGHPUT_TURN_NS = 100 * MILLISECOND
 LATENCY_PHASE_FRACTION = 2 / 3
 """The latency phase takes this fraction of the time in which the runs alternate."""
 REGULAR_LOAD_FRACTION = 0.25
-"""If the regular load has no rate, it gets this fraction of the throughput that was measured."""
+"""The request rate after the benchmark phases, as a fraction of the measured throughput, if no rate is configured."""
 MIN_OPS_PER_SECOND = 20.0
 
 
@@ -80,7 +80,7 @@ class AlternatingLoad:
     def _sustainable_rate(self) -> float:
         """Returns the request rate to use after the benchmark phases, in operations per second.
 
-        The rate is a fraction of the measured peak throughput, so that the cluster is not overloaded.
+        The rate is a fraction of the average rate in the throughput phase, so that the cluster is not overloaded.
         """
         active_seconds = (1 - LATENCY_PHASE_FRACTION) * self._turns_end_ns / 2 / SECOND
         return max(MIN_OPS_PER_SECOND, REGULAR_LOAD_FRACTION * self._ok_count / active_seconds)

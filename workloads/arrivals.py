@@ -23,11 +23,14 @@ SECOND = 1_000_000_000
 MILLISECOND = 1_000_000
 NEVER = 2**63 - 1
 MAX_BACKLOG_NS = 100 * MILLISECOND
-"""Operations that were due while no worker was free are dropped once they are this late."""
+"""How far the load may fall behind its target rate while all clients are busy.
+
+Once clients are free again, they make up for at most this much time. Operations that were due earlier are skipped.
+"""
 LONG_TIMEOUT_FACTOR = 10
-"""A client with long timeouts waits this many times as long as the others, and spends it all on a single attempt."""
+"""The factor by which a few clients multiply their operation timeout. A single attempt may use all of that time."""
 LONG_TIMEOUT_CLIENT_STRIDE = 8
-"""One in this many clients has long timeouts. The others have to move on quickly when a node does not respond."""
+"""One in this many clients uses long timeouts. The other clients give up quickly on a node that does not respond."""
 
 
 class Invocation(NamedTuple):
@@ -55,7 +58,7 @@ class Load(Protocol):
         """Receives a completed operation, so that later operations can depend on its result."""
 
     def final_ops(self) -> list[Op]:
-        """Returns one final read for each key that the test used. These reads run after all faults have been healed."""
+        """Returns the operations, usually reads, that check all used keys after all faults have been healed."""
 
 
 class TimeoutSampler:

@@ -25,7 +25,7 @@ from splitbrain.workloads.invariants import InvariantWorkload, Update
 
 MODEL_NAME = "invariants"
 INVARIANTS_HOLD = "consistent with its invariants"
-"""Takes the place of a consistency model for a workload with invariants."""
+"""The name of the guarantee that user-defined invariants check. It is used like the name of a consistency model."""
 FINAL_INVARIANT = "the final invariant"
 MAX_SHOWN_UPDATES = 30
 MAX_RESPONSE_LENGTH = 400

@@ -25,7 +25,10 @@ class BrokenInvariant(NamedTuple):
 
     message: str
     template: str | None
-    """The message with `#` for each formatted value, or None if the message is not written in the assertion itself."""
+    """The assertion's message with `#` in place of each f-string value, which is used to group similar failures.
+
+    This is None if the message is not a literal or an f-string in the `assert` statement itself.
+    """
     location: str
 
 

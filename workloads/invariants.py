@@ -37,7 +37,7 @@ class Argument(enum.Enum):
 
 
 UNIQUE = Argument.UNIQUE
-"""Stands for a string that no other request of the workload has, such as an idempotency key."""
+"""Pass this as an operation's argument to get a new string in each request, for example as an idempotency key."""
 
 
 class Operation:

@@ -20,7 +20,10 @@ ACTIVE_KEYS = 3
 USES_PER_KEY = 300
 DISTINCT_ELEMENTS = 4  # the number of different elements that the `elements` workload uses
 READ_PAUSE_NS_PER_ELEMENT = 15_000
-"""A read returns the whole set, so large sets are read less often, regardless of the rate of operations."""
+"""The minimum average time between reads, per element that has been added to the set.
+
+A read returns the whole set, so large sets are read less often, regardless of the rate of operations.
+"""
 
 
 class GrowingGenerator(KeyedGenerator):

@@ -25,37 +25,37 @@ class Workload(msgspec.Struct, frozen=True):
     says: str
     """A one-line description for `splitbrain list workloads`."""
     kinds: tuple[str, ...]
-    """The functions (`Op.f`) that the generator uses. A run passes only if each of them got a response."""
+    """The names (`Op.f`) of the operations that the generator creates. A run passes only if each got a response."""
     make: Callable[[int], Generator]
     """Creates the generator from a seed."""
     update: str
-    """The function, one of `kinds`, that is used to check that a healed cluster accepts updates again."""
+    """The operation, one of `kinds`, that the harness sends to check that a healed cluster accepts updates again."""
     key: str = ""
-    """The key for that update. If it is empty, the harness uses a dedicated key."""
+    """The key on which the harness sends the operation `update`. If this is empty, a dedicated key is used."""
     asked_as: Mapping[str, str] = {}
-    """Maps a function to the name of its request, where the two differ."""
+    """Maps an operation's name in the history to the name of the request that the client sends, if they differ."""
     eventual: bool = False
     """Whether nodes may lag behind until all faults are healed. If so, only the final reads are checked."""
     promise: str = ""
     """The consistency model for this workload, if it is weaker than the one that the store guarantees in general."""
     final: str = "read"
-    """The function that is sent to every node at the end: one of `kinds` that is safe to repeat, or `DRAIN`."""
+    """The operation that every node gets at the end of a run: one of `kinds` that is safe to repeat, or `DRAIN`."""
     answers: frozenset[str] = frozenset({"read", "generate", "txn"})
-    """The functions whose completions record the value in the response instead of the argument."""
+    """The operations whose `ok` events in the history hold the returned value. The others repeat their argument."""
     value: Callable[[int], Any] = int
-    """Turns a number, which is different for each attempt, into the argument of `update`."""
+    """Builds the argument of the operation `update` from a number, which is different for each attempt."""
     closing: Callable[[Iterable[Any]], Iterable[Any]] = lambda _: (None,)
     """Returns the arguments of the final operations on a key, given the arguments of the earlier operations on it."""
     refuses: bool = False
-    """Whether a correct store may refuse an operation because of its state, such as an acquire of a held lock."""
+    """Whether a rejection, such as "the lock is taken", is a normal response that shows that the store works."""
     owned: bool = False
     """Whether a lock can be released only by the process that acquired it."""
     options: Mapping[str, Any] = {}
     """Options for the model, such as `init`, the state before the first operation."""
     reads: frozenset[str] = frozenset()
-    """The functions that change nothing, besides those with a usual name such as `read`."""
+    """The names of this workload's read-only operations. Standard names such as `read` need not be listed."""
     invariants: InvariantWorkload | None = None
-    """The declaration from which this workload was made. Its invariants take the place of the model."""
+    """The user's `InvariantWorkload`, if this workload was built from one. Its invariants then replace `model`."""
 
     @classmethod
     def from_invariants(cls, declaration: InvariantWorkload) -> Workload:

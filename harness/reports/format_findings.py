@@ -77,7 +77,10 @@ NODE_ROLE_PHRASES = {
     "leader": "by a healthy leader",
 }
 UNORDERED_WORKLOADS = frozenset({"echo", "kafka", "set", "unique-ids", "unordered-work-queue", "work-queue"})
-"""These workloads are checked against their own rules and not for a linear order, so messages avoid "linearizable"."""
+"""The workloads whose verdicts must not use the word "linearizable".
+
+Their checkers test specific rules, such as "no element is lost", and do not search for an order of the operations.
+"""
 
 
 def describe_failure_signature(signature: str) -> str:

@@ -28,7 +28,10 @@ TRANSACTION_EXPLANATION = re.compile(r"(?P<level>Not [^\n]+)\n[\w-]+: (?P<exampl
 
 
 def get_recorded_run_outcome(run: RunFiles) -> Outcome:
-    """Returns the outcome that run.json records, or "inconclusive" if the run was never analyzed."""
+    """Returns the outcome that run.json records.
+
+    A run that was never analyzed has proved nothing, so its outcome is "inconclusive".
+    """
     outcome = str(run.metadata.get("outcome"))
     if outcome in OUTCOME_LABELS:
         return Outcome(outcome)

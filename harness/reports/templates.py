@@ -45,7 +45,7 @@ def render_html_page(
     scripts: Sequence[str] = (),
     **variables: Any,
 ) -> str:
-    """Renders an HTML template. The run's `outcome` determines the page's accent colour.
+    """Renders an HTML template. The run's `outcome` determines the colour of the page's banner.
 
     The page embeds base.css, then the style sheets in `styles`, and then the `scripts`.
     """

@@ -36,7 +36,7 @@ VIOLATION_CHAPTER_TITLE = "Where it broke"
 MAX_ELECTION_CHAPTERS = 4
 # The maximum number of failed elections that the animation shows before a successful one.
 MAX_FAILED_ELECTIONS = 3
-# If a run has at most this many updates, its animation gets a chapter that shows all of them.
+# If a run has between two and this many updates, its animation gets a chapter that shows all of them.
 MAX_UPDATES_IN_OVERVIEW = 10
 MAX_VALUE_LENGTH = 60
 # How long after an election all nodes are assumed to know the new leader.

@@ -120,9 +120,9 @@ class DisplayedNode:
 
 
 Narration = tuple[str, list[MessageArrow]]
-"""A narration is the sentence and the arrows for an event. An empty sentence means that the event is not shown."""
+"""The caption and the message arrows that the animation shows for an event. An empty caption hides the event."""
 EntryLabels = Mapping[int, Mapping[int, str]]
-"""This maps a log index and a term to a short description of that entry's command, such as `x = 1`."""
+"""`labels[index][term]` is a short description of the command in that Raft log entry, such as `x = 1`."""
 EventFields = Mapping[str, Any]
 
 

@@ -49,7 +49,10 @@ SESSION_OPENERS: dict[str, Callable[[SessionInputs], ClusterSession]] = {
     "docker": start_managed_cluster,
     "sim": SimulatedClusterSession,
 }
-"""Maps each kind of cluster that Splitbrain starts itself to the function that starts it. Any other is external."""
+"""Maps a value of `--cluster` to the function that starts such a cluster.
+
+For a value that is not listed here, Splitbrain connects to an external cluster instead of starting one.
+"""
 
 # How long a run waits for the other run's cluster to start, when two builds are compared in simultaneous runs.
 OTHER_BUILD_STARTUP_TIMEOUT_SECONDS = 30.0

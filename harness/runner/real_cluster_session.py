@@ -19,7 +19,7 @@ from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.runner.cluster_session import SessionInputs
 
 CLUSTER_OPENERS: dict[str, ClusterOpener] = {"local": open_local_cluster, "docker": open_docker_cluster}
-"""These kinds of clusters start real nodes themselves, unlike an external cluster and the simulator."""
+"""Maps each kind of cluster for which Splitbrain starts real nodes to the function that starts the nodes."""
 
 
 def choose_cluster_start_function(cluster: str, adapter: PreparedAdapter) -> ClusterOpener:

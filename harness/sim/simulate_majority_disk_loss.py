@@ -24,7 +24,10 @@ TEST_DURATION_NS = 3 * SECOND
 MAX_EVENTS_PER_BATCH = 20_000
 
 SurvivingCopies = dict[str, tuple[int, str]]
-"""Maps each node that keeps its disk to its last durable committed index, and the digest of its log at that index."""
+"""Describes the data that must survive on the nodes whose disks are not wiped.
+
+Maps a node to the last log index that is both committed and on its disk, and to the hash of its log up to that index.
+"""
 
 
 def simulate_quorum_loss(

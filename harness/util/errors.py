@@ -11,9 +11,9 @@ class UsageError(Exception):
 
 
 class HostError(Exception):
-    """The kernel refused a request, or one of the harness's own subprocesses exited.
+    """An operation on the host failed, for example because the kernel refused it or a helper process exited.
 
-    The error message tells the user how to fix the problem.
+    The error message is written for the user.
     """
 
 

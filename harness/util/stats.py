@@ -17,7 +17,7 @@ MAX_DECISION_ERROR_RATE = 0.15
 MAX_RUNS_TO_DECIDE = 8
 
 DEFAULT_RUNS_TO_REPRODUCE = 10
-"""A failure whose rate has not been measured is retried this many times."""
+"""The number of runs in which to try to reproduce a failure, if it is not known how often the failure occurs."""
 
 
 class Estimate(msgspec.Struct, frozen=True):

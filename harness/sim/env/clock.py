@@ -45,7 +45,11 @@ class SimulatedClock:
         return self.now() - self.scheduler.now_ns * self._base_rate // PPM
 
     def to_global_time(self, local_ns: int) -> int:
-        """Converts a time on this clock to the simulator's time. Returns a far-future time if the clock is frozen."""
+        """Returns the simulator's time at which this clock will reach `local_ns`.
+
+        If the clock has already reached that time, the result is the current time. Otherwise, a frozen clock gives a
+        time in the far future.
+        """
         remaining_ns = local_ns - self.now()
         if remaining_ns <= 0:
             return self.scheduler.now_ns

@@ -30,7 +30,7 @@ from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 from splitbrain.harness.util.units import MILLISECOND
 
 DeliveryCallback = Callable[[Any, Any], None]
-"""A delivery callback receives the payload and the link that carried it."""
+"""A function that the simulator calls when a message arrives, with the message and the link that carried it."""
 
 CONNECTION_TIMEOUT_NS = 1_000 * MILLISECOND
 RETRANSMISSION_DELAY_NS = 200 * MILLISECOND

@@ -37,7 +37,7 @@ class SimulatedStorage:
         self.files = SimulatedFiles(conditions.disk.sector)
         self.extra_latency_ns = 0  # A slow-disk fault adds this time to every sync.
         self.sync_count = 0
-        self.incarnation = 0  # The unique id that the next newly created data directory will get.
+        self.incarnation = 0  # The id of this disk's data directory. The node stores it when it creates its log.
         self.wal: WriteAheadLog | None = None
         self._conditions = conditions.disk
         self._limits = Limits()

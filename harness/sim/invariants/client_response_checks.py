@@ -109,8 +109,8 @@ def _check_command_result(
         message = f"answers {request.ask} with {answer} although no entry of it is committed"
         raise_violation("exactly-once", node, message)
     entry = cluster.entries[index]
-    # A `Register` command opens a client session, so the request cannot carry a session id yet. Ignore the id in its
-    # log entry when comparing the entry with the request.
+    # A `Register` command opens a client session, so its request has no session id (`identity`) yet. In the log entry,
+    # the leader uses that field for the maximum number of sessions. So leave the field out of the comparison.
     identity = None if type(entry.command) is Register else entry.identity
     if entry.term != term or entry.command != request.ask or identity != request.identity:
         cause = UNKNOWN_CAUSE

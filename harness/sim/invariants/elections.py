@@ -269,9 +269,9 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
         return False
     if promises_ns[voter_id]:
         return True
-    # This voter is configured to vote at any time, so it gives a read lease no protection. The lease is safe only if
-    # the other nodes include a quorum that does refuse to vote for a while after a heartbeat. If they do not, the
-    # leader is wrongly relying on this voter.
+    # With its Raft settings, this voter makes no promise to withhold its vote after a heartbeat, so a read lease must
+    # not rely on it. The lease is safe only if the other nodes include a quorum that does make this promise. If they do
+    # not, the leader is wrongly relying on this voter.
     return not quorum_promise_without_voter_ns(0)
 
 

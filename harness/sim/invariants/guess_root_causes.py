@@ -40,7 +40,10 @@ MAX_REPLAYED_STEP_ENTRIES = 6
 MAX_LISTED_STATE_PARTS = 3
 
 StateParts = dict[tuple[str, str], object]
-"""The parts of a state machine are its values by ("key", key) and its sessions by ("client", session name)."""
+"""The content of a state machine as one flat dict, so that two states can be compared item by item.
+
+The dict maps ("key", key) to the value stored at that key, and ("client", session id) to that client session.
+"""
 
 
 def explain_commit_without_quorum(leader: NodeShadow, holders: Sequence[str], *configurations: Configuration) -> Cause:

@@ -31,7 +31,11 @@ IndexedConfiguration = tuple[int, Configuration]
 """An indexed configuration pairs the log index of a configuration entry with that configuration."""
 
 StateFingerprint = tuple[int, int, object, int]
-"""A fingerprint holds the key count, the session count, and the value and sequence number that an entry touched."""
+"""A summary of the state machine just after it has applied a log entry. It is cheaper to compare than the state.
+
+The items are the number of keys, the number of client sessions, the value at the entry's key, and the latest sequence
+number of the entry's session. A list value is reduced to its length and its last element.
+"""
 
 
 class Cause(NamedTuple):
