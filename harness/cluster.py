@@ -37,8 +37,8 @@ class OperationRequest(msgspec.Struct, frozen=True):
     idempotency key.
     """
 
-    # The number of the worker that submits the operation. Worker i is assigned to the node `client_nodes[i %
-    # len(client_nodes)]`.
+    # The number of the worker that submits the operation. Workers are assigned to the nodes in turn, so the home node
+    # of worker i is `client_nodes[i % len(client_nodes)]`.
     worker: int
     op: str  # `op` is the id of the operation in the history.
     f: str  # `f` is the kind of operation, such as read, write, cas or append.
@@ -71,7 +71,8 @@ class OperationAttempt(msgspec.Struct, frozen=True):
     status: int = STATUS_NO_RESPONSE
     # The error is the store's error code, or a transport error such as connect-failed. It is empty on success.
     error: str = ""
-    # False only if the request was definitely never sent, for example because the connection was refused.
+    # False only if the request certainly had no effect: it was never sent, as after a refused connection, or the
+    # adapter reported it as not done, or it cannot change any data.
     sent: bool = True
     definite: bool = False  # True if the node's response guarantees that the operation had no effect.
     body: Any = None  # `body` is the decoded JSON body of the response.
@@ -226,7 +227,10 @@ SERVES_AGAIN = "serves-again"
 """The kind of event that reports that a node serves clients again after it had exited by itself."""
 
 LEADER_POLL_FAILED = "silent"
-"""The kind of event that reports a failed poll of whether a node is the leader. Its field `trouble` has the error."""
+"""The kind of event that reports a failed attempt to ask a node whether it is the leader.
+
+The event's field `trouble` holds the error.
+"""
 
 
 class NodeEvent(msgspec.Struct, frozen=True):
@@ -270,8 +274,8 @@ class ClusterTiming(msgspec.Struct, frozen=True):
     # If set, each node gets one client that only reads. During a fault, all other clients may be stuck waiting for
     # writes, and then nobody else would test reads.
     has_read_only_clients: bool
-    # How long the cluster may take after the last planned fault to elect a leader and serve requests again. If it takes
-    # longer, it counts as unresponsive. Like all timeouts, this one is scaled up for a slow store.
+    # How long the cluster may take after the last heal to elect a leader and serve requests again. If it takes longer,
+    # it counts as stuck, and the run is not extended past its planned end. This time is scaled up for a slow store.
     election_grace_ns: int
 
 
@@ -295,7 +299,7 @@ VIRTUAL_TIME = ClusterTiming(
     has_read_only_clients=False,
     election_grace_ns=0,
 )
-"""The timing of simulated nodes. The schedule is followed exactly, so that recorded seeds keep their meaning."""
+"""The timing of simulated nodes. Faults follow the schedule exactly, so that a saved seed reproduces its run."""
 
 
 class ClusterCapabilities(msgspec.Struct, frozen=True):

@@ -33,7 +33,7 @@ ALLOW_ALL_PACKETS = 10_000
 FIRST_UNIQUE_VALUE = 100
 
 KeyedOperation = tuple[str, str, Any]
-"""The function, key and value of an operation."""
+"""An operation as (name, key, argument), such as ("write", "x", 1)."""
 
 
 def expected_read_result(read_method: str, *written_values: int) -> Any:

@@ -27,15 +27,19 @@ class StepGroupResult(msgspec.Struct):
 
     rounds: list[ClusterCheckResult] = []
     confirmed: dict[str, AdapterFinding] = {}
-    """The findings that occurred in two rounds, by the name of their method."""
+    """The problems that occurred in two rounds, keyed by the name of the adapter method that has the problem."""
     dismissed: dict[str, AdapterFinding] = {}
-    """The findings that occurred in only one round, by the name of their method."""
+    """The problems that occurred in only one round, keyed by the name of the adapter method."""
     notes: list[str] = []
     is_complete: bool = True
 
 
 RoundRunner = Callable[[Sequence[CheckStep], Collection[AdapterFinding], Path], ClusterCheckResult]
-"""Runs steps on a new cluster in a folder. The steps skip the methods of the given findings."""
+"""A function that runs check steps on a new cluster.
+
+It takes the steps, the confirmed problems, and a folder for the cluster. The steps skip the adapter methods that have a
+confirmed problem.
+"""
 
 
 def run_checks_and_confirm_findings(

@@ -37,15 +37,15 @@ class UpdateProbe(msgspec.Struct, frozen=True):
     f: str
     value: Any
     reader: str
-    """The operation with which another client observes the effect."""
+    """The name of the operation, such as "read", that another client uses to see whether the update took effect."""
     count_effects: Callable[[Any], int]
-    """Computes from the reader's result how often the update has taken effect."""
+    """A function that takes the result of the `reader` operation, and returns how many times the update was applied."""
     setup: tuple[FunctionAndValue, ...] = ()
     """The operations that prepare a key for the update."""
     undo: FunctionAndValue | None = None
     """An operation that reverts an idempotent update, so that a second execution becomes visible."""
     reader_value: Any = None
-    """The argument of the reader."""
+    """The argument to pass to the `reader` operation."""
 
     @property
     def name(self) -> str:
@@ -66,7 +66,10 @@ class PreparedUpdate(msgspec.Struct, frozen=True):
     probe: UpdateProbe
     key: str
     baseline_count: int = 0
-    """The count of effects before the update was sent. It is not 0 if all keys share one counter."""
+    """The result of `probe.count_effects` before the update was sent, which is subtracted from later counts.
+
+    It is normally 0, but can be higher if the store uses one counter for all keys.
+    """
 
     @property
     def operation(self) -> KeyedOperation:

@@ -24,7 +24,10 @@ class AdapterFinding(msgspec.Struct, frozen=True):
     location: str = msgspec.field(name="place")
     """The method's file and line, such as "etcd.py:31", or "" if the adapter does not define the method itself."""
     problem: str = msgspec.field(name="says")
-    """The rest of a sentence that starts with the method. If `method` is "", this is the whole message."""
+    """The description of the problem, worded to follow the method's name, as in "gets no response".
+
+    If `method` is "", this is the whole message.
+    """
     advice: str
     store_explanation: str = msgspec.field(default="", name="store")
     """The bug in the store that would also explain the finding, or "" if only the adapter can be the cause."""

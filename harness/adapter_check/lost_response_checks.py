@@ -65,9 +65,9 @@ class UpdateBatch(NamedTuple):
     """A group of updates that are sent at the same time, and whose responses the network then drops."""
 
     probe_names: Collection[str]
-    """The probes in this batch. An empty collection stands for all probes."""
+    """The names of the test updates to send, such as "write". An empty collection selects all test updates."""
     allowed_responses: int
-    """The number of responses that still arrive before the rest is dropped."""
+    """The number of responses that may reach the client. All later responses are dropped."""
 
 
 class LostResponseRun(NamedTuple):
@@ -76,9 +76,12 @@ class LostResponseRun(NamedTuple):
     updates: list[PreparedUpdate]
     results: list[ClientResult]
     witnessed: list[PreparedUpdate]
-    """The updates whose effect the witness saw, and undid if possible, while the responses were dropped."""
+    """The updates that a second client (the witness) saw taking effect while their responses were being dropped.
+
+    The witness also undid these updates where possible, so that a retry would become visible.
+    """
     was_undone_in_time: bool
-    """Whether the witness undid those updates while their clients were still waiting."""
+    """Whether the witness undid the `witnessed` updates while their senders were still waiting for a response."""
 
     def effect_count_without_retry(self, update: PreparedUpdate) -> int:
         """Returns how many times a final read should show the update, assuming that the adapter did not retry it.

@@ -35,10 +35,16 @@ REFUSAL = "NotDone or False"
 WITHOUT_ACK = "without acknowledgement"
 
 ResultPredicate = Callable[[Any, list[Any]], bool]
-"""Takes an operation's result and the results of the script's earlier steps, and returns whether it is correct."""
+"""A function that returns whether an operation's result is correct.
+
+It takes that result, and the results of the earlier operations in the same `Script`.
+"""
 
 Script = tuple[tuple[str, Any, Any], ...]
-"""The function, the value and the expected result of each step. A `ResultPredicate` may stand for the result."""
+"""A sequence of test operations, each given as (name, argument, expected result).
+
+The expected result is either a value or a `ResultPredicate`.
+"""
 
 
 def _expect_superset_of(*elements: int) -> ResultPredicate:

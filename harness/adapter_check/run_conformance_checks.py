@@ -81,9 +81,9 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
     """The time that the store took to replace a killed leader, or 0 if that was not measured."""
     nodes: int = DEFAULT_NODE_COUNT
     settings: tuple[str, ...] = ()
-    """NAME=VALUE for each `--set` option."""
+    """The user's `--set` options for this check, each as "NAME=VALUE"."""
     is_complete: bool = True
-    """False if the check could not run all steps, because the store crashed, was silent or kept failing in new ways."""
+    """False if the check could not finish, because the store crashed, did not respond, or kept failing in new ways."""
 
     @property
     def has_passed(self) -> bool:
@@ -162,7 +162,8 @@ def _merge_confirmed_findings(groups: Sequence[StepGroupResult]) -> dict[str, Ad
     """Merges the confirmed problems from all groups of check steps, and keeps one problem per adapter method.
 
     An error takes precedence over a warning. Only an error stops the run, and so keeps a buggy adapter from making the
-    store look broken. In a tie, the first group wins, because it ran without faults.
+    store look broken. In a tie, the first group wins, because its steps neither kill nodes nor partition them from each
+    other.
     """
     merged: dict[str, AdapterFinding] = {}
     for group in groups:

@@ -38,9 +38,12 @@ class ClusterCheckResult(msgspec.Struct):
     collector: FindingCollector
     steps_run: list[str] = []
     steps_to_repeat: list[CheckStep] = []
-    """The steps that had a finding, and the steps that were not reached."""
+    """The check steps that found a problem, and those that never ran because the check stopped early."""
     partly_run_steps: list[CheckStep] = []
-    """The other steps that ran after a finding. They may have skipped the method that had the finding."""
+    """The check steps that found no problem, but ran after another step had found one.
+
+    These steps may have skipped the adapter method that seemed broken.
+    """
     command: list[str] = []
     is_complete: bool = False
 

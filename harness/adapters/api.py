@@ -84,9 +84,9 @@ class Node:
     """Describes a node to the adapter's methods: its name, address and data folder, and the current call's timeout."""
 
     name: str
-    """The node's name: n1, n2, ..., or a name after its role, such as db or app2."""
+    """The node's name, such as n1. If the adapter declares roles, nodes are named after them, such as db or app2."""
     number: int
-    """The node's number within its role: 1, 2, ..."""
+    """The node's number, starting at 1. Each kind of node (role) is numbered separately."""
     host: str
     """An IP address that only this node uses, so all of its ports are free."""
     port: int
@@ -149,11 +149,11 @@ class Position:
     """The log indexes that describe a node's progress."""
 
     applied: int
-    """The last entry that the node has applied."""
+    """The index of the last log entry that the node has applied."""
     snapshot: int
-    """The last entry that the node's snapshot includes."""
+    """The index of the last log entry that the node's snapshot includes."""
     first: int
-    """The first entry that is still in the node's log."""
+    """The index of the first entry that is still in the node's log."""
 
 
 def readiness_check(method: Callable[[Any, Node], object]) -> Callable[[Any, Node], object]:
@@ -181,46 +181,55 @@ class System:
     consistency_model: str = LINEARIZABLE
     """The store's guarantee: one of CONSISTENCY_MODELS, or an isolation level such as "snapshot isolation"."""
     time_scale: float = 1.0
-    """The factor by which faults last longer than usual. 1 fits a store that elects a new leader within a second.
+    """The factor by which faults and the harness's waits are lengthened for a slow store.
 
-    If the factor is 1, each run measures how long the store takes to replace a leader, and uses that time."""
+    The default, 1, suits a store that elects a new leader within a second. With that default, each run also measures
+    how long the store takes to replace a leader, and lengthens its timeouts accordingly.
+    """
     packages: Sequence[str] = ()
     """The Debian packages with the store's programs. Error messages name them, and the default image installs them."""
     image: str = ""
     """The name of a container image with the store's programs. `prepare` may set it."""
     dockerfile: str = ""
-    """The path of a Dockerfile for that image, relative to the adapter's file. Its folder is the build context."""
+    """The path of a Dockerfile that builds the nodes' image, relative to the adapter's file.
+
+    The Dockerfile's folder is the build context.
+    """
     environment: Mapping[str, str] = {}
     """Additional environment variables of the nodes. If they differ by node, define a method `environment(node)`."""
     workloads: Sequence[str | InvariantWorkload] = ()
-    """The default workloads: names, workloads with invariants, or Python files next to the adapter.
+    """The workloads to run if the user does not pass `--workload`.
 
-    If this is empty, they follow from the methods that the adapter has.
+    Each entry is a workload's name, an `InvariantWorkload`, or a Python file next to the adapter. If there are no
+    entries, Splitbrain chooses workloads that the adapter's methods support.
     """
     run_as: str = ""
-    """The user that runs the nodes and owns `node.data` if Splitbrain runs as root, which some stores refuse."""
+    """The user that runs the nodes and owns `node.data` if Splitbrain runs as root.
+
+    Set this for a store that refuses to run as root.
+    """
     client_timeout_seconds: float = 1.0
     """The average time for which a client waits for a response."""
     durable: bool = True
     """Whether a node keeps its data when it is killed. If not, nodes are killed only if `--faults` says so."""
     survives_power_cuts: bool = True
-    """Whether the store keeps acknowledged updates through a power cut. If not, chaos makes no power cuts."""
+    """Whether acknowledged updates survive a power cut. If not, `--faults chaos` omits power cuts by default."""
     fails_fast: bool = False
     """Whether a node may exit when it cannot continue safely, and expects a restart. If not, an exit is a violation."""
     events: bool = False
-    """Whether nodes write protocol events to their standard output, in the format of docs/node.md."""
+    """Whether nodes log Raft events, such as votes and commits, to standard output in the format of docs/node.md."""
     deduplicates_retries: bool = False
     """Whether the store recognizes a retry by `node.operation`, so that an indeterminate update may be sent again."""
     client_is_tested: bool = False
     """Whether the client library is part of the system under test. The adapter check then allows it to retry."""
     tries_other_nodes: bool = True
-    """Whether a client may try another node if its own node fails. False fits a session that belongs to one node."""
+    """Whether a client may try another node if its own node fails. Set this to False if sessions are tied to a node."""
     build: str = ""
     """The value of `--build`, or "" if the option was not given."""
     repository: str = ""
     """The store's source folder in a git clone, relative to the adapter's file. It enables `--build git:REVISION`."""
     make: Sequence[object] = ()
-    """The command that builds the store in that folder, such as ("cargo", "build", "--release")."""
+    """The command that builds the store in its source folder, such as ("cargo", "build", "--release")."""
     source: Path = Path()
     """The folder with the built sources under test: `repository`, or the same folder in another revision."""
     settings: Mapping[str, Any] = {}
@@ -237,17 +246,23 @@ class System:
     faults: str
     """The default of `--faults`, such as "kill:cache,pause:app". Only an adapter with `roles` can declare it."""
     varied: Mapping[str, Sequence[Any]]
-    """Settings whose values a chaos run picks at random: {"snapshot_count": (10, 100, 10_000)}."""
+    """The settings that a run with `--faults chaos` randomizes, each with its candidate values.
+
+    An example is {"snapshot_count": (10, 100, 10_000)}.
+    """
     maintenance: Sequence[str]
-    """Names of methods `action(self, node)` that must not change the data, such as a compaction. Faults call them."""
+    """The names of adapter methods that perform maintenance, such as a compaction. The harness calls them as faults.
+
+    Each method takes a node as its argument, and must not change the data that clients see.
+    """
     custom_faults: Mapping[str, type[Any]]
     """Subclasses of `CustomFault` by their names in `--faults`, such as {"reshard": Reshard}."""
     kept_versions: int
     """The number of changes that the store keeps for each key, if a watch may silently skip older ones."""
     log_errors: Sequence[str]
-    """Regular expressions for lines in a node's log that are findings, in addition to the default patterns."""
+    """Regular expressions for lines in a node's log to report as errors, in addition to the default patterns."""
     log_ignore: Sequence[str]
-    """Regular expressions for lines in a node's log that are never findings."""
+    """Regular expressions for lines in a node's log that are never reported as errors."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)

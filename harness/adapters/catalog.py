@@ -81,7 +81,10 @@ class ShippedAdapter(msgspec.Struct, frozen=True):
     class_name: str
     description: str
     argument_name: str = ""
-    """Set if the adapter is used as `--system NAME:ARGUMENT`. The adapter gets the words as the setting `arguments`."""
+    """The placeholder, such as "COMMAND", for the argument in `--system NAME:ARGUMENT`, or "" if none is accepted.
+
+    The user's argument is split like a command line, and the adapter receives it as the setting `arguments`.
+    """
 
     @property
     def required_packages(self) -> Mapping[str, str]:

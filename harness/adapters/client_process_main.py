@@ -101,7 +101,7 @@ class ClientStart(msgspec.Struct, tag="start"):
     choice: AdapterChoice
     nodes: tuple[NodeLocation, ...]
     home: str
-    """The node to which this process belongs."""
+    """The node that this process's clients are assigned to. They stay on that node's side of every partition."""
     other_build: AdapterChoice | None = None
     """The same adapter with a second build, to which an upgrade fault switches nodes."""
     prefix: str = ""
@@ -116,7 +116,7 @@ class AdapterCall(msgspec.Struct, tag="call"):
     timeout_seconds: float
     arguments: tuple[Any, ...] = ()
     other: bool = False
-    """Whether the call goes to the adapter of the second build."""
+    """Whether to call the adapter for the store's second build (`--other-build`) instead of the main one."""
     first_start: bool = True
     """Whether the node has never run."""
 
@@ -148,9 +148,9 @@ class NodeState(msgspec.Struct, tag="state"):
     term: int
     """The term in which the node is the leader, or 0 if it is not the leader."""
     at_ns: int
-    """The time of the poll on the machine's monotonic clock."""
+    """The time at which the node was polled, in nanoseconds on the machine's monotonic clock."""
     error: str = ""
-    """The error of the poll, if the node is not serving."""
+    """The error that occurred when the node was polled, if the node is not serving."""
 
 
 class ContractViolation(msgspec.Struct, tag="violation"):

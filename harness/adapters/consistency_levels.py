@@ -19,7 +19,10 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.workload import Workload
 
 TRANSACTION_MODELS = {"list-append": "list-append", "rw-register": "rw-register", "long-fork": "rw-register"}
-"""Maps each workload model whose histories can be checked at any isolation level to the model that checks them."""
+"""Maps the data model of each transactional workload to the checker's model that tests isolation levels for it.
+
+The histories of these workloads can be checked at any isolation level.
+"""
 SINGLE_OBJECT_GUARANTEES = {
     "strong-snapshot-isolation": LINEARIZABLE,
     "strong-session-serializable": SEQUENTIAL,
@@ -28,7 +31,7 @@ SINGLE_OBJECT_GUARANTEES = {
 """Maps an isolation level to its guarantee for operations on one object. All other levels allow stale reads."""
 TOTALLY_AVAILABLE_PREFIX = "totally-available-"
 SNAPSHOT_LEVEL_SUFFIXES = ("serializable", "snapshot-isolation", "repeatable-read")
-"""At levels whose names end like this, a transaction reads one consistent state of all keys."""
+"""The name suffixes of the isolation levels at which a transaction reads one consistent state of all keys."""
 MULTI_KEY_WORKLOADS = frozenset({"pair", "bank"})
 """The workloads whose reads must see one consistent state of several keys."""
 

@@ -68,7 +68,7 @@ ATTRIBUTE_RULES: dict[str, tuple[Callable[[Any], bool], str]] = {
     "repository": (lambda value: isinstance(value, str | Path), 'a folder, as seen from the adapter: ".."'),
     "make": (lambda value: not isinstance(value, str), 'a list of words: ["cargo", "build", "--release"]'),
 }
-"""Maps each attribute that is easy to get wrong to its validation, and to the description of a valid value."""
+"""Maps each adapter attribute that is easy to get wrong to (validation function, description of a valid value)."""
 
 
 class AdapterError(Exception):
@@ -84,7 +84,7 @@ class AdapterChoice(msgspec.Struct, frozen=True):
 
     file: str
     name: str = ""
-    """The adapter's class, or "" for the last adapter in the file."""
+    """The name of the adapter's class, or "" to use the last adapter class in the file."""
     build: str = ""
     settings: dict[str, Any] = {}
     """The values for `System.settings`."""
@@ -93,11 +93,14 @@ class AdapterChoice(msgspec.Struct, frozen=True):
     source: str = ""
     """The value for `System.source`, or "" if the adapter has no repository or its sources are not built yet."""
     options: tuple[str, ...] = ()
-    """NAME=VALUE for each setting that `--set` changes."""
+    """The user's `--set` options, each as "NAME=VALUE"."""
     varied_options: tuple[str, ...] | None = ()
-    """NAME=VALUE for each varied setting, or None to let the seed choose the values."""
+    """The values of the randomized settings (`System.varied`), each as "NAME=VALUE".
+
+    None means that the values are to be picked at random, using the run's seed.
+    """
     role_counts: dict[str, int] = {}
-    """The number of nodes of each role that `--nodes` changes."""
+    """The node counts that the user gave with `--nodes ROLE=COUNT`, by role."""
 
 
 class AdapterCapabilities(msgspec.Struct, frozen=True):
@@ -120,7 +123,10 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     has_leader: bool
     """Whether the adapter has the method `is_leader`."""
     methods: tuple[str, ...]
-    """The current names of the methods that `System` does not have: operations, and the methods that faults use."""
+    """The names of the methods that the adapter adds to `System`: client operations, and methods that faults call.
+
+    A method with a deprecated name is listed under its new name.
+    """
     repository: str = ""
     """The absolute path of the store's sources."""
     make: tuple[str, ...] = ()
@@ -132,12 +138,12 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     uses_first_start: bool = False
     """Whether the adapter's code mentions `node.first_start`."""
     has_per_node_environment: bool = False
-    """Whether `environment` is a method."""
+    """Whether the adapter's `environment` is a method that takes a node, rather than one mapping for all nodes."""
     method_locations: dict[str, str] = {}
     """The file and line of each method, such as "etcd.py:31"."""
     varied: dict[str, tuple[Any, ...]] = {}
     varied_options: tuple[str, ...] = ()
-    """NAME=VALUE for each varied setting, as chosen for this run."""
+    """The values that this run picked for the randomized settings (`System.varied`), each as "NAME=VALUE"."""
     maintenance: tuple[str, ...] = ()
     custom_faults: dict[str, CustomFaultDeclaration] = {}
     log_errors: tuple[str, ...] = ()
@@ -145,15 +151,18 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     has_local_state: bool = False
     """Whether the adapter has the method `local_state(node)`."""
     notes: tuple[str, ...] = ()
-    """Messages for the user about declarations that are ignored."""
+    """Messages that tell the user which of the adapter's attributes are ignored."""
     survives_power_cuts: bool = True
     client_is_tested: bool = False
     roles: tuple[RoleLayout, ...] = ()
     """The declared roles, with the nodes that they have in this run. It is empty if the adapter declares none."""
     default_faults: str | None = None
-    """The adapter's attribute `faults`."""
+    """The default for `--faults` that the adapter declares in its attribute `faults`, or None if it declares none."""
     has_readiness_check: bool = False
-    """Whether the adapter has `ready(node)`. Without roles, that method counts only if it has `@readiness_check`."""
+    """Whether the adapter has a method `ready(node)` that tests if a node is ready for requests.
+
+    If the adapter declares no roles, that method counts only if it is decorated with `@readiness_check`.
+    """
     compose: ComposeDeclaration | None = None
 
     def describe_topology(self, node_ids: Sequence[str]) -> Topology:

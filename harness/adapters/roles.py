@@ -28,7 +28,10 @@ class Role:
     count: int = 1
     """The number of nodes. `--nodes ROLE=COUNT` changes it."""
     port: int | Sequence[int] | None = None
-    """The port of all nodes, or a list with the port of each, or 0 for none. The default is `System.port`."""
+    """The port on which the role's nodes listen. The default is `System.port`.
+
+    Use a list to give each node its own port, or 0 if the nodes do not listen on any port.
+    """
     clients: bool = False
     """Whether clients send operations to these nodes. If no role sets this, all roles with a port serve clients."""
     leader: bool = False

@@ -33,7 +33,7 @@ class Progress(NamedTuple):
 
 
 class Compacted(Exception):
-    """A watch event that says that the store has compacted its history and discarded undelivered changes.
+    """The exception that a watch raises if the store has compacted away changes that were not yet delivered.
 
     A new watch can start at `revision`.
     """

@@ -53,9 +53,12 @@ class WatchRequest(msgspec.Struct, frozen=True):
 
     watcher: int
     resume: bool = False
-    """Whether to replace the stream with one that starts after the last event."""
+    """Whether to close the watch's event stream, and open a new one that continues after the last event."""
     jump: int | None = None
-    """If set, the stream is replaced with one that starts this far from the newest revision that was seen."""
+    """If set, the watch restarts at another revision, which is given as an offset.
+
+    With 0, the watch starts just after the newest revision seen so far. A negative offset starts it in the past.
+    """
     until: int | None = None
     """If set, the operation waits until the watcher has passed this revision."""
 

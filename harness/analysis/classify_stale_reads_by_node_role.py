@@ -38,7 +38,10 @@ EXPLAINED_ROLES = {
     RESTARTED: {DEPOSED_LEADER},
     LEADER: {NEW_LEADER},
 }
-"""If nodes in one role have served stale reads, the same bug also explains stale reads in these other roles."""
+"""Maps a node's role to the other roles whose stale reads can come from the same bug.
+
+For example, a bug that lets followers serve stale reads also explains stale reads from a deposed leader.
+"""
 
 
 class NodeRoles:

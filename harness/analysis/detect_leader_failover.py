@@ -23,7 +23,7 @@ LEADER_ISOLATING_KINDS = {
     PAUSE.name: frozenset({PAUSE.name}),
     PARTITION.name: frozenset({"halves", "isolate-leader", "leader-unheard"}),
 }
-"""For each fault type, these kinds isolate the leader without killing it, if they target the leader."""
+"""Maps a fault type to its variants (kinds) that cut off a targeted leader from the majority without killing it."""
 
 
 class LeaderAbsence(msgspec.Struct, frozen=True):

@@ -22,7 +22,10 @@ CANONICAL_RULES = {
     **dict.fromkeys(ANTI_DEPENDENCY_CYCLES, MISSED_UPDATE),
     **{f"{cycle}-{order}": rules.STALE for cycle in ANTI_DEPENDENCY_CYCLES for order in ("process", "realtime")},
 }
-"""One bug can break several rules, and chance decides which of them a run shows. Such rules share one name."""
+"""Maps the name of a violated rule to the name that is used for it in failure labels (signatures).
+
+One bug can violate a different rule in each run. Giving such rules the same name puts those failures in one group.
+"""
 
 # This pattern matches the repr of a request, an exception or a list.
 BRACKETED_VALUE = re.compile(r"\w*\([^()]*\)|\[[^\]]*\]")

@@ -47,7 +47,7 @@ CHECKS_WITH_MULTILINE_EVIDENCE = frozenset(
     {Check.EXIT, Check.LOG, Check.REPLICAS, Check.LIVENESS, Check.UNRESPONSIVE_NODE, Check.CONTROL}
 )
 NODE_FAILURE_CHECKS = frozenset({Check.INVARIANT, Check.ASSERTION, Check.EXIT})
-"""These checks report that a node itself has failed, which ends the run."""
+"""The checks that detect the failure of a node itself, such as a failed assertion. Such a failure ends the run."""
 
 BROKEN_GUARANTEE_BY_CHECK = {
     Check.LIVENESS: "not live",

@@ -128,7 +128,7 @@ def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
 def _data_lost_by_node(step: FaultProgress, node: str) -> dict[str, Any]:
     """Returns a record of a node's files that lost unsynced data in a power cut.
 
-    In the record, `paths` lists the files and `files` is their count.
+    In the record, `files` is the number of these files. `paths` names them, but is truncated if there are many.
     """
     lost: dict[str, Any] = step.evidence.get("lost") or {}
     # A `crash` fault hits one node, and records that node's losses directly. A `power` fault can hit several nodes, and

@@ -68,7 +68,8 @@ MIN_SUCCESSES_PER_KIND = 5
 # The minimum throughput during faults for a run to pass, as a fraction of the throughput before the faults.
 MIN_RATE_SHARE_UNDER_FAULTS = 0.10
 MIN_READ_RATE_SHARE_IN_PARTITIONS = 0.05
-# The time limit for electing a new leader after the old one was killed. It is counted from the killed node's restart.
+# The time limit for electing a new leader after the old one was killed. It is counted from the killed node's restart,
+# and is scaled up for a slow store.
 ELECTION_GRACE_NS = 3 * SECOND
 # The longest tolerated stall of the harness itself. A longer stall means that the test machine is overloaded, so the
 # store is not blamed for responding too late.
@@ -84,7 +85,7 @@ ADVICE_FEWER_FAULTS = (
 )
 
 OperationKind = tuple[str, str]
-"""A workload and the `f` of one of its operations."""
+"""A kind of operation, as (workload name, operation name), such as ("register", "read")."""
 
 
 class PassCriterion(msgspec.Struct, frozen=True):

@@ -31,7 +31,7 @@ ReadReplica = Callable[[str], Mapping[str, Any] | None]
 """Returns a node's own copy of the data, or None if it cannot be read now."""
 
 Differences = dict[str, dict[str, str]]
-"""For each key on which the replicas differ, the value at each node as JSON."""
+"""Maps each key on which the replicas differ to a dict of {node: that node's value as JSON}."""
 
 
 def select_nodes_to_compare(log: RunLog, unhealed: Collection[str]) -> list[str]:

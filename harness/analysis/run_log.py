@@ -165,9 +165,9 @@ class RunLog(msgspec.Struct):
         return [(at_ns, node, term) for at_ns, node, term in self.elections if node in role.nodes]
 
     def leader_before(self, at_ns: int, role: RoleLayout) -> tuple[int, str]:
-        """Returns (term, node) for the last leader that a group of nodes (`role`) elected before `at_ns`.
+        """Returns (term, node) for the leader with the highest term that a group of nodes elected before `at_ns`.
 
-        Returns (0, "") if the group had not elected a leader yet.
+        `role` is that group. Returns (0, "") if the group had not elected a leader yet.
         """
         elections = self.elections_in(role)
         return max(((term, node) for elected_ns, node, term in elections if elected_ns < at_ns), default=(0, ""))

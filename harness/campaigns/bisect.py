@@ -28,7 +28,10 @@ SIMULATED_BATCH_SIZE = 10
 MAX_BATCHES_UNTIL_FIRST_FAILURE = 60
 
 CommitReplayer = Callable[[str, int, int], ReplayStatistics]
-"""Replays the failing run on a commit. The arguments are the commit's hash, the first salt, and the number of runs."""
+"""A function that replays the failing run on a commit. It takes (commit hash, first salt, number of runs).
+
+A salt is an extra random seed that varies a simulated run's timing, but not its operations or faults.
+"""
 
 
 class TestedCommit(msgspec.Struct, frozen=True):

@@ -61,7 +61,10 @@ def delete_expired_runs(report: CampaignReport, retention: Retention, progress: 
 
 
 def _select_runs_over_size_limit(runs_oldest_first: list[_DeletableRun], max_bytes: float) -> list[_DeletableRun]:
-    """Chooses runs to delete so that the rest fit into `max_bytes`. Runs without a violation are chosen first."""
+    """Chooses runs to delete so that the rest fit into `max_bytes`. Runs without a violation are chosen first.
+
+    The last remaining run of each distinct failure is kept, even if the limit is then exceeded.
+    """
     total_bytes = sum(run.size_bytes for run in runs_oldest_first)
     runs_per_signature = Counter(run.failure_signature for run in runs_oldest_first)
     selected = []

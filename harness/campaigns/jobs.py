@@ -52,7 +52,7 @@ MAX_REASONS_PER_SEED = 3
 VARIANT_SALTS = range(1, 7)
 
 JobKey = tuple[int, int, bool]
-"""Identifies a job by its cell's index, its number within that cell, and whether it is a rerun."""
+"""Identifies a job as (index of its configuration, `Job.number`, whether it reruns a failing seed)."""
 
 
 class Job(msgspec.Struct, frozen=True):

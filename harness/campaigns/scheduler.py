@@ -42,7 +42,7 @@ class Scheduler:
         self._violation_count[result.cell] += sum(row.outcome == Outcome.VIOLATION for row in result.rows)
 
     def take_next_job(self, lacks_cluster: Callable[[str], bool]) -> Job | None:
-        """Returns the next job to run, or None if the workers cannot run any of the remaining jobs."""
+        """Returns the next job to run, or None if no job is left that the workers can run."""
         missing_clusters = self.find_missing_clusters(lacks_cluster)
         candidates = [i for i in self.find_unfinished_cells() if self._cells[i].plan.cluster not in missing_clusters]
         if not candidates:

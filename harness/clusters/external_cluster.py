@@ -38,7 +38,10 @@ ADAPTER_METHOD_BY_SIGNAL = {signal.SIGKILL: "kill", signal.SIGSTOP: "pause", sig
 PARTITION_METHODS = frozenset({"cut", "heal", "can_receive_from"})
 
 AdapterCaller = Callable[[str, str, Sequence[Any], float], Any]
-"""The function takes (node, method, arguments, timeout in seconds), calls the adapter, and raises `ClusterError`."""
+"""A function that calls an adapter method. It takes (node, method name, arguments, timeout in seconds).
+
+It returns the method's result, or raises `ClusterError` if the call fails.
+"""
 
 
 class ExternalNodeRuntime:

@@ -54,7 +54,7 @@ class LocalBackend(ClusterBackend):
         self._temporary_data_root: Path | None = None
 
     def set_up_infrastructure(self, node_count: int) -> None:
-        """Starts the daemon that manages the network and, if disk faults need it, the one that intercepts fsync.
+        """Starts the daemon that manages the network and, if any fault type needs it, the one that intercepts fsync.
 
         Raises `ClusterError` if a daemon cannot be started.
         """
@@ -176,7 +176,8 @@ def open_local_cluster(
         say,
         needs_sync_tracking=any_fault_needs_fsync_interception(families),
         # A third-party store may switch from root to another user, who then needs access to the data folder. The
-        # built-in store never does that. It is recognized here by the `events` capability, which no other store has.
+        # built-in store never does that. It is recognized here by the `events` capability, which no other bundled
+        # adapter sets.
         nodes_may_drop_root=not adapter.capabilities.events,
     )
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)

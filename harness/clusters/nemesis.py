@@ -25,7 +25,10 @@ from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.errors import HostError
 
 INFRASTRUCTURE_ERRORS = (HostError, ClusterError, OSError)
-"""These errors come from the kernel, the host or Docker, whose errors derive from `OSError`. They are not bugs."""
+"""The exceptions that indicate a problem with the kernel, the host or Docker, rather than a bug in Splitbrain.
+
+`OSError` also covers the errors of Docker's API, which derive from it.
+"""
 
 ABANDON_TIMEOUT_SECONDS = 1.0
 FAILURE_PHASES = frozenset(

@@ -43,7 +43,7 @@ class WrittenClient(msgspec.Struct, frozen=True):
     """Describes the client program that `splitbrain new system --client` has generated for a new adapter."""
 
     main_file: Path
-    """The file with the operations."""
+    """The source file that implements the client's operations, and that the user has to edit."""
     adapter_lines: list[str]
     """The indented lines for the body of the adapter's class. The adapter must import `ClientProgram`."""
 

@@ -47,7 +47,7 @@ To aim a fault at a role or a node, write TYPE:ROLE or TYPE:NODE, and optionally
 kill:db:leader. partition:app/cache cuts the links between two roles or nodes."""
 
 ListEntry = dict[str, str | list[str]]
-"""One listed item. Its keys are the keys in `--json`, and the labels in the text output."""
+"""One item that `splitbrain list` prints. Its keys serve as JSON keys with `--json`, and otherwise as labels."""
 
 
 def print_available_choices(

@@ -63,7 +63,7 @@ class ComposeSkeleton(msgspec.Struct, frozen=True):
 
     imported_names: tuple[str, ...]
     attributes: str
-    """The indented lines that set `compose` and `roles`."""
+    """The indented lines of Python that set the attributes `compose` and `roles` in the generated adapter class."""
     messages: tuple[str, ...]
 
 

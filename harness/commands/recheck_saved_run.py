@@ -26,8 +26,8 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.catalog import WORKLOADS
 
 HISTORY_FILE = "history.jsonl"
-# The fields that Splitbrain writes for every event in a history. Without them, `check` cannot repeat the check that the
-# original run performed.
+# The fields that every event in a history must have, so that `check` can repeat the check that the original run
+# performed. Splitbrain writes them, among others, for every event.
 REQUIRED_EVENT_FIELDS = (
     "process",
     "workload",

@@ -60,7 +60,7 @@ Examples:
 
 PUBLISHED_REPORTS_FOLDER = Path(__file__).resolve().parents[1] / "published"
 STORE_LOCATION_SETTINGS = frozenset({"program", "home"})
-"""With one of these settings, a shipped adapter runs the user's copy of the store instead of the installed one."""
+"""The `--set` settings that make a bundled adapter run the user's copy of a store instead of the installed one."""
 
 
 class ClaimStatus(StrEnum):

@@ -32,7 +32,10 @@ for folder, subfolders, files in os.walk("/folders"):
 """
 
 DockerMount = dict[str, Any]
-"""An element of `HostConfig.Mounts` in Docker's API. Unlike a bind, it never creates its source on the host."""
+"""An element of `HostConfig.Mounts` in Docker's API.
+
+Unlike an element of `HostConfig.Binds`, it never makes Docker create a missing source path on the host.
+"""
 
 
 class RunMounts:

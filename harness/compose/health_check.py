@@ -29,9 +29,9 @@ MAX_OUTPUT_CHARACTERS = 300
 class HealthCheck(msgspec.Struct, frozen=True):
     command: tuple[str, ...]
     timeout_seconds: float
-    """The time for one attempt."""
+    """The timeout for one execution of the health check's command."""
     unhealthy_after_seconds: float
-    """The time after which Docker would give up on a starting container."""
+    """The time after which Docker would mark a starting container as unhealthy if its health check kept failing."""
 
 
 def find_health_check(service: Service, defaults: ImageDefaults) -> HealthCheck | None:

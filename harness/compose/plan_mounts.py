@@ -26,17 +26,17 @@ class Storage(msgspec.Struct, frozen=True):
     """A Compose volume, or a run's private copy of a file or folder that a service mounts from the host."""
 
     name: str
-    """The name of its file or folder, which is made from the path at which it is mounted."""
+    """The name of the storage's file or folder on the host. The name is derived from the mount point."""
     owner: str = ""
-    """The node whose data folder holds it, or "" if it is in the temporary folder."""
+    """The node whose data folder contains this storage, or "" if the storage is in the run's temporary folder."""
     original: Path | None = None
-    """The host path of which it is a copy."""
+    """The host path that this storage is copied from, or None for a volume."""
 
 
 class PlannedMount(msgspec.Struct, frozen=True):
     target: str
     source: Storage | Path
-    """A path is mounted as it is, and always read-only."""
+    """The storage or host path to mount. A host path is mounted directly, without a copy, and is always read-only."""
     subpath: str = ""
     read_only: bool = False
     is_seeded: bool = False

@@ -62,7 +62,7 @@ class FileReference(msgspec.Struct, frozen=True):
     uid: int | None = None
     gid: int | None = None
     mode: int | str | None = None
-    """A number, or its octal digits as a string."""
+    """The file's permission bits, as a number or as a string of octal digits such as "0440"."""
 
 
 class FileDefinition(msgspec.Struct, frozen=True):
@@ -114,7 +114,7 @@ class Deploy(msgspec.Struct, frozen=True):
 class Service(msgspec.Struct, frozen=True):
     image: str = ""
     build: dict[str, Any] | None = None
-    """Compose builds the image, so Splitbrain need not understand these settings."""
+    """The service's `build` section. It stays an untyped dict, because Compose builds the image."""
     entrypoint: tuple[str, ...] | None = None
     command: tuple[str, ...] | None = None
     environment: dict[str, str | None] = {}

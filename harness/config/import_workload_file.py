@@ -14,7 +14,7 @@ from splitbrain.workloads.invariants import InvariantWorkload
 from splitbrain.workloads.workload import Workload
 
 _neighbour_modules: set[str] = set()
-"""The names of the modules that the last file has imported from its own folder."""
+"""The names of the modules that the most recently loaded user file imported from its own folder."""
 _added_search_paths: set[str] = set()
 
 

@@ -18,7 +18,7 @@ class NodeCounts(NamedTuple):
 
     total: int | None = None
     by_role: tuple[str, ...] = ()
-    """ROLE=COUNT for each role that the user has named."""
+    """The node counts that the user gave for individual kinds of node (roles), such as ("app=3", "cache=2")."""
 
     def total_or(self, default: int) -> int:
         return default if self.total is None else self.total

@@ -130,9 +130,9 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # How slowly the store reacts to faults. For example, 2.0 means that it takes twice as long as the built-in store.
     time_scale: float = msgspec.field(default=1.0, name="tempo")
     has_leader: bool = msgspec.field(default=True, name="led")
-    # The workloads as they were requested, before Splitbrain adjusted `workloads` to what the store supports.
+    # The workloads as they were requested, if Splitbrain has adjusted `workloads` to the store. Otherwise it is empty.
     requested_workloads: tuple[str, ...] = msgspec.field(default=(), name="asked")
-    # The faults as they were requested, before Splitbrain adjusted `faults` to what the store supports.
+    # The faults as they were requested, if Splitbrain has adjusted `faults` to the store. Otherwise it is empty.
     requested_faults: tuple[str, ...] = msgspec.field(default=(), name="asked_faults")
     # The Python files that define the user's own workloads.
     workload_files: tuple[str, ...] = msgspec.field(default=(), name="own_workloads")

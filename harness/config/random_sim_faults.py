@@ -17,7 +17,10 @@ from splitbrain.harness.util.units import MICROSECOND, MILLISECOND, SECOND
 
 NodeIds = tuple[str, ...]
 FaultSpec = tuple[str, str | None, tuple[str, ...], dict[str, Any]]
-"""A fault spec holds the type, kind, targets and parameters of a fault. The kind is empty if the type has only one."""
+"""A fault without its timing, as (type, kind, targets, parameters).
+
+The kind is a variant of the type, such as "halves" for a partition. It is empty if the type has only one variant.
+"""
 FaultSampler = Callable[[Random, NodeIds], FaultSpec]
 
 # The largest gap between triggered faults, counted in Raft events of each kind. For example, `"vote-granted": 2` means
@@ -44,8 +47,8 @@ FAULTS_PER_SERIES = 10
 FAULT_FREE_END_NS = SECOND
 TRIGGER_DELAYS_NS = (0, 200 * MICROSECOND, MILLISECOND, 5 * MILLISECOND, 40 * MILLISECOND, 300 * MILLISECOND)
 FAULT_DURATIONS_NS = tuple(ms * MILLISECOND for ms in (5, 20, 100, 400, 1_000, 2_000))
-# The possible delays before a follow-up fault, such as a second kill of the same node. They are close to the 20 ms that
-# a simulated node needs to start, so the second fault may hit the node while it restarts.
+# The possible delays between the end of a fault and its follow-up fault, such as a second kill. They are close to the
+# 20 ms that a simulated node needs to start, so the second fault may hit the node while it restarts.
 FOLLOW_UP_DELAYS_NS = tuple(ms * MILLISECOND for ms in (10, 25, 40, 70, 150))
 BACK_TO_BACK_PROBABILITY = 0.25
 FOLLOW_UP_PROBABILITY = 0.2

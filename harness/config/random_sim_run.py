@@ -71,7 +71,11 @@ CLOCK_RATE_FAULT_PROBABILITY = 0.5
 CLOCK_RATES_BY_LEASE_DRIFT = {110_000: (-50_000, 50_000), 600_000: (-500_000, -500_000, -50_000, 50_000)}
 
 ChaosOverrides = Mapping[str, Any]
-"""Overrides can fix `nodes`, `seconds`, `rate`, `concurrency` and `lease_drift`, and can set the flag `compacts`."""
+"""Fixed values for settings that a simulated chaos run would otherwise pick at random.
+
+The keys can be `nodes`, `seconds`, `rate`, `concurrency` and `lease_drift`. In addition, the flag `compacts` adds
+snapshot faults to a run with more than one node.
+"""
 
 
 class ChaosConfig(msgspec.Struct, frozen=True):

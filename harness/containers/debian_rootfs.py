@@ -34,7 +34,10 @@ INSTALL_TIME_PACKAGES = (
     *("adduser", "ca-certificates", "debconf", "dpkg", "init-system-helpers", "lsb-base", "passwd"),
     *("perl", "perl-base", "sysvinit-utils", "tar", "ucf", "usr-is-merged"),
 )
-"""Other packages need these only for their maintainer scripts. To leave them out, apt is told they are installed."""
+"""The Debian packages that other packages need only for their installation scripts.
+
+To keep these packages out of the image, Splitbrain tells apt that they are already installed.
+"""
 
 EXCLUDED_PATHS = re.compile(
     r"usr/share/(doc|man|locale|info|lintian|bug|perl5|apps|applications|pixmaps|binfmts)(/|$)"

@@ -39,7 +39,7 @@ PYTHON_PACKAGE = "python3"
 UNMOUNTED_TOP_FOLDERS = frozenset(
     {"boot", "dev", "lost+found", "media", "mnt", "proc", "run", "snap", "sys", "tmp", "var"}
 )
-"""Containers do not mount these folders of the host, because they have their own or do not need them."""
+"""The host's top-level folders that are not mounted into containers, which have their own or do not need them."""
 
 
 def can_bind_mount(folder: Path) -> bool:

@@ -19,7 +19,7 @@ from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.attempts import Asker, Got, HttpRequest, KnownNodes, Plan, understood
 
 STATE_MISMATCH_ERRORS = frozenset({"key-not-found", "conditions-failed", "cas-mismatch"})
-"""These errors are regular results: the store works, but its state is not the one that the request expected."""
+"""The error codes which mean that the store is working, but that its data is not what the request expected."""
 READ_OPERATIONS = frozenset({"read", "peek", "elements", "members", "read-pair", "total", "contains", "balances"})
 """These operations change nothing, and therefore need no session."""
 # The URL of a stale read contains this placeholder. Before sending, it is replaced with the highest log index that the
@@ -43,7 +43,7 @@ one of its requests may change the store. Yielding the same request object again
 number.
 """
 ScriptFactory = Callable[[str, Any], OperationScript]
-"""Creates the script of an operation from the operation's key and value."""
+"""A function that takes an operation's key and value, and returns the generator that performs the operation."""
 
 _encode_json = msgspec.json.encode
 
@@ -98,7 +98,7 @@ TRANSACTION_STEPS: dict[str, Callable[[str, Any], dict[str, Any]]] = {
     "w": _put_step,
     "append": lambda key, element: {"op": "append", "key": key, "element": element},
 }
-"""Builds a step of the store's transactions for each of Elle's micro-operations."""
+"""Maps each of Elle's micro-operations, such as "append", to a function that builds the store's transaction step."""
 
 
 def _write_pair_request(pair: str, value: Any) -> HttpRequest:
@@ -311,7 +311,7 @@ REQUESTS: dict[str, ScriptFactory] = {
     "balances": _read_balances,
     "transfer": _transfer_money,
 }
-"""Maps the name of each operation that the built-in store supports to its script."""
+"""Maps each operation that the built-in store supports to the function that generates its HTTP requests."""
 
 OPERATIONS = frozenset(REQUESTS)
 

@@ -37,7 +37,7 @@ class Hello(msgspec.Struct):
     protocol: int
     client: str
     node: str
-    """The node on whose side of a partition the program runs."""
+    """The node that the client program is assigned to. The program stays on that node's side of every partition."""
     nodes: list[NodeDescription]
     settings: dict[str, Any]
 

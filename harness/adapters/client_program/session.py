@@ -61,7 +61,7 @@ class ProgramSession:
         on_contract_violation: Callable[[str], None],
     ) -> None:
         self.responder = ""
-        """The node that the response to the last request named, or "" if it named none."""
+        """The node that served the last request, according to the client program, or "" if the program named none."""
         self._program = program
         self._system = system
         self._home = home

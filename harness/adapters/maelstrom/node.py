@@ -314,7 +314,7 @@ async def run_program(settings: Mapping[str, Any]) -> int:
 
 
 async def main() -> None:
-    """Exits as soon as the program has exited, without waiting for messages in flight."""
+    """Runs the Maelstrom program, and exits with its status as soon as it ends. Messages in flight are dropped."""
     os._exit(await run_program(json.loads(sys.argv[1])))
 
 

@@ -72,7 +72,7 @@ Successors = dict[int, Mapping[str, Any] | None]
 
 
 async def find_message(connection: Client, stream: str, **query: Any) -> RawStreamMsg | None:
-    """Returns the matching message, or None if the stream has none. A missing stream is an error, not an empty one."""
+    """Returns the stream's message that matches `query`, or None. Raises an error if the stream does not exist."""
     try:
         return await connection.jetstream().get_msg(stream, **query)
     except NotFoundError as error:
@@ -119,7 +119,7 @@ async def find_next_messages(connection: Client, stream: str, subject: str, star
 
 
 async def call_api(connection: Client, subject: str, body: object = None) -> Any:
-    """Returns the response of JetStream's API. An error response raises OSError."""
+    """Sends a request to JetStream's API, and returns the response. Raises `OSError` for an error response."""
     request = b"" if body is None else json.dumps(body).encode()
     response = json.loads((await connection.request(f"$JS.API.{subject}", request, API_SECONDS)).data)
     if "error" in response:
@@ -255,7 +255,7 @@ class Nats(System):
         return any("cluster" not in stream or stream["cluster"].get("leader") == node.name for stream in streams)
 
     async def step_down(self, node: Node) -> bool:
-        """Makes the leader of the stream hand over to another replica, if the stream has one."""
+        """Asks the stream's leader to hand over to another replica. Returns False if there is only one replica."""
         async with await self.dial(node) as connection:
             if (await call_api(connection, f"STREAM.INFO.{self.stream_name}"))["config"]["num_replicas"] == 1:
                 return False
@@ -268,7 +268,10 @@ class Nats(System):
             await self.configure_stream(connection, {"description": f"updated at {time.time()}"})
 
     async def back_up(self, node: Node) -> None:
-        """Receives a snapshot of the stream, as `nats stream backup` does. An empty message ends it."""
+        """Downloads a snapshot of the stream, as `nats stream backup` does, and discards it.
+
+        NATS marks the end of the snapshot with an empty message.
+        """
         async with await self.dial(node) as connection:
             inbox = connection.new_inbox()
             chunks = await connection.subscribe(inbox)

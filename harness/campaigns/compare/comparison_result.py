@@ -95,7 +95,7 @@ class BuildRuns:
 
 
 NewSignatureFinder = Callable[[RunResult], Sequence[str]]
-"""Returns the failure signatures of a run that are not in a campaign's list of known failures."""
+"""A function that returns the labels (signatures) of a run's failures, except those that are marked as known."""
 
 
 class PairedRuns(msgspec.Struct, frozen=True):

@@ -226,8 +226,8 @@ def _describe_detectable_difference(pairs: PairedRuns, ratio: Ratio, target_diff
     is_in_campaign = pairs.find_new_signatures is not None
     # The advice to run more seeds is omitted in a campaign, which has no --seeds option.
     if ratio.min_detectable > 1 + target_difference and not is_in_campaign:
-        # Estimate how many runs would reach the target precision. Halving the detectable difference takes four times as
-        # many runs.
+        # Estimate how many pairs of runs would reach the target precision. Halving the detectable difference takes four
+        # times as many pairs.
         needed_pairs = math.ceil(ratio.pairs * (math.log(ratio.min_detectable) / math.log1p(target_difference)) ** 2)
         seconds_per_pair = fmean(max(a.record.wall_seconds, b.record.wall_seconds) for a, b in pairs.complete_pairs)
         minutes = format_count(math.ceil(needed_pairs * seconds_per_pair / 60), "minute")
