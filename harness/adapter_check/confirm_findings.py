@@ -28,8 +28,8 @@ class StepGroupResult(msgspec.Struct):
     rounds: list[ClusterCheckResult] = []
     confirmed: dict[str, AdapterFinding] = {}
     """The problems that occurred in two rounds, keyed by the name of the adapter method that has the problem."""
-    dismissed: dict[str, AdapterFinding] = {}
-    """The problems that occurred in only one round, keyed by the name of the adapter method."""
+    dismissed: dict[tuple[str, bool], AdapterFinding] = {}
+    """The findings that occurred in only one round. The key is the finding's (method, is_warning)."""
     notes: list[str] = []
     is_complete: bool = True
 
@@ -70,7 +70,7 @@ def run_checks_and_confirm_findings(
         partly_run_steps += result.partly_run_steps
         has_new_finding = False
         for finding in result.collector.findings:
-            if finding.method in group.confirmed:
+            if not finding.supersedes(group.confirmed.get(finding.method)):
                 continue
             # A problem counts as repeated only if it is in the same method and has the same severity (warning or
             # error).
@@ -86,7 +86,7 @@ def run_checks_and_confirm_findings(
             pending_steps = result.steps_to_repeat
         else:
             group.is_complete &= result.is_complete
-            group.dismissed |= {finding.method: finding for finding in suspected.values()}
+            group.dismissed |= suspected
             # A problem that did not recur was a false alarm. Repeat the steps that skipped an adapter method because of
             # it.
             pending_steps = [step for step in steps if step in partly_run_steps] if suspected else []

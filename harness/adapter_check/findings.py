@@ -37,6 +37,10 @@ class AdapterFinding(msgspec.Struct, frozen=True):
         """Whether the adapter may be correct, because a bug in the store would also explain the finding."""
         return bool(self.store_explanation)
 
+    def supersedes(self, earlier: AdapterFinding | None) -> bool:
+        """Returns whether to report this finding instead of an earlier one about the same method, if there is one."""
+        return earlier is None or (earlier.is_warning and not self.is_warning)
+
     @property
     def message(self) -> str:
         """The problem and the advice for fixing it, formatted as one message for the user."""

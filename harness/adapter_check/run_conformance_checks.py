@@ -137,11 +137,12 @@ def run_adapter_check(
         is_complete = all(group.is_complete for group in groups)
         log_folder = _save_logs(Path(folder), adapter) if has_any_finding or not is_complete else ""
     confirmed = _merge_confirmed_findings(groups)
-    dismissed = {method: finding for group in reversed(groups) for method, finding in group.dismissed.items()}
+    dismissed = {key: finding for group in reversed(groups) for key, finding in group.dismissed.items()}
     notes = [note for result in all_results for note in result.collector.notes]
     notes += [note for group in groups for note in group.notes]
-    for method in sorted(dismissed.keys() - confirmed.keys()):
-        notes.append(f"this happened once, and not again: {dismissed[method].message}. See {log_folder}")
+    confirmed_keys = {(finding.method, finding.is_warning) for finding in confirmed.values()}
+    for key in sorted(dismissed.keys() - confirmed_keys):
+        notes.append(f"this happened once, and not again: {dismissed[key].message}. See {log_folder}")
     steps_run = {description for result in all_results for description in result.steps_run}
     return AdapterCheckResult(
         findings=[finding for finding in confirmed.values() if not finding.is_warning],
@@ -168,8 +169,7 @@ def _merge_confirmed_findings(groups: Sequence[StepGroupResult]) -> dict[str, Ad
     merged: dict[str, AdapterFinding] = {}
     for group in groups:
         for method, finding in group.confirmed.items():
-            earlier = merged.get(method)
-            if earlier is None or (earlier.is_warning and not finding.is_warning):
+            if finding.supersedes(merged.get(method)):
                 merged[method] = finding
     return merged
 

@@ -170,6 +170,21 @@ def test_a_warning_and_a_mistake_do_not_confirm_each_other(adapter, usual, once)
     result = run_on_idle_cluster(adapter, check_read)
     (finding,) = [*result.findings, *result.warnings]
     assert finding.is_warning == (usual is not None)
+    assert sum(note.startswith("this happened once, and not again") for note in result.notes) == 1
+
+
+def test_a_repeated_mistake_replaces_a_confirmed_warning(adapter: PreparedAdapter) -> None:
+    round_numbers = itertools.count()
+
+    def check_read(_fixture: object, collector: FindingCollector) -> None:
+        round_number = next(round_numbers)
+        collector.add_finding("read", "is wrong", "Fix it", "the store is stale" if round_number < 2 else None)
+        if round_number > 0:  # This new finding forces a third round.
+            collector.add_finding("write", "is wrong", "Fix it")
+
+    result = run_on_idle_cluster(adapter, check_read)
+    assert {finding.method for finding in result.findings} == {"read", "write"}
+    assert result.warnings == []
 
 
 def test_a_step_that_this_machine_cannot_run_is_not_counted(adapter: PreparedAdapter) -> None:
