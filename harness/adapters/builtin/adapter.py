@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import cached_property
 from typing import Any
 
 from splitbrain.harness.adapters.api import Members, Node, NotDone, Position, System, http_request
@@ -30,7 +31,7 @@ class Splitbrain(System):
 
         return build_node_launch_settings(self.build or "current", self.settings)
 
-    @property
+    @cached_property  # Unlike `property`, this lets a subclass assign to `self.workloads`.
     def workloads(self) -> Sequence[str]:  # type: ignore[override]
         # Do not change these default workloads, or saved seeds would produce different runs. A subclass declares no
         # defaults, so the harness picks the workloads that its methods support, as for any other adapter.
