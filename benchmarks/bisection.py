@@ -17,10 +17,10 @@ from random import Random
 
 from benchmarks.figures import ROOT, Figure, format_heading, format_table, scratch_folder
 from splitbrain.harness.adapters.builtin.resolve_node_builds import list_commits_changing_raftnode
-from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_commit_replayer
+from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_function_to_replay_run_on_commit
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, encode_scenario, generate_scenario
-from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_run_or_scenario_to_replay
 from splitbrain.harness.failures.shrink_simulated_failure import check_reproduction_per_timing_seed
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
@@ -30,7 +30,7 @@ COMMITS = 30
 UNSTARTABLE_COMMITS = 3
 FAILURE_RATE_RANGE = (0.25, 0.35)
 VARIANTS = 60  # A scenario's failure rate is measured over this many simulations with different timing.
-# Replacing this line of raftnode/rules.py introduces the mistake in figure 8 of the Raft paper, as `BUG` does.
+# Replacing this line of raftnode/safety_rules.py introduces the mistake in figure 8 of the Raft paper, as `BUG` does.
 CORRECT_LINE = b"    return entry_term == own_term\n"
 BUGGY_LINE = b"    return True\n"
 BUG = "bug:commits-older-term"
@@ -45,7 +45,7 @@ def main() -> None:
     results = []
     with scratch_folder() as folder:
         source, failure_rate = find_flaky_scenario(folder)
-        replayer = make_commit_replayer(source, "sim", folder, SilentProgress())
+        replayer = make_function_to_replay_run_on_commit(source, "sim", folder, SilentProgress())
 
         def run_trial(number: int) -> tuple[BisectResult, str]:
             commits, first_bad = create_commit_history(Random(number))
@@ -90,7 +90,7 @@ def find_flaky_scenario(folder: Path) -> tuple[ReplaySource, float]:
 def _save_as_replay_source(folder: Path, scenario: Scenario) -> ReplaySource:
     path = folder / "failing.json"
     path.write_bytes(encode_scenario(scenario))
-    return load_replay_source(folder, str(path))
+    return load_run_or_scenario_to_replay(folder, str(path))
 
 
 def create_commit_history(rng: Random) -> tuple[list[str], int]:
@@ -99,10 +99,10 @@ def create_commit_history(rng: Random) -> tuple[list[str], int]:
     unstartable = rng.sample([index for index in range(1, COMMITS) if index != first_bad], UNSTARTABLE_COMMITS)
     commits = [_run_git("rev-parse", "HEAD")]
     text = subprocess.run(
-        ["git", "-C", str(ROOT), "show", "HEAD:raftnode/rules.py"], capture_output=True, check=True
+        ["git", "-C", str(ROOT), "show", "HEAD:raftnode/safety_rules.py"], capture_output=True, check=True
     ).stdout
     if CORRECT_LINE not in text:
-        raise RuntimeError("the rule in raftnode/rules.py has changed: adapt this benchmark")
+        raise RuntimeError("the rule in raftnode/safety_rules.py has changed: adapt this benchmark")
     for index in range(1, COMMITS + 1):
         text += f"# {rng.random()}\n".encode()  # Every commit has to change the node.
         changed = text.replace(CORRECT_LINE, BUGGY_LINE) if index >= first_bad else text
@@ -119,7 +119,7 @@ def _commit_rules_file(parent: str, rules: bytes, title: str) -> str:
         index = {"GIT_INDEX_FILE": f"{folder}/index"}
         file = _run_git("hash-object", "-w", "--stdin", stdin=rules)
         _run_git("read-tree", parent, environment=index)
-        _run_git("update-index", "--cacheinfo", f"100644,{file},raftnode/rules.py", environment=index)
+        _run_git("update-index", "--cacheinfo", f"100644,{file},raftnode/safety_rules.py", environment=index)
         return _run_git("commit-tree", _run_git("write-tree", environment=index), "-p", parent, "-m", title)
 
 

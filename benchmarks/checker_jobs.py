@@ -21,7 +21,7 @@ from splitbrain.checker import Budget, History, Model, Op, check, choose_lineari
 from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.formats import history_loader
 from splitbrain.checker.scheduling import check_single_key
-from splitbrain.checker.split_history import split_by_object
+from splitbrain.checker.split_history import split_into_independent_objects
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome
 from tests.support.checker import published_histories as published
 
@@ -55,7 +55,7 @@ def check_with_explanation(history: History, model: Model) -> tuple[str, str]:
 def check_with_algorithms(history: History, model: Model, names: str) -> tuple[str, str]:
     """Checks with only the algorithms whose names start with one of the comma-separated `names`."""
     meter = BudgetMeter(BUDGET)
-    problem = choose_linearizability_algorithm.build_linearizability_problem(
+    problem = choose_linearizability_algorithm.encode_operations_for_linearizability_check(
         model, operations_of_single_key(history, model)
     )
     selected = (
@@ -81,7 +81,7 @@ def check_without_explanation(history: History, model: Model) -> tuple[str, str]
 
 
 def operations_of_single_key(history: History, model: Model) -> Sequence[Op]:
-    (operations,) = split_by_object(history, model).values()
+    (operations,) = split_into_independent_objects(history, model).values()
     return operations
 
 

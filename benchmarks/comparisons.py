@@ -36,7 +36,7 @@ from splitbrain.harness.campaigns.compare.run_both_builds import (
     DEFAULT_TARGET_DIFFERENCE,
     ComparisonSpec,
     compare_builds,
-    prepare_comparison_plan,
+    validate_builds_and_make_run_plan,
 )
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
 from splitbrain.harness.outcome import Outcome
@@ -206,7 +206,7 @@ def _run_comparison(spec: ComparisonSpec, machine: str, *, slower: bool) -> Reco
     started = time.monotonic()
     comparison = compare_builds(spec, SilentProgress())
     seconds = time.monotonic() - started
-    plan = msgspec.structs.replace(prepare_comparison_plan(spec, SilentProgress()), side=COMPARISON_SIDES[0])
+    plan = msgspec.structs.replace(validate_builds_and_make_run_plan(spec, SilentProgress()), side=COMPARISON_SIDES[0])
     metrics: list[Metrics] = [
         {name: float(f"{value:.5g}") if math.isfinite(value) else None for name, value in measured.metrics.items()}
         for measured in (compute_run_performance_metrics(run, plan) for run in comparison.runs)

@@ -6,7 +6,7 @@ import argparse
 from pathlib import Path
 from statistics import median
 
-from splitbrain.harness.campaigns.journal import read_campaign_metadata, read_journal
+from splitbrain.harness.campaigns.progress_journal import read_campaign_metadata, read_journal
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.counterexample import find_violating_operation

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from splitbrain.harness.campaigns.fault_coverage import combine_run_coverage
-from splitbrain.harness.campaigns.journal import read_campaign_metadata, read_journal
+from splitbrain.harness.campaigns.progress_journal import read_campaign_metadata, read_journal
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.fault_coverage_grid import Tile

@@ -17,7 +17,7 @@ import msgspec
 
 from benchmarks.bugs import chaos_plan_for_bug, write_detections
 from benchmarks.figures import ROOT, describe_revision, scratch_folder
-from splitbrain.harness.analysis.findings import extract_failures
+from splitbrain.harness.analysis.findings import convert_violations_to_failure_records
 from splitbrain.harness.campaigns.bug_detection_stats import (
     REAL_CLUSTERS,
     RealClusterReplays,
@@ -34,11 +34,11 @@ from splitbrain.harness.driver.scenario import (
 from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import convert_sim_faults_to_real_faults
 from splitbrain.harness.failures.export_scenario import (
     ExportResult,
-    export_scenario,
+    convert_scenario_for_real_cluster,
     make_simulation_resemble_real_cluster,
 )
 from splitbrain.harness.failures.replay import replay_on_real_cluster
-from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.shrink_simulated_failure import ShrinkResult, shrink_simulated_run
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import RunResult
@@ -126,7 +126,7 @@ def replay_minimal_scenario(
     path.write_bytes(encode_scenario(exported.scenario))
     with scratch_folder() as out:
         result = replay_on_real_cluster(
-            load_replay_source(out, str(path)), cluster, times, out, "", SilentProgress(), []
+            load_run_or_scenario_to_replay(out, str(path)), cluster, times, out, "", SilentProgress(), []
         )
     by_events = sum(is_invisible_to_clients(record) for record in result.runs)
     replays[cluster] = RealClusterReplays(same=result.same, times=result.times, by_events=by_events)
@@ -136,7 +136,9 @@ def replay_minimal_scenario(
 
 def export_reproducible_scenario(bug: str, cluster: str, keep: Path) -> ExportResult | None:
     """Exports the bug's scenario, or another one that a real cluster can reproduce. Returns None if there is none."""
-    exported = export_scenario(decode_scenario((keep / f"{bug}.json").read_bytes()), cluster, SilentProgress())
+    exported = convert_scenario_for_real_cluster(
+        decode_scenario((keep / f"{bug}.json").read_bytes()), cluster, SilentProgress()
+    )
     if exported.is_reproduced:
         return exported
     for seed in range(1, FALLBACK_SEEDS):
@@ -147,7 +149,7 @@ def export_reproducible_scenario(bug: str, cluster: str, keep: Path) -> ExportRe
         run = simulate(scenario)
         if run.failure is not None:
             scenario = build_replay_scenario(scenario, run.log, run.failure)
-            exported = export_scenario(
+            exported = convert_scenario_for_real_cluster(
                 shrink_simulated_run(scenario, FALLBACK_SHRINK_SECONDS, SilentProgress()).scenario,
                 cluster,
                 SilentProgress(),
@@ -159,7 +161,7 @@ def export_reproducible_scenario(bug: str, cluster: str, keep: Path) -> ExportRe
 
 def is_invisible_to_clients(record: RunResult) -> bool:
     """Returns whether the run has a violation that the clients' histories do not show."""
-    failures = extract_failures(record.findings)
+    failures = convert_violations_to_failure_records(record.findings)
     return record.outcome == Outcome.VIOLATION and not any(failure.check == Check.HISTORY for failure in failures)
 
 

@@ -57,7 +57,7 @@ from .models.base import Model, ModelError
 from .models.catalog import MODELS, make_model
 from .recorder import HistoryWriter
 from .report_ignored_input import Ignored
-from .scheduling.scheduler import Progress
+from .scheduling.schedule_key_checks import Progress
 from .streaming import Checker
 from .verdict import Verdict
 

@@ -3,7 +3,8 @@
 Fast algorithms run on all keys first. The keys that are still undecided then share the remaining time. This way, a key
 that is slow to check cannot hide an obvious violation on another key.
 
-`choose_linearizability_algorithm.py` checks a single key, and `explain/explanation.py` explains a violation.
+`choose_linearizability_algorithm.py` checks a single key, and `explain/explain_invalid_history.py` explains a
+violation.
 """
 
 from __future__ import annotations
@@ -17,11 +18,12 @@ import msgspec
 from . import choose_linearizability_algorithm
 from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget_instance_or_none
 from .detect_unused_history_fields import find_unused_fields
-from .explain import explanation
+from .explain import explain_invalid_history
 from .history import History, Op, require_history_instance
 from .models import infer_meaning_of_update_results
 from .models.ambiguous_history_interpretation import Interpretation, MeaningChoice
 from .models.base import Model, ModelError, format_frozen_value, validate_operations
+from .models.check_values_returned_by_updates import ResultCheckingModel
 from .models.detect_unchecked_results import describe_results_that_model_ignores
 from .models.extract_keys_from_values import (
     reject_keys_passed_as_read_arguments,
@@ -29,13 +31,12 @@ from .models.extract_keys_from_values import (
     split_keys_from_values,
 )
 from .models.history_warnings import collect_history_warnings, collect_type_mismatch_warnings
-from .models.operation_name_aliases import normalize_history_functions
-from .models.update_result_checker import ResultCheckingModel
+from .models.operation_name_aliases import translate_operation_names_for_model
 from .models.user_model_validation import is_builtin_model, validate_model_instance
 from .models.versioned_key_value import Versioned
 from .scheduling.check_single_key import KeyCheck, KeyResult
-from .scheduling.scheduler import KeyScheduler, Progress
-from .split_history import find_keyless_operation_name, split_by_object
+from .scheduling.schedule_key_checks import KeyScheduler, Progress
+from .split_history import find_keyless_operation_name, split_into_independent_objects
 from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, worst_verdict
 from .verify_linearization_order import find_linearization_error
 from .watches import anomalies as watch_anomalies
@@ -266,7 +267,9 @@ class _InterpretationSearch:
             return _InterpretationVerdict(interpretation, interpretation.model, whole_history_verdict)
         model = interpretation.model.prepared(history)
         untried = KeyResult(GaveUp("not tried"))
-        key_checks = [KeyCheck(key, ops, untried) for key, ops in split_by_object(history, model).items()]
+        key_checks = [
+            KeyCheck(key, ops, untried) for key, ops in split_into_independent_objects(history, model).items()
+        ]
         try:
             KeyScheduler(model, key_checks, meter, self._workers, self._progress).run()
         except KeyboardInterrupt:
@@ -316,7 +319,7 @@ def _normalize_keys_and_functions(history: History, model: Model) -> tuple[Histo
     keyed = history
     if is_builtin_model(model):
         keyed = split_keys_from_values(history)
-    return keyed, normalize_history_functions(keyed, model)
+    return keyed, translate_operation_names_for_model(keyed, model)
 
 
 def _list_interpretations(keyed: History, normalized: History, model: Model) -> list[Interpretation]:
@@ -427,7 +430,9 @@ def find_linearization_witness(
         if interpretation.is_fallback or interpretation.model.judge(interpretation.history, meter) is not None:
             return None
         prepared_model = interpretation.model.prepared(interpretation.history)
-        orders = _find_linearizations(prepared_model, split_by_object(interpretation.history, prepared_model), meter)
+        orders = _find_linearizations(
+            prepared_model, split_into_independent_objects(interpretation.history, prepared_model), meter
+        )
         if orders is not None:
             return orders
     return None
@@ -467,13 +472,13 @@ def _mark_keys_interrupted(key_checks: Sequence[KeyCheck]) -> None:
 
 def _add_explanation(verdict: Verdict, model: Model, key_checks: Sequence[KeyCheck], meter: BudgetMeter) -> None:
     invalid_objects = {
-        key_check.key: explanation.InvalidObject(key_check.operations, key_check.result.outcome.evidence)
+        key_check.key: explain_invalid_history.InvalidObject(key_check.operations, key_check.result.outcome.evidence)
         for key_check in key_checks
         if isinstance(key_check.result.outcome, Invalid)
     }
     if invalid_objects:
         stopwatch = BudgetMeter(Budget())
-        explanation.add_explanation_to_verdict(verdict, model, invalid_objects, meter)
+        explain_invalid_history.add_explanation_to_verdict(verdict, model, invalid_objects, meter)
         verdict.explanation_seconds = round(stopwatch.elapsed_seconds(), 6)
 
 

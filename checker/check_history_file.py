@@ -29,7 +29,7 @@ from .reject_verdict_based_on_guess import (
     reject_if_ignored_field_changes_verdict,
     reject_if_other_model_changes_verdict,
 )
-from .scheduling.scheduler import Progress
+from .scheduling.schedule_key_checks import Progress
 from .user_models import is_model_file_path, load_model
 from .verdict import INVALID, UNKNOWN, VALID, Verdict
 

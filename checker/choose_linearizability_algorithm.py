@@ -83,7 +83,9 @@ class MeteredOperations(Sequence[Op]):
         return self._meter.iter_with_budget(self._operations)
 
 
-def build_linearizability_problem(model: Model, operations: Sequence[Op], meter: BudgetMeter | None = None) -> Problem:
+def encode_operations_for_linearizability_check(
+    model: Model, operations: Sequence[Op], meter: BudgetMeter | None = None
+) -> Problem:
     """Prepares the operations on one object for the linearizability algorithms.
 
     To shrink the search, model states are merged if these operations cannot tell them apart.
@@ -227,7 +229,7 @@ def _describe_budget_exhaustion(
 def can_quickly_prove_nonlinearizable(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> bool:
     """Returns True if a fast algorithm proves that the operations are not linearizable. False proves nothing."""
     try:
-        problem = build_linearizability_problem(model, operations, meter)
+        problem = encode_operations_for_linearizability_check(model, operations, meter)
     except OutOfBudgetError:
         return False
     return isinstance(
@@ -244,7 +246,7 @@ def check_object_linearizability(
     of a long history.
     """
     try:
-        problem = build_linearizability_problem(model, operations, meter)
+        problem = encode_operations_for_linearizability_check(model, operations, meter)
     except OutOfBudgetError as error:
         return GaveUp(str(error))
     outcome = try_algorithms_until_verdict(

@@ -18,25 +18,25 @@ def find_unused_fields(history: History, model: Model) -> list[Ignored]:
     tally = IgnoredTally()
     if isinstance(history.operations, ColumnarOperations):
         for row, count in _group_rows_by_fields(history):
-            count_unused_fields(tally, history.operations[row], model, count)
+            add_unused_fields_to_tally(tally, history.operations[row], model, count)
     else:
         for op in history:
-            count_unused_fields(tally, op, model)
+            add_unused_fields_to_tally(tally, op, model)
     return tally.sorted_records()
 
 
-def count_unused_fields(tally: IgnoredTally, op: Op, model: Model, count: int = 1) -> None:
+def add_unused_fields_to_tally(tally: IgnoredTally, op: Op, model: Model, occurrences: int = 1) -> None:
     """Records in `tally` each field of `op` that the model ignores.
 
-    Each field is counted `count` times, so that one call can cover many operations with the same fields.
+    Each field is counted `occurrences` times, so that one call can cover many operations with the same fields.
     """
     for name in set(_optional_fields(op)) - get_extra_op_fields_used_by_model(model):
         # If a "fail" or "info" completion has a value, it is stored as a field named "value". The user thinks of that
         # value as the operation's result, so the report calls it a result.
         if name == "value":
-            tally.add(IgnoredKind.RESULT, "failed or indeterminate operations", op.line, count)
+            tally.add(IgnoredKind.RESULT, "failed or indeterminate operations", op.line, occurrences)
         else:
-            tally.add(IgnoredKind.FIELD, name, op.line, count)
+            tally.add(IgnoredKind.FIELD, name, op.line, occurrences)
 
 
 def _optional_fields(op: Op) -> Iterator[str]:

@@ -31,7 +31,7 @@ from .history_columns import (
     UNKNOWN,
     Columns,
     ColumnsBuilder,
-    convert_unknown_sentinel_to_none,
+    decode_optional_int,
 )
 from .report_ignored_input import Ignored
 from .value_interning import NONE_CODE, TOO_DEEP, Integers, short_repr, thaw
@@ -304,7 +304,7 @@ class ColumnarOperations(Sequence[Op]):
             else:
                 column_lists.append(column[start:stop].tolist())
         rows = enumerate(zip(*column_lists, strict=True), start)
-        return [self._inexact_ops.get(number) or decode_operation(row, columns) for number, row in rows]
+        return [self._inexact_ops.get(number) or build_operation_from_row(row, columns) for number, row in rows]
 
 
 class HistoryBuilder:
@@ -557,7 +557,7 @@ def require_history_instance(history: object) -> None:
         )
 
 
-def decode_operation(row: Sequence[int], columns: Columns) -> Op:
+def build_operation_from_row(row: Sequence[int], columns: Columns) -> Op:
     """Creates the operation that a row of `columns` stands for."""
     process, f, key, value, result, error, type_code, invoked, returned = row[:9]
     invoke_index, return_index, invoke_time, return_time, line, node, op, workload, fields, result_fields = row[9:]
@@ -572,14 +572,14 @@ def decode_operation(row: Sequence[int], columns: Columns) -> Op:
         error=values[error],
         invoked=invoked,
         returned=None if returned == NEVER else returned,
-        invoke_index=convert_unknown_sentinel_to_none(invoke_index),
-        return_index=convert_unknown_sentinel_to_none(return_index),
-        invoke_time=convert_unknown_sentinel_to_none(invoke_time),
-        return_time=convert_unknown_sentinel_to_none(return_time),
+        invoke_index=decode_optional_int(invoke_index),
+        return_index=decode_optional_int(return_index),
+        invoke_time=decode_optional_int(invoke_time),
+        return_time=decode_optional_int(return_time),
         node=values[node],
         op=values[op],
         workload=values[workload] or "",
-        line=convert_unknown_sentinel_to_none(line),
+        line=decode_optional_int(line),
         fields=values[fields] if fields else None,
         result_fields=values[result_fields] if result_fields else None,
     )
@@ -637,7 +637,7 @@ def has_kafka_style_messages(value: Any) -> bool:
     return any(isinstance(step, list) and step and step[0] in _LOG_FUNCTIONS for step in value)
 
 
-def extract_extra_fields(event: Mapping[str, Any]) -> dict[str, Any] | None:
+def extract_nonstandard_event_fields(event: Mapping[str, Any]) -> dict[str, Any] | None:
     """Returns the fields of an event that `Op` has no attribute for. A null field counts as absent."""
     known = EVENT_FIELDS
     if "worker" in event and "workload" in event:
@@ -690,7 +690,7 @@ def _make_operation(
     """Creates an operation from an invocation and its completion. `completion` is empty if there was none."""
     request = invocation.event
     result, result_fields = parse_completion_value_as_result(op_type, request.get("value"), completion.get("value"))
-    extra = extract_extra_fields(completion)
+    extra = extract_nonstandard_event_fields(completion)
     if extra is not None:
         result_fields = extra | (result_fields or {})
     if op_type == INFO:
@@ -713,7 +713,7 @@ def _make_operation(
         op=request.get("op"),
         workload=str(request.get("workload") or ""),
         line=invocation.line,
-        fields=extract_extra_fields(request),
+        fields=extract_nonstandard_event_fields(request),
         result_fields=result_fields,
     )
 

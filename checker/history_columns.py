@@ -96,7 +96,7 @@ EXTRA_FIELDS = ("fields", "result_fields")
 OPTIONAL_FIELDS = ("node", "op", "workload", *EXTRA_FIELDS)
 
 
-def convert_unknown_sentinel_to_none(number: int) -> int | None:
+def decode_optional_int(number: int) -> int | None:
     if number == UNKNOWN:
         return None
     return number

@@ -15,7 +15,7 @@ import msgspec
 from .budget import BudgetMeter
 from .check import check
 from .formats.outcomes_from_http_status_column import is_http_status_field_name
-from .formats.tabular.cell_parsing import is_failure_word, normalize_cell
+from .formats.tabular.cell_parsing import is_failure_word, strip_and_lowercase_cell
 from .history import FAIL, INFO, OK, History, HistoryError, Op, freeze
 from .models.base import Model, ModelError
 from .models.catalog import list_other_models_fitting_history, make_model
@@ -280,9 +280,9 @@ def _find_ops_with_failure_status(history: History, name: str) -> list[Op]:
 
     An example is an operation with `"success": false`.
     """
-    if normalize_cell(name) in _ERROR_FIELDS:
+    if strip_and_lowercase_cell(name) in _ERROR_FIELDS:
         return [op for op in history if op.type == OK and is_error_field_set(_get_field_value(op, name))]
-    if normalize_cell(name) in _STATUS_FIELDS or is_http_status_field_name(name):
+    if strip_and_lowercase_cell(name) in _STATUS_FIELDS or is_http_status_field_name(name):
         return [op for op in history if op.type == OK and _is_bad_status(_get_field_value(op, name))]
     return []
 

@@ -130,7 +130,7 @@ def find_keyless_operation_name(history: History, model: Model) -> str | None:
     return next(op.f for op in history if op.key is None)
 
 
-def split_by_object(history: History, model: Model) -> dict[Hashable, Sequence[Op]]:
+def split_into_independent_objects(history: History, model: Model) -> dict[Hashable, Sequence[Op]]:
     """Returns the operations of each object. The objects are in order of first appearance."""
     if find_keyless_operation_name(history, model):
         return {None: history.operations}

@@ -22,9 +22,9 @@ import msgspec
 
 from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget_instance_or_none
 from .check import check
-from .detect_unused_history_fields import count_unused_fields
+from .detect_unused_history_fields import add_unused_fields_to_tally
 from .fast.incremental_list_checker import DuplicateAppendError, OnlineListChecker
-from .history import EventPairer, History, Op, extract_extra_fields, freeze, get_event_process
+from .history import EventPairer, History, Op, extract_nonstandard_event_fields, freeze, get_event_process
 from .models.base import Model, ModelError, format_frozen_value, needs_whole_history, validate_operations
 from .models.infer_meaning_of_update_results import has_ambiguous_update_result
 from .models.lists import AppendList
@@ -251,7 +251,7 @@ class Checker:
             self._add_invocation(get_event_process(event), event, position, line)
             return None
 
-        count_unused_fields(self._ignored, completed, self.model)
+        add_unused_fields_to_tally(self._ignored, completed, self.model)
         completed = resolve_function_alias(completed, self.model)
         streamed = self._objects[self._open_keys.pop(completed.process)]
         validate_operations([completed], self.model)
@@ -272,7 +272,7 @@ class Checker:
         """
         ignored = deepcopy(self._ignored)
         for op in self._pairer.unfinished_operations():
-            count_unused_fields(ignored, op, self.model)
+            add_unused_fields_to_tally(ignored, op, self.model)
             if self.verdict is None and op.process in self._open_keys:
                 streamed = self._objects[self._open_keys.pop(op.process)]
                 streamed.add_completion(resolve_function_alias(op, self.model))
@@ -299,7 +299,7 @@ class Checker:
             value=event.get("value"),
             invoked=position,
             line=line,
-            fields=extract_extra_fields(event),
+            fields=extract_nonstandard_event_fields(event),
         )
         op = resolve_function_alias(op, self.model)
         validate_operations([op], self.model)

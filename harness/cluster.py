@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.util.units import SECOND
 
 # These HTTP status codes describe the result of a request, even if the store does not speak HTTP. Do not change the

@@ -19,11 +19,15 @@ import msgspec
 
 from splitbrain.checker import History, Model, check, make_model
 from splitbrain.harness.adapters.api import NotDone
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError, ClusterReport, Completion, Fault, FaultProgress
 from splitbrain.harness.clusters.pytest_node_control import NodeControl, ObservedNode
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.config.node_counts import map_roles_to_counts, parse_node_counts, require_counts_fit_roles
+from splitbrain.harness.config.node_counts import (
+    parse_node_count_per_role,
+    parse_node_counts,
+    validate_node_counts_against_roles,
+)
 from splitbrain.harness.config.parse_fault_from_name import build_fault_from_name
 from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.plan_validation import validate_node_count
@@ -31,7 +35,7 @@ from splitbrain.harness.config.validate_custom_fault_names import validate_custo
 from splitbrain.harness.driver.loop import FIRST_LEADER_TIMEOUT_SECONDS
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.run_on_real_nodes import DISK_FAULT_TYPES
@@ -39,7 +43,7 @@ from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS, choose_cluster_start_function
 from splitbrain.harness.topology import generate_node_names
-from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
 from splitbrain.harness.util.text import escape_for_terminal, join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -196,7 +200,9 @@ class ClusterUnderTest:
 
     def node(self, name: str) -> NodeControl:
         """Returns a handle with which the test can kill a node, start it, or stop it at a chosen file system call."""
-        return NodeControl(self._observed_nodes[require_known_name("node", name, self.nodes)], self._await_recovery)
+        return NodeControl(
+            self._observed_nodes[raise_if_name_is_unknown("node", name, self.nodes)], self._await_recovery
+        )
 
     # --- Operations ---
 
@@ -209,7 +215,7 @@ class ClusterUnderTest:
             ClusterError: A node has exited unexpectedly.
         """
         if node:
-            client_node = require_known_name("node", node, self.client_nodes)
+            client_node = raise_if_name_is_unknown("node", node, self.client_nodes)
         else:
             client_node = self.client_nodes[next(self._sequence_numbers) % len(self.client_nodes)]
         # If the cluster has failed, the background thread that collects responses has exited, so this operation would
@@ -468,12 +474,12 @@ def _load_workload(name_or_file: str) -> str:
     """
     file, separator, name = name_or_file.partition(".py:")
     if separator:
-        return require_known_name("workload", name, copy_plan_with_workloads(Plan(), [f"{file}.py"]).workloads)
+        return raise_if_name_is_unknown("workload", name, copy_plan_with_workloads(Plan(), [f"{file}.py"]).workloads)
     names = copy_plan_with_workloads(Plan(), [name_or_file]).workloads
     if len(names) > 1:
         example = f"{Path(name_or_file).name}:{names[0]}"
         raise UsageError(f"{name_or_file} has the workloads {join_with_and(names)}: choose one, as in {example}")
-    return require_known_name("workload", names[0], WORKLOADS)
+    return raise_if_name_is_unknown("workload", names[0], WORKLOADS)
 
 
 def _format_setting(name: str, value: object) -> str:
@@ -494,7 +500,7 @@ def open_test_cluster(mark_arguments: dict[str, Any], folder: Path, recorder: Re
         mark = msgspec.convert(mark_arguments, ClusterMarkArguments)
     except msgspec.ValidationError as error:
         raise UsageError(f"{error}; it takes {', '.join(ClusterMarkArguments.__struct_fields__)}") from error
-    require_known_name("cluster", mark.cluster, CLUSTER_OPENERS)
+    raise_if_name_is_unknown("cluster", mark.cluster, CLUSTER_OPENERS)
     node_counts = parse_node_counts(mark.nodes, "nodes")
     node_count = node_counts.total_or(DEFAULT_NODE_COUNT)
     validate_node_count(node_count, "nodes")
@@ -502,15 +508,15 @@ def open_test_cluster(mark_arguments: dict[str, Any], folder: Path, recorder: Re
     options = tuple(_format_setting(name, value) for name, value in mark.settings.items())
     run_settings = {"cluster": mark.cluster, "seed": 1, "node_count": node_count, "limits": {}}
     try:
-        adapter = prepare_adapter(
+        adapter = find_and_set_up_adapter(
             mark.system,
             mark.build,
             run_settings,
             _discard_message,
             options,
-            role_counts=map_roles_to_counts(node_counts.by_role),
+            role_counts=parse_node_count_per_role(node_counts.by_role),
         )
-        require_counts_fit_roles(node_counts, adapter.capabilities.roles, "nodes")
+        validate_node_counts_against_roles(node_counts, adapter.capabilities.roles, "nodes")
         validate_custom_fault_names(mark.system, adapter.capabilities.custom_faults, ())
         topology = adapter.capabilities.describe_topology(generate_node_names(node_count))
         real_cluster = choose_cluster_start_function(mark.cluster, adapter)(

@@ -69,7 +69,7 @@ def suggest_similar_names(name: str, known: list[str]) -> str:
     return f"known are {', '.join(known)}"
 
 
-def parse_limits(text: str, limits: Limits) -> Limits:
+def parse_raft_settings_option(text: str, limits: Limits) -> Limits:
     """Parses NAME=NUMBER,... and returns `limits` with those values replaced."""
     known = list(Limits.__struct_fields__)
     values: dict[str, Any] = msgspec.structs.asdict(limits)
@@ -91,7 +91,7 @@ def parse_limits(text: str, limits: Limits) -> Limits:
     return msgspec.structs.replace(result, sessions=min(result.sessions, MAX_SESSIONS))
 
 
-def find_build(name: str) -> Build:
+def select_correct_or_buggy_build(name: str) -> Build:
     """Returns the variant of the node that `--build` names: `current` (correct) or `bug:NAME` (with a planted bug)."""
     builds = {"current": CURRENT, **{bug.build.name: bug.build for bug in BUGS.values()}}
     if name in builds:
@@ -179,7 +179,7 @@ def parse_arguments(arguments: list[str]) -> tuple[Settings, Build]:
         raise CommandLineError(f"--members {options.members}: expected each id once, and {options.id!r} among them")
     if options.id in peers or set(members) - {options.id, *peers}:
         raise CommandLineError(f"--peers {options.peers}: expected an address for each of the other members")
-    build = find_build(options.build)
+    build = select_correct_or_buggy_build(options.build)
     settings = Settings(
         id=options.id,
         data=options.data,
@@ -195,7 +195,7 @@ def parse_arguments(arguments: list[str]) -> tuple[Settings, Build]:
         events=options.events,
         failpoints_enabled=failpoints.is_enabled(),
     )
-    return settings, replace(build, limits=parse_limits(options.limits, build.limits))
+    return settings, replace(build, limits=parse_raft_settings_option(options.limits, build.limits))
 
 
 def main(arguments: list[str]) -> int:

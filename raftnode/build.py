@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from .answers import HONEST, Answers
 from .machine import KEY_VALUE, Machine
 from .messages import Limits
-from .rules import RAFT, Rules
+from .safety_rules import RAFT, Rules
 from .storage import DURABLE, Storage
 
 

@@ -1,7 +1,7 @@
 """Computes cluster configurations: the target of a membership change, and the steps of joint consensus (thesis 4.3).
 
-All functions are pure. `rules.py` decides when a configuration applies and which nodes count in it, and `membership.py`
-drives a change from one step to the next.
+All functions are pure. `safety_rules.py` decides when a configuration applies and which nodes count in it, and
+`membership.py` drives a change from one step to the next.
 """
 
 from __future__ import annotations

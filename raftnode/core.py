@@ -69,7 +69,7 @@ from .replica import (
     reset_election_timer,
     send_to_peer,
 )
-from .rules import REFUSAL, Rules
+from .safety_rules import REFUSAL, Rules
 
 # These are the reasons that the node logs when it ignores a peer's messages.
 _LOST_DISK = "it has lost its disk: it must come back under another name"
@@ -254,7 +254,9 @@ def _start_node(core: Core, now: int) -> None:
 
 def _on_configuration_committed(core: Core, now: int) -> None:
     membership.drop_superseded_configurations(core)
-    if core.role == LEADER and core.rules.must_step_down(core.id, core.configuration, core.configured_at, core.commit):
+    if core.role == LEADER and core.rules.is_leader_removed_from_voters(
+        core.id, core.configuration, core.configured_at, core.commit
+    ):
         elections.become_follower(core, now, core.term, "", "it has no vote any more")
         _set_deadline(core)
 

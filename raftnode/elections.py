@@ -22,7 +22,7 @@ from .replica import (
     send_to_peer,
     set_hard_state,
 )
-from .rules import QUESTION, REFUSAL, VOTE, max_value_reached_by_quorum
+from .safety_rules import QUESTION, REFUSAL, VOTE, max_value_reached_by_quorum
 
 
 def become_follower(core: Core, now: int, term: int, leader: str, reason: str) -> None:
@@ -208,7 +208,7 @@ def _must_withhold_vote(core: Core, now: int, *, pre: bool) -> bool:
     may_have_leader = core.leader != "" or core.limits.lease_drift > 0
     if not core.limits.sticky or not may_have_leader:
         return False
-    return core.rules.hears_leader(heard_at, now, core.limits.election_min, pre)
+    return core.rules.has_heard_from_leader_recently(heard_at, now, core.limits.election_min, pre)
 
 
 def _send_vote_reply(core: Core, message: RequestVote, *, granted: bool) -> None:
@@ -244,7 +244,9 @@ def on_vote_reply(core: Core, now: int, message: VoteReply) -> None:
     else:
         expected_role = CANDIDATE
         expected_term = core.term
-    is_current_attempt = message.term == expected_term and core.rules.same_attempt(message.round, core.round)
+    is_current_attempt = message.term == expected_term and core.rules.is_vote_for_current_election(
+        message.round, core.round
+    )
     if core.role == expected_role and message.granted and is_current_attempt:
         core.votes[message.voter] = core.votes.get(message.voter, 0) + 1
         _tally_votes(core, now)
@@ -314,7 +316,7 @@ def get_last_quorum_and_disk_contact(core: Core, now: int) -> tuple[int, str]:
     disk_at = now
     if core.unsynced:
         _, _, disk_at = core.unsynced[0]
-    contact_at = core.rules.last_contact(quorum_at, disk_at)
+    contact_at = core.rules.last_time_quorum_and_disk_replied(quorum_at, disk_at)
     if contact_at == quorum_at:
         return contact_at, "no majority was heard"
     return contact_at, "the own disk does not answer"

@@ -256,7 +256,7 @@ def execute_query(data: SortedStore, query: Query, index: int) -> Answer:
     return Answer("ok", [items, False], index)
 
 
-def session_limit(entry_limit: int, local_limit: int) -> int:
+def choose_max_session_count(entry_limit: int, local_limit: int) -> int:
     """Returns the maximum number of client sessions to enforce when a log entry opens a new session.
 
     Normally the entry contains the limit, so that all nodes use the same one. For entries written by an old release
@@ -337,7 +337,7 @@ class Machine:
     execute_command: Callable[[SortedStore, Operation | Batch | Txn, int], Answer] = execute_command
     get_session_without_touching: Callable[[dict[str, Session], str], Session | None] = get_session_without_touching
     get_cached_response_for_retry: Callable[[Session, int, bool], Answer | None] = get_cached_response_for_retry
-    session_limit: Callable[[int, int], int] = session_limit
+    choose_max_session_count: Callable[[int, int], int] = choose_max_session_count
     recreate_expired_session: Callable[[], Session | None] = recreate_expired_session
     save_sessions: Callable[[dict[str, Session]], Mapping[str, SavedSession]] = save_sessions
     restore_state: Callable[[State, dict[str, Value], dict[str, SavedSession]], State] = restore_state
@@ -346,13 +346,13 @@ class Machine:
 KEY_VALUE = Machine()
 
 
-def apply(machine: Machine, state: State, entry: Entry, index: int, local_limit: int) -> Answer:
+def apply(machine: Machine, state: State, entry: Entry, index: int, local_session_limit: int) -> Answer:
     """Applies the log entry at `index` to the state, and returns the result for the client.
 
     If the entry is a retry of a request that was already applied, nothing changes and the first result is returned.
 
-    An entry that opens a session usually states the maximum number of sessions. If it does not, `local_limit`, this
-    node's own setting, is used.
+    An entry that opens a session usually states the maximum number of sessions. If it does not, `local_session_limit`,
+    this node's own setting, is used.
     """
     command = entry.command
     identity = entry.identity
@@ -364,7 +364,7 @@ def apply(machine: Machine, state: State, entry: Entry, index: int, local_limit:
             # The leader writes the maximum number of sessions into the log entry, so that all nodes enforce the same
             # limit. It uses the field `identity.sequence`, which an entry that opens a session does not otherwise need.
             entry_limit = identity.sequence
-        return _open_session(state, index, machine.session_limit(entry_limit, local_limit))
+        return _open_session(state, index, machine.choose_max_session_count(entry_limit, local_session_limit))
     if identity is None:
         answer = machine.execute_command(state.data, command, index)
         _count_response_bytes(state.data, answer.value)

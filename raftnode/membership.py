@@ -145,22 +145,24 @@ def _advance_catch_up(core: Core, change: MembershipChange, now: int) -> None:
     """
     for voter, catch_up in change.new_voters.items():
         progress = core.progress.get(voter)
-        if progress is None or catch_up.is_caught_up:
+        if progress is None or catch_up.is_learner_caught_up:
             continue
         if progress.contact_at > catch_up.contact_at:
             catch_up.contact_at = progress.contact_at
         if progress.match >= catch_up.end_index:
-            catch_up.is_caught_up = core.rules.is_caught_up(catch_up.round_started_at, now, core.limits.election_min)
+            catch_up.is_learner_caught_up = core.rules.is_learner_caught_up(
+                catch_up.round_started_at, now, core.limits.election_min
+            )
             catch_up.end_index = core.log.last_index
             catch_up.round_started_at = now
             catch_up.completed_rounds += 1
         is_too_slow = catch_up.completed_rounds >= MAX_CATCH_UP_ROUNDS
         is_unresponsive = now - catch_up.contact_at > core.limits.catch_up
-        if not catch_up.is_caught_up and (is_too_slow or is_unresponsive):
+        if not catch_up.is_learner_caught_up and (is_too_slow or is_unresponsive):
             core.changing = None
             _reject_change(core, change.token, "not-caught-up")
             return
-    if all(catch_up.is_caught_up for catch_up in change.new_voters.values()):
+    if all(catch_up.is_learner_caught_up for catch_up in change.new_voters.values()):
         _enter_joint(core, change)
 
 

@@ -2,10 +2,10 @@
 
 A planted bug is a buggy function with up to four decorators, in this order:
 
-- `breaks` names the Raft rule that the bug violates.
-- `caught_by` says which test finds the bug.
-- `similar_public_bugs` lists such bugs in real systems.
-- `planted` names the bug, and the correct function that the buggy one replaces.
+- `document_broken_rule` names the Raft rule that the bug violates.
+- `document_how_detected` says which test finds the bug.
+- `cite_real_world_bugs` lists such bugs in real systems.
+- `plant_bug` names the bug, and the correct function that the buggy one replaces.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from .answers import HONEST
 from .build import CURRENT, Build
 from .machine import KEY_VALUE
 from .messages import Limits
-from .rules import RAFT
+from .safety_rules import RAFT
 from .storage import DURABLE
 
 P = ParamSpec("P")
@@ -54,21 +54,22 @@ class Bug:
         return f"{command} --cluster sim --faults chaos --seeds 1..10000"
 
 
-def planted(
+def plant_bug(
     name: str,
     number: int,
-    correct: Callable[P, R],
+    replaced_function: Callable[P, R],
     limits: Limits = CURRENT.limits,
     *,
     bare: bool = False,
     needs_scenario: bool = False,
 ) -> Callable[[Callable[P, R]], Bug]:
-    """Returns a decorator that defines a deliberate bug, in which the decorated function replaces `correct`.
+    """Returns a decorator that defines a deliberate bug, in which the decorated function replaces `replaced_function`.
 
-    `correct` must be one of the functions in `CORRECT_RECORDS`. `limits` can set timeouts and sizes that make the bug
-    easier to trigger. Never change `name`: users select the bug with `--build bug:NAME`, and saved runs refer to it.
+    `replaced_function` must be one of the functions in `CORRECT_RECORDS`. `limits` can set timeouts and sizes that make
+    the bug easier to trigger. Never change `name`: users select the bug with `--build bug:NAME`, and saved runs refer
+    to it.
     """
-    record_name, field_name = _find_record_field_of(correct)
+    record_name, field_name = _find_record_field_of(replaced_function)
 
     def plant(buggy: Callable[P, R]) -> Bug:
         record = replace(getattr(CURRENT, record_name), **{field_name: buggy})
@@ -90,15 +91,15 @@ def _find_record_field_of(function: object) -> tuple[str, str]:
     raise LookupError(f"{function!r} is in no record of a build")
 
 
-def breaks(rule: str) -> Callable[[Bug], Bug]:
+def document_broken_rule(rule: str) -> Callable[[Bug], Bug]:
     return lambda bug: replace(bug, breaks=rule)
 
 
-def caught_by(description: str) -> Callable[[Bug], Bug]:
+def document_how_detected(description: str) -> Callable[[Bug], Bug]:
     return lambda bug: replace(bug, caught_by=description)
 
 
-def similar_public_bugs(source: str) -> Callable[[Bug], Bug]:
+def cite_real_world_bugs(source: str) -> Callable[[Bug], Bug]:
     return lambda bug: replace(bug, source=source)
 
 

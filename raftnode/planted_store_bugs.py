@@ -41,12 +41,12 @@ from .planted_bug_decorators import (
     SECOND,
     SLOW_REPLICATION,
     SLOW_STEP_DOWN,
-    breaks,
-    caught_by,
-    planted,
-    similar_public_bugs,
+    cite_real_world_bugs,
+    document_broken_rule,
+    document_how_detected,
+    plant_bug,
 )
-from .rules import RAFT, Quorum, VoterSets, max_value_reached_by_quorum
+from .safety_rules import RAFT, Quorum, VoterSets, max_value_reached_by_quorum
 from .storage import DURABLE
 
 # Settings that make snapshot transfers frequent. Nodes take a snapshot every 20 entries, and keep only 2 of the log
@@ -56,28 +56,30 @@ FREQUENT_SNAPSHOTS = Limits(snapshot_entries=20, kept_entries=2)
 # --- applying ---------------------------------------------------------------------------------------------------------
 
 
-@breaks("only committed entries are applied (paper 5.3, figure 2)")
-@caught_by("register and append: a leader answers with an entry that no other node has, and is then cut off or killed")
-@similar_public_bugs('"aborted reads" in Jepsen\'s analysis of Redis-Raft 1b3fbf6')
-@planted("applies-on-append", 34, RAFT.last_index_to_apply, bare=True)
+@document_broken_rule("only committed entries are applied (paper 5.3, figure 2)")
+@document_how_detected(
+    "register and append: a leader answers with an entry that no other node has, and is then cut off or killed"
+)
+@cite_real_world_bugs('"aborted reads" in Jepsen\'s analysis of Redis-Raft 1b3fbf6')
+@plant_bug("applies-on-append", 34, RAFT.last_index_to_apply, bare=True)
 def apply_uncommitted_entries(_commit_index: int, last_log_index: int) -> int:
     """Applies entries, and replies to their clients, before they are committed."""
     return last_log_index
 
 
-@breaks("every committed entry is applied, in the order of the log (paper 5.3, figure 3)")
-@caught_by("same-state: several entries are committed at once")
-@similar_public_bugs("RedisLabs/raft ef59632 (similar)")
-@planted("apply-skips-one", 35, RAFT.indexes_to_apply)
+@document_broken_rule("every committed entry is applied, in the order of the log (paper 5.3, figure 3)")
+@document_how_detected("same-state: several entries are committed at once")
+@cite_real_world_bugs("RedisLabs/raft ef59632 (similar)")
+@plant_bug("apply-skips-one", 35, RAFT.indexes_to_apply)
 def skip_applying_last_entry_of_batch(applied: int, end: int) -> Sequence[int]:
     """Skips the last entry when several entries are committed at once, so that entry is never applied."""
     return range(applied + 1, max(end, applied + 2))
 
 
-@breaks("all nodes apply the same entries in the same order (paper 5.3, figure 3)")
-@caught_by("same-state: one node commits several entries at once, another one by one")
-@similar_public_bugs("rqlite/rqlite#536, etcd-io/etcd#14571")
-@planted("nondeterministic-apply", 36, RAFT.indexes_to_apply)
+@document_broken_rule("all nodes apply the same entries in the same order (paper 5.3, figure 3)")
+@document_how_detected("same-state: one node commits several entries at once, another one by one")
+@cite_real_world_bugs("rqlite/rqlite#536, etcd-io/etcd#14571")
+@plant_bug("nondeterministic-apply", 36, RAFT.indexes_to_apply)
 def apply_entries_in_reverse_order(applied: int, end: int) -> Sequence[int]:
     """Applies each batch of newly committed entries in reverse order.
 
@@ -86,18 +88,22 @@ def apply_entries_in_reverse_order(applied: int, end: int) -> Sequence[int]:
     return range(end, applied, -1)
 
 
-@breaks("a repeated request is applied once, and gets the first answer again (paper 8, thesis 6.3)")
-@caught_by("append: an answer is lost, the client repeats its request, and the element is in the list twice")
-@similar_public_bugs("ktoso/akka-raft#64")
-@planted("no-dedup", 37, KEY_VALUE.get_cached_response_for_retry, SLOW_STEP_DOWN, bare=True)
+@document_broken_rule("a repeated request is applied once, and gets the first answer again (paper 8, thesis 6.3)")
+@document_how_detected(
+    "append: an answer is lost, the client repeats its request, and the element is in the list twice"
+)
+@cite_real_world_bugs("ktoso/akka-raft#64")
+@plant_bug("no-dedup", 37, KEY_VALUE.get_cached_response_for_retry, SLOW_STEP_DOWN, bare=True)
 def apply_retried_request_again(_session: Session, _sequence: int, _proposed: bool) -> Answer | None:
     """Fails to recognize a client's retry, so the same request is applied twice."""
     return None
 
 
-@breaks("a repeated request is recognized when it is applied, in the order of the log (thesis 6.3)")
-@caught_by("exactly-once, append: a client repeats a request at a new leader that has not applied the first copy yet")
-@planted("dedup-at-propose", 38, KEY_VALUE.get_cached_response_for_retry)
+@document_broken_rule("a repeated request is recognized when it is applied, in the order of the log (thesis 6.3)")
+@document_how_detected(
+    "exactly-once, append: a client repeats a request at a new leader that has not applied the first copy yet"
+)
+@plant_bug("dedup-at-propose", 38, KEY_VALUE.get_cached_response_for_retry)
 def deduplicate_on_propose_instead_of_apply(session: Session, sequence: int, proposed: bool) -> Answer | None:
     """Checks for a retried request when the leader receives it, instead of when it is applied.
 
@@ -106,10 +112,10 @@ def deduplicate_on_propose_instead_of_apply(session: Session, sequence: int, pro
     return get_cached_response_for_retry(session, sequence, not proposed)
 
 
-@breaks("which session expires depends only on the log, not on what one node has seen (thesis 6.3)")
-@caught_by("same-state, exactly-once: a client sends a request while another client opens a session")
-@similar_public_bugs("atomix/atomix#982: there, each node expired sessions by its own clock; here, by counting uses")
-@planted("session-expiry-by-own-use", 40, KEY_VALUE.get_session_without_touching, Limits(sessions=4))
+@document_broken_rule("which session expires depends only on the log, not on what one node has seen (thesis 6.3)")
+@document_how_detected("same-state, exactly-once: a client sends a request while another client opens a session")
+@cite_real_world_bugs("atomix/atomix#982: there, each node expired sessions by its own clock; here, by counting uses")
+@plant_bug("session-expiry-by-own-use", 40, KEY_VALUE.get_session_without_touching, Limits(sessions=4))
 def refresh_session_on_leader_only(sessions: dict[str, Session], name: str) -> Session | None:
     """Marks a client session as recently used as soon as the leader receives a request, before the request is logged.
 
@@ -122,10 +128,10 @@ def refresh_session_on_leader_only(sessions: dict[str, Session], name: str) -> S
     return session
 
 
-@breaks("which sessions expire depends only on the log, not on the options of one node (thesis 6.3)")
-@caught_by("same-state: one node was started with a lower limit of sessions than the others")
-@similar_public_bugs("a former bug of the built-in Raft store")
-@planted("sessions-by-own-limit", 0, KEY_VALUE.session_limit)
+@document_broken_rule("which sessions expire depends only on the log, not on the options of one node (thesis 6.3)")
+@document_how_detected("same-state: one node was started with a lower limit of sessions than the others")
+@cite_real_world_bugs("a former bug of the built-in Raft store")
+@plant_bug("sessions-by-own-limit", 0, KEY_VALUE.choose_max_session_count)
 def ignore_replicated_session_limit(_entry_limit: int, local_limit: int) -> int:
     """Takes the maximum number of client sessions from the node's own options instead of from the log.
 
@@ -134,12 +140,14 @@ def ignore_replicated_session_limit(_entry_limit: int, local_limit: int) -> int:
     return local_limit
 
 
-@breaks("a client whose session has expired is refused, because its request may have been applied before (thesis 6.3)")
-@caught_by(
+@document_broken_rule(
+    "a client whose session has expired is refused, because its request may have been applied before (thesis 6.3)"
+)
+@document_how_detected(
     "exactly-once, append: there are more clients than the session table can hold, and one repeats a request late"
 )
-@similar_public_bugs("apache/iggy#3934")
-@planted("evicted-fence", 41, KEY_VALUE.recreate_expired_session, Limits(sessions=4))
+@cite_real_world_bugs("apache/iggy#3934")
+@plant_bug("evicted-fence", 41, KEY_VALUE.recreate_expired_session, Limits(sessions=4))
 def treat_expired_session_as_new() -> Session | None:
     """Treats a client whose session has expired as a new client, so its retry is applied again."""
     return Session()
@@ -148,12 +156,14 @@ def treat_expired_session_as_new() -> Session | None:
 # --- clients ----------------------------------------------------------------------------------------------------------
 
 
-@breaks(
+@document_broken_rule(
     "before a leader answers a read, a majority must confirm by a round of heartbeats that it still leads (thesis 6.4)"
 )
-@caught_by("register and append: a leader that is cut off returns values that have been overwritten on the other side")
-@similar_public_bugs("hashicorp/raft#359, jgroups-extras/jgroups-raft#208")
-@planted("read-without-quorum", 26, RAFT.is_read_confirmed, SLOW_STEP_DOWN, bare=True)
+@document_how_detected(
+    "register and append: a leader that is cut off returns values that have been overwritten on the other side"
+)
+@cite_real_world_bugs("hashicorp/raft#359, jgroups-extras/jgroups-raft#208")
+@plant_bug("read-without-quorum", 26, RAFT.is_read_confirmed_by_quorum, SLOW_STEP_DOWN, bare=True)
 def read_without_quorum(
     _quorum: Quorum, _voter_sets: VoterSets, _rounds: Mapping[str, int], _required_round: int
 ) -> bool:
@@ -161,10 +171,10 @@ def read_without_quorum(
     return True
 
 
-@breaks("a leader answers reads only after an entry of its own term is committed (thesis 6.4, step 1)")
-@caught_by("read-safety: a client reads right after an election")
-@similar_public_bugs("etcd-io/etcd#7331, RedisLabs/redisraft#22, tikv/tikv#9239")
-@planted("read-before-noop", 27, RAFT.read_index, SLOW_REPLICATION)
+@document_broken_rule("a leader answers reads only after an entry of its own term is committed (thesis 6.4, step 1)")
+@document_how_detected("read-safety: a client reads right after an election")
+@cite_real_world_bugs("etcd-io/etcd#7331, RedisLabs/redisraft#22, tikv/tikv#9239")
+@plant_bug("read-before-noop", 27, RAFT.read_index, SLOW_REPLICATION)
 def serve_read_before_noop_commits(commit_index: int, _first_index_of_term: int) -> int:
     """Lets a new leader serve reads before it has committed an entry of its own term.
 
@@ -173,10 +183,10 @@ def serve_read_before_noop_commits(commit_index: int, _first_index_of_term: int)
     return commit_index
 
 
-@breaks("a read is confirmed only by heartbeats that were sent after it arrived (thesis 6.4, step 3)")
-@caught_by("read-safety: replies to older heartbeats arrive after another leader was elected")
-@similar_public_bugs("etcd-io/etcd#20418, #21399, etcd-io/raft#397")
-@planted("read-round-reused", 28, RAFT.is_read_confirmed, SLOW_STEP_DOWN)
+@document_broken_rule("a read is confirmed only by heartbeats that were sent after it arrived (thesis 6.4, step 3)")
+@document_how_detected("read-safety: replies to older heartbeats arrive after another leader was elected")
+@cite_real_world_bugs("etcd-io/etcd#20418, #21399, etcd-io/raft#397")
+@plant_bug("read-round-reused", 28, RAFT.is_read_confirmed_by_quorum, SLOW_STEP_DOWN)
 def confirm_read_with_stale_heartbeats(
     quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str, int], required_round: int
 ) -> bool:
@@ -184,34 +194,36 @@ def confirm_read_with_stale_heartbeats(
     return max_value_reached_by_quorum(quorum, voter_sets, rounds) >= required_round - 1
 
 
-@breaks("a follower answers only after it has applied the log up to the read's index (thesis 6.4, step 4)")
-@caught_by("register and append: a follower that lags behind returns an old value")
-@similar_public_bugs("tikv/tikv#6340 (similar)")
-@planted("follower-read-no-wait", 29, RAFT.is_read_ready, SLOW_REPLICATION, bare=True)
+@document_broken_rule(
+    "a follower answers only after it has applied the log up to the read's index (thesis 6.4, step 4)"
+)
+@document_how_detected("register and append: a follower that lags behind returns an old value")
+@cite_real_world_bugs("tikv/tikv#6340 (similar)")
+@plant_bug("follower-read-no-wait", 29, RAFT.has_applied_up_to_read_index, SLOW_REPLICATION, bare=True)
 def serve_read_before_applying_read_index(_applied: int, _index: int) -> bool:
     """Lets a follower serve a read too early, before the follower has applied the log up to the read index."""
     return True
 
 
-@breaks("a client gets the result of its own entry, which is identified by index *and* term (thesis 6.3)")
-@caught_by(
+@document_broken_rule("a client gets the result of its own entry, which is identified by index *and* term (thesis 6.3)")
+@document_how_detected(
     "append: a deposed leader acknowledges writes when other entries are committed at their indexes, and the writes "
     "are lost"
 )
-@similar_public_bugs("redpanda-data/redpanda#3003")
-@planted("reply-by-index", 42, RAFT.same_entry, SLOW_STEP_DOWN, bare=True)
+@cite_real_world_bugs("redpanda-data/redpanda#3003")
+@plant_bug("reply-by-index", 42, RAFT.is_entry_that_client_proposed, SLOW_STEP_DOWN, bare=True)
 def ack_write_of_overwritten_entry(_waiter_term: int, _entry_term: int) -> bool:
     """Replies to a write when its log index is applied, even if a new leader has replaced the entry at that index."""
     return True
 
 
-@breaks(
+@document_broken_rule(
     "a write that was not committed in time may still take effect, so its outcome is unknown, not failed (Jepsen's "
     "info)"
 )
-@caught_by("register and append: a write that was answered as failed is read later")
-@similar_public_bugs("sofastack/sofa-jraft#1071")
-@planted(
+@document_how_detected("register and append: a write that was answered as failed is read later")
+@cite_real_world_bugs("sofastack/sofa-jraft#1071")
+@plant_bug(
     "timeout-says-no", 64, HONEST.timed_out, Limits(check_quorum=8 * SECOND, request_timeout=SECOND // 5), bare=True
 )
 def report_timeout_as_definite_failure(request: Asked) -> HttpAnswer:
@@ -220,18 +232,24 @@ def report_timeout_as_definite_failure(request: Asked) -> HttpAnswer:
     return error_response(504, "timeout", "not committed in time", definite=True)
 
 
-@breaks("the next leader may commit what a deposed one has not, so its outcome is unknown, not failed (paper 5.4.2)")
-@caught_by("exactly-once, append: a leader steps down while other nodes already have its uncommitted writes")
-@similar_public_bugs("hashicorp/raft: users understand ErrLeadershipLost in this way")
-@planted("step-down-says-no", 65, RAFT.pending_write_outcome_on_step_down)
+@document_broken_rule(
+    "the next leader may commit what a deposed one has not, so its outcome is unknown, not failed (paper 5.4.2)"
+)
+@document_how_detected(
+    "exactly-once, append: a leader steps down while other nodes already have its uncommitted writes"
+)
+@cite_real_world_bugs("hashicorp/raft: users understand ErrLeadershipLost in this way")
+@plant_bug("step-down-says-no", 65, RAFT.pending_write_outcome_on_step_down)
 def fail_pending_writes_on_step_down() -> Outcome | None:
     """Reports all uncommitted writes of a deposed leader as failed, although the next leader may commit them."""
     return Overwritten()
 
 
-@breaks("commands are decided when they are applied, in the order of the log (paper 5.3, state machine safety)")
-@caught_by("register: two compare-and-sets that expect the same value both succeed; no fault is needed")
-@planted("cas-before-log", 67, RAFT.admit, bare=True)
+@document_broken_rule(
+    "commands are decided when they are applied, in the order of the log (paper 5.3, state machine safety)"
+)
+@document_how_detected("register: two compare-and-sets that expect the same value both succeed; no fault is needed")
+@plant_bug("cas-before-log", 67, RAFT.prepare_command_for_log, bare=True)
 def check_cas_on_propose_instead_of_apply(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
     """Checks a compare-and-set when the leader receives it, and then appends it to the log as an unconditional write.
 
@@ -245,10 +263,12 @@ def check_cas_on_propose_instead_of_apply(command: Command, get_value: Callable[
     return Answer("cas-mismatch", actual)
 
 
-@breaks("a transaction's conditions are checked when it is applied, in the order of the log (paper 5.3)")
-@caught_by("exactly-once: two withdrawals succeed although the account holds enough for only one; no fault is needed")
-@similar_public_bugs("the classic bank example: both checks pass, and money comes from nothing")
-@planted("bank-check-before-log", 68, RAFT.admit)
+@document_broken_rule("a transaction's conditions are checked when it is applied, in the order of the log (paper 5.3)")
+@document_how_detected(
+    "exactly-once: two withdrawals succeed although the account holds enough for only one; no fault is needed"
+)
+@cite_real_world_bugs("the classic bank example: both checks pass, and money comes from nothing")
+@plant_bug("bank-check-before-log", 68, RAFT.prepare_command_for_log)
 def check_txn_on_propose_instead_of_apply(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
     """Checks a transaction's conditions when the leader receives it, instead of when it is applied.
 
@@ -262,9 +282,9 @@ def check_txn_on_propose_instead_of_apply(command: Command, get_value: Callable[
     return command
 
 
-@breaks("a command is one entry of the log, so all of it is committed or nothing (paper 5.3)")
-@caught_by("exactly-once: a leader is lost between the two halves of a transfer, and the money is gone")
-@planted("txn-in-two-entries", 69, RAFT.entries_for_command, SLOW_REPLICATION)
+@document_broken_rule("a command is one entry of the log, so all of it is committed or nothing (paper 5.3)")
+@document_how_detected("exactly-once: a leader is lost between the two halves of a transfer, and the money is gone")
+@plant_bug("txn-in-two-entries", 69, RAFT.log_entries_for_command, SLOW_REPLICATION)
 def split_txn_into_two_log_entries(entry: Entry) -> tuple[Entry, ...]:
     """Logs the first operation of a transaction in one entry, and the other operations in the next."""
     txn = entry.command
@@ -282,10 +302,10 @@ def split_txn_into_two_log_entries(entry: Entry) -> tuple[Entry, ...]:
 # --- snapshots --------------------------------------------------------------------------------------------------------
 
 
-@breaks("entries that a snapshot includes are not applied again (paper figure 13, step 8)")
-@caught_by("same-state: a node restarts with a snapshot; append: an element is in its list twice")
-@similar_public_bugs("etcd-io/etcd#13766, #11935")
-@planted(
+@document_broken_rule("entries that a snapshot includes are not applied again (paper figure 13, step 8)")
+@document_how_detected("same-state: a node restarts with a snapshot; append: an element is in its list twice")
+@cite_real_world_bugs("etcd-io/etcd#13766, #11935")
+@plant_bug(
     "double-apply-after-restart", 33, RAFT.applied_index_after_restore, Limits(snapshot_entries=20, kept_entries=20)
 )
 def reapply_last_snapshot_entry_on_restart(last_included: int) -> int:
@@ -293,19 +313,19 @@ def reapply_last_snapshot_entry_on_restart(last_included: int) -> int:
     return max(last_included - 1, 0)
 
 
-@breaks("the session table is part of the state that a snapshot holds (thesis 6.3, 5.1)")
-@caught_by("same-state: a node restarts with a snapshot, or gets one")
-@similar_public_bugs("rabbitmq/ra#145 (similar)")
-@planted("sessions-not-in-snapshot", 39, KEY_VALUE.save_sessions, FREQUENT_SNAPSHOTS)
+@document_broken_rule("the session table is part of the state that a snapshot holds (thesis 6.3, 5.1)")
+@document_how_detected("same-state: a node restarts with a snapshot, or gets one")
+@cite_real_world_bugs("rabbitmq/ra#145 (similar)")
+@plant_bug("sessions-not-in-snapshot", 39, KEY_VALUE.save_sessions, FREQUENT_SNAPSHOTS)
 def omit_sessions_from_snapshot(_sessions: dict[str, Session]) -> dict[str, SavedSession]:
     """Leaves the session table out of the snapshot."""
     return {}
 
 
-@breaks("a snapshot includes the latest configuration up to its last index (paper section 7)")
-@caught_by("configuration-in-force: a node restarts with a snapshot, or gets one")
-@similar_public_bugs("moby/swarmkit#238, async-raft/async-raft#133")
-@planted("snapshot-without-config", 43, RAFT.snapshot_configuration, FREQUENT_SNAPSHOTS)
+@document_broken_rule("a snapshot includes the latest configuration up to its last index (paper section 7)")
+@document_how_detected("configuration-in-force: a node restarts with a snapshot, or gets one")
+@cite_real_world_bugs("moby/swarmkit#238, async-raft/async-raft#133")
+@plant_bug("snapshot-without-config", 43, RAFT.configuration_to_store_in_snapshot, FREQUENT_SNAPSHOTS)
 def omit_configuration_from_snapshot(
     _configurations: Sequence[IndexedConfiguration], _last_included: int
 ) -> IndexedConfiguration:
@@ -313,41 +333,43 @@ def omit_configuration_from_snapshot(
     return 0, Configuration()
 
 
-@breaks("a snapshot replaces the whole state (paper figure 13, step 8)")
-@caught_by("same-state: a key is deleted or a session expires while a follower lags, which then gets a snapshot")
-@similar_public_bugs("jgroups-extras/jgroups-raft#301")
-@planted("snapshot-merged", 44, KEY_VALUE.restore_state, Limits(snapshot_entries=20, kept_entries=2, sessions=2))
+@document_broken_rule("a snapshot replaces the whole state (paper figure 13, step 8)")
+@document_how_detected(
+    "same-state: a key is deleted or a session expires while a follower lags, which then gets a snapshot"
+)
+@cite_real_world_bugs("jgroups-extras/jgroups-raft#301")
+@plant_bug("snapshot-merged", 44, KEY_VALUE.restore_state, Limits(snapshot_entries=20, kept_entries=2, sessions=2))
 def merge_snapshot_into_old_state(current: State, data: dict[str, Value], sessions: dict[str, SavedSession]) -> State:
     """Merges a snapshot into the current state, so deleted keys and expired sessions survive."""
     restored = restore_state(current, {**current.data, **data}, sessions)
     return State(restored.data, {**current.sessions, **restored.sessions})
 
 
-@breaks("a node ignores a snapshot that is older than its own state (paper section 7)")
-@caught_by("monotonic, state-machine-safety: a part of a snapshot arrives late, or twice")
-@similar_public_bugs("eBay/NuRaft#407, Alluxio/alluxio#12179")
-@planted("installs-older-snapshot", 45, RAFT.should_install_snapshot, FREQUENT_SNAPSHOTS)
+@document_broken_rule("a node ignores a snapshot that is older than its own state (paper section 7)")
+@document_how_detected("monotonic, state-machine-safety: a part of a snapshot arrives late, or twice")
+@cite_real_world_bugs("eBay/NuRaft#407, Alluxio/alluxio#12179")
+@plant_bug("installs-older-snapshot", 45, RAFT.should_install_snapshot, FREQUENT_SNAPSHOTS)
 def install_outdated_snapshot(_last_included: int, _commit: int) -> bool:
     """Installs any snapshot, however old it is."""
     return True
 
 
-@breaks(
+@document_broken_rule(
     "a new snapshot replaces the log, unless the log has the same entry at the snapshot's last index (paper figure "
     "13, steps 6 and 7)"
 )
-@caught_by("state-machine-safety: a deposed leader with many uncommitted entries gets a snapshot")
-@similar_public_bugs("scylladb/scylladb#9965")
-@planted("snapshot-keeps-bad-suffix", 46, RAFT.should_keep_log_after_snapshot, FREQUENT_SNAPSHOTS)
+@document_how_detected("state-machine-safety: a deposed leader with many uncommitted entries gets a snapshot")
+@cite_real_world_bugs("scylladb/scylladb#9965")
+@plant_bug("snapshot-keeps-bad-suffix", 46, RAFT.should_keep_log_after_snapshot, FREQUENT_SNAPSHOTS)
 def keep_conflicting_log_after_snapshot(local_term: int | None, _snapshot_term: int) -> bool:
     """Keeps the log when installing a snapshot, even if the log conflicts with the snapshot's last entry."""
     return local_term is not None
 
 
-@breaks("a snapshot is put together only from its own parts (paper figure 13, thesis 5.1)")
-@caught_by("same-state: a transfer breaks off, and a new leader continues it, or a newer snapshot")
-@similar_public_bugs("etcd-io/etcd#18055 (similar)")
-@planted(
+@document_broken_rule("a snapshot is put together only from its own parts (paper figure 13, thesis 5.1)")
+@document_how_detected("same-state: a transfer breaks off, and a new leader continues it, or a newer snapshot")
+@cite_real_world_bugs("etcd-io/etcd#18055 (similar)")
+@plant_bug(
     "snapshot-chunks-mixed", 47, RAFT.is_same_snapshot, Limits(snapshot_entries=10, kept_entries=0, snapshot_part=1)
 )
 def accept_chunk_of_other_snapshot(_digest: str, _other_digest: str) -> bool:
@@ -355,10 +377,10 @@ def accept_chunk_of_other_snapshot(_digest: str, _other_digest: str) -> bool:
     return True
 
 
-@breaks("entries are removed from the log only after the snapshot is on stable storage (paper section 7)")
-@caught_by("recovery: the process dies while it writes a snapshot, and its log is gone")
-@similar_public_bugs("ClickHouse/ClickHouse#111339, hashicorp/consul#3362")
-@planted(
+@document_broken_rule("entries are removed from the log only after the snapshot is on stable storage (paper section 7)")
+@document_how_detected("recovery: the process dies while it writes a snapshot, and its log is gone")
+@cite_real_world_bugs("ClickHouse/ClickHouse#111339, hashicorp/consul#3362")
+@plant_bug(
     "compacts-before-durable",
     48,
     RAFT.last_index_to_compact,
@@ -372,49 +394,55 @@ def compact_log_before_snapshot_is_durable(_durable_snapshot_index: int, newest_
 # --- disks ------------------------------------------------------------------------------------------------------------
 
 
-@breaks(
+@document_broken_rule(
     "votes and acknowledged entries are on stable storage, not in the page cache (paper figure 2, persistent state)"
 )
-@caught_by("promise-kept: a power cut loses what was acknowledged; killing the process does not show the bug")
-@similar_public_bugs("bakwc/PySyncObj#84, lni/dragonboat#201, robustmq/robustmq#2039")
-@planted("ack-before-fsync", 49, DURABLE.must_sync)
+@document_how_detected(
+    "promise-kept: a power cut loses what was acknowledged; killing the process does not show the bug"
+)
+@cite_real_world_bugs("bakwc/PySyncObj#84, lni/dragonboat#201, robustmq/robustmq#2039")
+@plant_bug("ack-before-fsync", 49, DURABLE.must_sync)
 def ack_before_fsync(_batch: Sequence[Persist]) -> bool:
     """Treats written data as durable while it is only in the page cache."""
     return False
 
 
-@breaks("an incomplete record that a crash left is ignored (paper figure 2, stable storage)")
-@caught_by("log-matching, or a node that cannot start: a power cut tears the last record")
-@similar_public_bugs("valkey-io/valkey#3951")
-@planted("torn-tail-accepted", 50, DURABLE.is_intact)
+@document_broken_rule("an incomplete record that a crash left is ignored (paper figure 2, stable storage)")
+@document_how_detected("log-matching, or a node that cannot start: a power cut tears the last record")
+@cite_real_world_bugs("valkey-io/valkey#3951")
+@plant_bug("torn-tail-accepted", 50, DURABLE.is_intact)
 def accept_record_with_bad_checksum(_computed_checksum: int, _stored_checksum: int) -> bool:
     """Ignores checksums, so a torn record is replayed."""
     return True
 
 
-@breaks("an incomplete last record is removed before anything is appended (paper figure 2, stable storage)")
-@caught_by(
+@document_broken_rule(
+    "an incomplete last record is removed before anything is appended (paper figure 2, stable storage)"
+)
+@document_how_detected(
     "a node that cannot start: a power cut tears the last record, and the node restarts, writes and restarts again"
 )
-@similar_public_bugs("pmcfadin/cqlite#1390, amelielabs/amelie#17")
-@planted("appends-after-torn-tail", 51, DURABLE.size_after_tear)
+@cite_real_world_bugs("pmcfadin/cqlite#1390, amelielabs/amelie#17")
+@plant_bug("appends-after-torn-tail", 51, DURABLE.size_after_tear)
 def append_after_torn_record(_valid_size: int, file_size: int) -> int:
     """Skips a torn record but leaves it in the file, so new records are written after it."""
     return file_size
 
 
-@breaks("a node whose log is damaged must not start: it may have lost votes and acknowledged entries (paper figure 2)")
-@caught_by("promise-kept: a bit flips in an old record")
-@similar_public_bugs("samyama-ai/samyama-graph#1335 (the opposite)")
-@planted("damage-read-as-end", 52, DURABLE.is_torn_write)
+@document_broken_rule(
+    "a node whose log is damaged must not start: it may have lost votes and acknowledged entries (paper figure 2)"
+)
+@document_how_detected("promise-kept: a bit flips in an old record")
+@cite_real_world_bugs("samyama-ai/samyama-graph#1335 (the opposite)")
+@plant_bug("damage-read-as-end", 52, DURABLE.is_torn_write)
 def treat_corruption_as_end_of_log(_next_valid_offset: int | None) -> bool:
     """Ends the log at the first corrupt record, even if valid records follow."""
     return True
 
 
-@breaks("a term is on stable storage no later than its entries (paper figure 2; etcd-io/raft node.go)")
-@caught_by("form: a power cut between two records leaves entries of a term that the node does not know")
-@planted("entries-before-term", 53, DURABLE.split_into_records)
+@document_broken_rule("a term is on stable storage no later than its entries (paper figure 2; etcd-io/raft node.go)")
+@document_how_detected("form: a power cut between two records leaves entries of a term that the node does not know")
+@plant_bug("entries-before-term", 53, DURABLE.split_into_records)
 def persist_entries_before_term(
     batch: Sequence[Persist], stored_term_and_vote: HardState
 ) -> Sequence[Sequence[Persist]]:
@@ -429,29 +457,33 @@ def persist_entries_before_term(
     return entries, states
 
 
-@breaks(
+@document_broken_rule(
     "entries that were removed stay removed after a restart (paper figure 2, AppendEntries, receiver 3, and "
     "persistent state)"
 )
-@caught_by("promise-kept, form: a node removes many entries, and restarts")
-@planted("truncation-in-memory-only", 54, DURABLE.replace_entries)
+@document_how_detected("promise-kept, form: a node removes many entries, and restarts")
+@plant_bug("truncation-in-memory-only", 54, DURABLE.replace_entries)
 def restore_truncated_entries_on_recovery(entries: list[Entry], first: int, new: tuple[Entry, ...]) -> None:
     """Ignores log truncations during recovery, so entries that were removed reappear after a restart."""
     entries[first - 1 : first - 1 + len(new)] = new
 
 
-@breaks("after a failed sync, the data may be gone, so the node must not try again (Rebello et al., ATC 2020)")
-@caught_by("promise-kept: a sync fails once, and the power is cut later")
-@similar_public_bugs('rostamlabs/rostam#94, PostgreSQL\'s "fsyncgate"')
-@planted("fsync-retried", 55, DURABLE.after_failed_sync)
+@document_broken_rule(
+    "after a failed sync, the data may be gone, so the node must not try again (Rebello et al., ATC 2020)"
+)
+@document_how_detected("promise-kept: a sync fails once, and the power is cut later")
+@cite_real_world_bugs('rostamlabs/rostam#94, PostgreSQL\'s "fsyncgate"')
+@plant_bug("fsync-retried", 55, DURABLE.after_failed_sync)
 def retry_failed_fsync(_error: OSError, sync: Callable[[], None]) -> None:
     """Retries a failed fsync. The retry reports success, although the kernel has already dropped the unwritten data."""
     sync()
 
 
-@breaks("a restarted node syncs the log that it finds before it relies on it (paper figure 2, stable storage)")
-@caught_by("promise-kept: a node is killed during a sync, restarts, and then loses its power")
-@similar_public_bugs("a former bug of the built-in Raft store")
-@planted("recovered-not-synced", 0, DURABLE.after_recovery)
+@document_broken_rule(
+    "a restarted node syncs the log that it finds before it relies on it (paper figure 2, stable storage)"
+)
+@document_how_detected("promise-kept: a node is killed during a sync, restarts, and then loses its power")
+@cite_real_world_bugs("a former bug of the built-in Raft store")
+@plant_bug("recovered-not-synced", 0, DURABLE.after_recovery)
 def skip_fsync_after_recovery(_files: Files, _handle: int) -> None:
     """Skips the fsync after recovery, although a killed process may have left the log only in the page cache."""

@@ -27,7 +27,7 @@ from .replica import (
     reply_to_request,
     send_to_peer,
 )
-from .rules import QUESTION, REFUSAL, max_value_reached_by_quorum
+from .safety_rules import QUESTION, REFUSAL, max_value_reached_by_quorum
 
 REJECTED_INDEX = -1
 """The value of `ReadIndexReply.index` that means that the request for a read index was rejected."""
@@ -164,7 +164,7 @@ def serve_reads(core: Core) -> None:
         postponed = []
         budget_bytes = SCANS_PER_STEP * PAGE_BYTES
         for index, token, query in core.ready_reads:
-            if budget_bytes <= 0 or not core.rules.is_read_ready(core.applied, index):
+            if budget_bytes <= 0 or not core.rules.has_applied_up_to_read_index(core.applied, index):
                 postponed.append((index, token, query))
                 continue
             answer = execute_query(core.state.data, query, core.applied)
@@ -184,7 +184,7 @@ def _release_read_if_confirmed(core: Core, read: UnconfirmedRead, acked_rounds: 
     Returns whether the read may proceed. If a follower forwarded the read, that follower gets a ReadIndexReply. If a
     client sent the read, it is queued until enough of the log is applied.
     """
-    if not core.rules.is_read_confirmed(core.rules.quorum, core.voter_sets, acked_rounds, read.round):
+    if not core.rules.is_read_confirmed_by_quorum(core.rules.quorum, core.voter_sets, acked_rounds, read.round):
         return False
     if read.query is None:
         send_to_peer(core, read.follower, ReadIndexReply(core.term, read.ticket, read.index), core.candidacy_persist)

@@ -1,6 +1,6 @@
 """Defines the state of one Raft node, and the helper functions that change it.
 
-This module makes no decisions. The safety rules are in `rules.py`, and the protocol is in `elections.py`,
+This module makes no decisions. The safety rules are in `safety_rules.py`, and the protocol is in `elections.py`,
 `replication.py`, `reads.py` and similar modules.
 
 Names in these modules use the following terms:
@@ -51,7 +51,7 @@ from .messages import (
     Send,
     Snapshot,
 )
-from .rules import Rules, VoterSets
+from .safety_rules import Rules, VoterSets
 
 FOLLOWER = "follower"
 PRE_CANDIDATE = "pre-candidate"
@@ -161,7 +161,7 @@ class CatchUp:
     round_started_at: int
     contact_at: int
     completed_rounds: int = 0
-    is_caught_up: bool = False
+    is_learner_caught_up: bool = False
 
 
 @dataclass(slots=True)
@@ -460,7 +460,7 @@ def _switch_configuration(core: Core, configuration: Configuration) -> None:
     # because that warning may tell the operator that this node was removed.
     members = {core.id, *everyone(configuration)}
     core.problems = {node_id: problem for node_id, problem in core.problems.items() if node_id in members}
-    core.voter_sets = core.rules.voter_sets(configuration)
+    core.voter_sets = core.rules.list_voter_groups_needing_majority(configuration)
     core.voters = all_voters(configuration)
     recorded = get_directory_ids_and_settings(configuration)
     core.known = get_latest_cluster_settings(core.known, core.configurations) | recorded

@@ -40,7 +40,7 @@ from .replica import (
     send_to_peer,
     truncate_log,
 )
-from .rules import ACKNOWLEDGEMENT, REFUSAL
+from .safety_rules import ACKNOWLEDGEMENT, REFUSAL
 
 MAX_UNACKED_ROUNDS = 1_000
 """The maximum number of unacknowledged heartbeat rounds whose send times the leader keeps for its read lease."""
@@ -77,11 +77,13 @@ def propose_command(core: Core, request: Request, command: Command) -> None:
     if core.log.bytes_after(core.commit) > core.limits.uncommitted_bytes:
         reply_to_request(core, request.token, Busy())
         return
-    admitted = _find_cached_answer(core, request.identity) or core.rules.admit(command, core.state.data.get)
+    admitted = _find_cached_answer(core, request.identity) or core.rules.prepare_command_for_log(
+        command, core.state.data.get
+    )
     if type(admitted) is Answer:
         reply_to_request(core, request.token, admitted)
         return
-    append_to_log(core, core.rules.entries_for_command(Entry(core.term, admitted, request.identity)))
+    append_to_log(core, core.rules.log_entries_for_command(Entry(core.term, admitted, request.identity)))
     index = core.log.last_index
     core.waiters.setdefault(index, []).append((request.token, core.term))
     core.waiting_at[request.token] = index
@@ -151,8 +153,8 @@ def on_append_entries(core: Core, message: AppendEntries) -> None:
         return
     if message.entries:
         _merge_entries(core, prev_index + 1, message.entries)
-    match = rules.acknowledged_index(prev_index, len(message.entries), log.last_index)
-    commit = rules.follower_commit(message.commit, match, log.last_index)
+    match = rules.last_index_to_acknowledge(prev_index, len(message.entries), log.last_index)
+    commit = rules.compute_follower_commit_index(message.commit, match, log.last_index)
     if commit > core.commit:
         core.commit = commit
     if message.round != NO_ROUND:
@@ -374,7 +376,7 @@ def advance_commit_index(core: Core) -> None:
     rules = core.rules
     matches = {peer: progress.match for peer, progress in core.progress.items()}
     matches[core.id] = rules.leader_match_index(core.durable, core.log.last_index)
-    index = rules.quorum_index(rules.quorum, core.voter_sets, matches, core.id)
+    index = rules.highest_index_stored_by_quorum(rules.quorum, core.voter_sets, matches, core.id)
     if index > core.commit and rules.may_commit(core.log.term_at(index), core.term):
         core.commit = index
         core.needs_broadcast = True
@@ -405,7 +407,7 @@ def apply_entries(core: Core) -> None:
         if index in waiters:
             for token, term in waiters.pop(index):
                 del core.waiting_at[token]
-                if core.rules.same_entry(term, entry.term):
+                if core.rules.is_entry_that_client_proposed(term, entry.term):
                     reply_to_request(core, token, answer)
                 else:
                     reply_to_request(core, token, Overwritten())

@@ -217,7 +217,7 @@ def schedule_input_batch(node: RunningNode) -> None:
         node.loop.call_soon(process_input_batch, node)
 
 
-def submit_request(node: RunningNode, asked: Asked, connection: ClientConnection | ReadinessProbe) -> int:
+def submit_client_request(node: RunningNode, asked: Asked, connection: ClientConnection | ReadinessProbe) -> int:
     """Queues a client's request and returns a new id for it. The response will be sent to `connection`."""
     if node.exit_code is not None:
         node.loop.call_soon(connection.abort)
@@ -283,9 +283,9 @@ def process_input_batch(node: RunningNode) -> None:
         node.metrics.turns += 1
         expire_requests(node, now_ns)
         for event in drain_input_queues_into_events(node):
-            step_core(node, event, now_ns)
+            pass_event_to_raft_core(node, event, now_ns)
         if now_ns >= node.core.deadline:
-            step_core(node, Ticked(), now_ns)
+            pass_event_to_raft_core(node, Ticked(), now_ns)
         # Write the event log before any disk write or message goes out. Then, whenever the node is killed, the event
         # log already describes everything that the node has stored or sent.
         node.events.write()
@@ -315,12 +315,12 @@ def sync_peers_with_configuration(node: RunningNode) -> None:
     node.connections.common_headers = encode_common_headers(node.core.configured_at)
 
 
-def step_core(node: RunningNode, event: Event, now_ns: int) -> None:
+def pass_event_to_raft_core(node: RunningNode, event: Event, now_ns: int) -> None:
     """Passes one event to the Raft core, and performs the disk writes, messages and replies that the core requests."""
     effects = step(node.core, event, now_ns)
     if node.traces:
         update_request_traces(node.traces.values(), node.core, event, effects, time.monotonic_ns())
-    perform_effects(node, effects)
+    perform_raft_core_actions(node, effects)
 
 
 def drain_input_queues_into_events(node: RunningNode) -> list[Event]:
@@ -362,7 +362,7 @@ def expire_requests(node: RunningNode, now_ns: int) -> None:
             connection.send_response(attach_trace_to_response(node, token, node.build.answers.timed_out(asked)))
 
 
-def perform_effects(node: RunningNode, effects: list[Effect]) -> None:
+def perform_raft_core_actions(node: RunningNode, effects: list[Effect]) -> None:
     for effect in effects:
         match effect:
             case Send() | Reply():
@@ -621,11 +621,11 @@ async def shut_down(node: RunningNode, client_servers: list[asyncio.Server], pee
 # --- Starting ---------------------------------------------------------------------------------------------------------
 
 
-def run_connection_housekeeping(node: RunningNode) -> None:
+def expire_idle_connections_and_refresh_date(node: RunningNode) -> None:
     """Periodically closes client connections that have timed out, and refreshes the Date header."""
     node.connections.close_timed_out(node.loop.time())
     node.connections.common_headers = encode_common_headers(node.core.configured_at)
-    node.loop.call_later(HOUSEKEEPING_INTERVAL_SECONDS, run_connection_housekeeping, node)
+    node.loop.call_later(HOUSEKEEPING_INTERVAL_SECONDS, expire_idle_connections_and_refresh_date, node)
 
 
 def make_node(
@@ -697,7 +697,7 @@ async def open_ports(node: RunningNode) -> tuple[list[asyncio.Server], asyncio.S
         peer_options = _make_tls_options(tls.inbound_peers)
         outbound_tls = tls.outbound_peers
     handlers = NodeHandlers(
-        submit_request=partial(submit_request, node),
+        submit_request=partial(submit_client_request, node),
         cancel_request=partial(cancel_request, node),
         serve_request_without_consensus=partial(serve_request_without_consensus, node),
         auth_token=settings.token,
@@ -715,7 +715,7 @@ async def open_ports(node: RunningNode) -> tuple[list[asyncio.Server], asyncio.S
         tls=outbound_tls,
     )
     node.peers = Peers(peer_context, settings.peers)
-    node.probe = ReadinessProbe(partial(submit_request, node))
+    node.probe = ReadinessProbe(partial(submit_client_request, node))
     client_servers = await listen_for_clients(
         lambda: ClientConnection(handlers, node.connections, node.loop), settings.client, client_options
     )
@@ -773,7 +773,7 @@ async def run_node(
     gc.freeze()
     gc.set_threshold(50_000, 20, 50)
     gc.enable()
-    run_connection_housekeeping(node)
+    expire_idle_connections_and_refresh_date(node)
     node.probe.send_probe()
     process_input_batch(node)
     await node.stopped

@@ -27,7 +27,7 @@ from .replica import (
     replace_log_with_snapshot,
     send_to_peer,
 )
-from .rules import ACKNOWLEDGEMENT
+from .safety_rules import ACKNOWLEDGEMENT
 from .snapshot_encoding import start_snapshot_digest
 
 TRANSFER_GRACE_FACTOR = 4
@@ -68,7 +68,7 @@ def _take_snapshot(core: Core) -> None:
     core.snapshot_requested = False
     emit_protocol_event(core, "snapshot-begun", index=last.index, term=last.term)
     sessions = core.machine.save_sessions(core.state.sessions)
-    configured = core.rules.snapshot_configuration(core.configurations, last.index)
+    configured = core.rules.configuration_to_store_in_snapshot(core.configurations, last.index)
     # Use `dict.copy`, because `dict(data)` is ten times slower on a dict from which keys were deleted.
     core.effects.append(SaveSnapshot(last, configured, dict.copy(core.state.data), sessions))
 

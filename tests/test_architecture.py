@@ -73,11 +73,11 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "watches.anomalies",
         },
         "workloads": {
-            "arrivals",
+            "schedule_invocations",
             "catalog",
             "generator",
-            "mix",
-            "scripted",
+            "combine_workloads",
+            "replay_recorded_operations",
             "alternate_load_between_builds",
             "workload",
             "invariants",
@@ -97,8 +97,8 @@ BUILTIN_STORE_USERS = (
     "harness.config.random_sim_",
     "harness.driver.scenario",
     "harness.demos.",
-    "harness.commands.node",
-    "harness.commands.kv",
+    "harness.commands.start_dev_cluster",
+    "harness.commands.kv_client",
     "harness.analysis.raft.compare_persisted_logs",
 )
 # These imports are inside functions, and may form a cycle.

@@ -18,7 +18,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from tests.harness.faults.test_fault_types_on_real_nodes import CONCURRENT_GROUPS
 from tests.support.source_tree import ROOT

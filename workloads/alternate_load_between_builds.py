@@ -16,8 +16,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from splitbrain.workloads.arrivals import MILLISECOND, SECOND, GeneratedLoad, Invocation
 from splitbrain.workloads.generator import Op
+from splitbrain.workloads.schedule_invocations import MILLISECOND, SECOND, GeneratedLoad, Invocation
 
 THROUGHPUT_TURN_NS = 100 * MILLISECOND
 LATENCY_PHASE_FRACTION = 2 / 3

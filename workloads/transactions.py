@@ -54,7 +54,7 @@ def list_key_prefixes_in_transactions(transactions: Iterable[Sequence[Step]]) ->
     return list(dict.fromkeys(key.rpartition("-")[0] for key in list_keys_in_transactions(transactions)))
 
 
-def split_reads_into_transactions(keys: Sequence[str]) -> list[list[Step]]:
+def build_transactions_reading_all_keys(keys: Sequence[str]) -> list[list[Step]]:
     """Builds read-only transactions that together read all the keys, with at most MAX_FINAL_READS keys in each."""
     return [
         build_read_micro_ops(keys[start : start + MAX_FINAL_READS]) for start in range(0, len(keys), MAX_FINAL_READS)
@@ -145,7 +145,7 @@ TXN_LIST_APPEND = Workload(
     value=lambda number: [["append", "healed", number]],
     asked_as={"txn": "transact"},
     final="txn",
-    closing=lambda transactions: split_reads_into_transactions(list_keys_in_transactions(transactions)),
+    closing=lambda transactions: build_transactions_reading_all_keys(list_keys_in_transactions(transactions)),
 )
 
 TXN_RW_REGISTER = replace(
@@ -164,7 +164,7 @@ LONG_FORK = replace(
     says="write keys once and read them together; finds two writes that two readers saw in opposite orders",
     make=ForkGenerator,
     value=lambda number: [["w", f"healed-{number}", 1]],
-    closing=lambda transactions: split_reads_into_transactions(
+    closing=lambda transactions: build_transactions_reading_all_keys(
         make_long_fork_key_names(list_key_prefixes_in_transactions(transactions))
     ),
 )

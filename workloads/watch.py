@@ -65,7 +65,8 @@ class WatchWorkload(Workload, frozen=True):
 
         A watch would be useless for this test, because even a healthy watch is silent while no key changes.
 
-        No final reads are needed. Instead, `harness/driver/await_watchers.py` waits for the watchers to catch up.
+        No final reads are needed. Instead, `harness/driver/wait_for_watch_clients.py` waits for the watchers to catch
+        up.
         """
         return [Op(self.name, self.final, f"{KEY_PREFIX}end")]
 

@@ -41,8 +41,8 @@ def diagnose_impossible_list_read(
     )
 
 
-def remove_unrelated_elements_from_reads(model: Model, core: Sequence[Op], prefix: Sequence[Op]) -> list[Op]:
-    """Shortens the results of the list reads in a counterexample (`core`) to the elements that matter.
+def remove_unrelated_elements_from_reads(model: Model, counterexample: Sequence[Op], prefix: Sequence[Op]) -> list[Op]:
+    """Shortens the results of the list reads in a counterexample (`counterexample`) to the elements that matter.
 
     For example, suppose that a read returned [1, 2, 3], but the counterexample leaves out append(2). The result then
     becomes [1, 3].
@@ -50,10 +50,10 @@ def remove_unrelated_elements_from_reads(model: Model, core: Sequence[Op], prefi
     This cannot create a false violation. A valid history stays valid if append(2) is deleted and 2 is removed from
     every read.
     """
-    core_elements = {freeze(op.value) for op in core if op.f == "append"}
+    core_elements = {freeze(op.value) for op in counterexample if op.f == "append"}
     other_elements = {freeze(op.value) for op in prefix if op.f == "append"} - core_elements - set(model.init)
     projection = [op for op in prefix if op.f == "append" and freeze(op.value) in core_elements]
-    for op in core:
+    for op in counterexample:
         if op.f != "read":
             continue
         remaining = [element for element in op.result or () if freeze(element) not in other_elements]

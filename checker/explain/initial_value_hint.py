@@ -14,7 +14,9 @@ from .. import choose_linearizability_algorithm
 from ..budget import BudgetMeter, OutOfBudgetError
 from ..history import FAIL, OK, Op, freeze
 from ..models.base import NOTHING, Model, State, format_frozen_value
+from ..models.check_values_returned_by_updates import ResultCheckingModel
 from ..models.counters import Counter
+from ..models.interpret_values_returned_by_updates import NewValue, OldValue
 from ..models.lists import AppendList
 from ..models.locks import Mutex, OwnerLock, get_lock_client_id
 from ..models.queues import ElementContainer
@@ -22,8 +24,6 @@ from ..models.registers import Register
 from ..models.sets import ElementSet, GrowOnlySet, get_elements_returned_by_read
 from ..models.string_key_value import KeyValueStrings
 from ..models.unknown_initial_value import UnknownInitModel
-from ..models.update_result_checker import ResultCheckingModel
-from ..models.update_result_meanings import NewValue, OldValue
 from ..models.user_model_validation import is_builtin_model
 from ..models.versioned_key_value import Versioned
 from ..value_interning import thaw

@@ -32,11 +32,11 @@ from ..search.encode_operations_as_arrays import NONE, Int64Array, OrderFound, P
 from ..search.encode_operations_as_integers import NEVER, OpKind, Problem
 from ..split_history import SelectedOperations
 from ..verdict import GaveUp, Valid
-from .find_observable_states import (
+from .find_legal_read_results import (
     MAX_PROBES,
     PossibleStates,
+    combine_definite_and_indeterminate_states,
     find_states_op_could_have_observed,
-    merge_possible_states,
 )
 from .first_nonlinearizable_event import (
     FirstFailure,
@@ -163,7 +163,9 @@ def locate_first_non_linearizable_event(
     Tries the Gibbons-Korach algorithm, and then a size-limited search. Returns None if neither finds the event. Raises
     `OutOfBudgetError` if the budget runs out.
     """
-    encoded, transitions, load_rows = encode_operations_as_arrays.encode_problem_as_arrays(Problem(model, operations))
+    encoded, transitions, load_rows = encode_operations_as_arrays.encode_search_input_as_arrays(
+        Problem(model, operations)
+    )
     if transitions is not None or (np.diff(encoded.invoked) <= 0).any():
         return None
     register = EncodedObject(model, encoded, load_rows)
@@ -295,7 +297,9 @@ def _find_observable_states(
             definite.append(register.decode_state(state))
         else:
             indeterminate.append(register.decode_state(state))
-    return merge_possible_states(definite, indeterminate)._replace(is_complete=len(candidates) <= MAX_PROBES)
+    return combine_definite_and_indeterminate_states(definite, indeterminate)._replace(
+        is_complete=len(candidates) <= MAX_PROBES
+    )
 
 
 def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) -> FirstFailure:

@@ -9,8 +9,8 @@ REAL_TIME = "real time"
 FORCED = "forced"
 
 
-def build_counterexample_graph(core: Sequence[Mapping[str, Any]]) -> Any:
-    """Returns the operations of a minimal counterexample (`core`) as a `networkx.MultiDiGraph`.
+def build_counterexample_graph(counterexample: Sequence[Mapping[str, Any]]) -> Any:
+    """Returns the operations of a minimal counterexample (`counterexample`) as a `networkx.MultiDiGraph`.
 
     Node i stands for `core[i]`, and has that operation's fields as attributes. An edge from A to B has one of two
     values in its `kind` attribute:
@@ -23,20 +23,22 @@ def build_counterexample_graph(core: Sequence[Mapping[str, Any]]) -> Any:
     import networkx as nx  # The import is late because importing networkx takes longer than most checks do.
 
     graph: nx.MultiDiGraph[int] = nx.MultiDiGraph()
-    for index, row in enumerate(core):
+    for index, row in enumerate(counterexample):
         graph.add_node(index, **row)
 
     real_time: nx.DiGraph[int] = nx.DiGraph()
     real_time.add_nodes_from(graph)
-    for source, source_row in enumerate(core):
-        for target, target_row in enumerate(core):
+    for source, source_row in enumerate(counterexample):
+        for target, target_row in enumerate(counterexample):
             if _precedes_in_real_time(source_row, target_row):
                 real_time.add_edge(source, target)
     graph.add_edges_from(nx.transitive_reduction(real_time).edges, kind=REAL_TIME)
 
-    for target, target_row in enumerate(core):
+    for target, target_row in enumerate(counterexample):
         sources = [
-            index for index, row in enumerate(core) if index != target and _produced_observed_value(row, target_row)
+            index
+            for index, row in enumerate(counterexample)
+            if index != target and _produced_observed_value(row, target_row)
         ]
         if len(sources) == 1:
             graph.add_edge(sources[0], target, kind=FORCED)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ..history import FAIL, OK, Op
 from ..models.base import Model
-from ..models.update_result_checker import ResultCheckingModel
+from ..models.check_values_returned_by_updates import ResultCheckingModel
 from ..models.user_model_validation import is_builtin_model
 from ..models.version_field_parsing import READS, WRITES, CallOutcome, ConditionKind
 from ..models.versioned_key_value import Versioned

@@ -135,7 +135,7 @@ def format_repeat_count(count: int) -> str:
     return f"{count} times"
 
 
-def join_with_commas_and_or(texts: Sequence[str], limit: int = 8) -> str:
+def format_list_of_alternatives(texts: Sequence[str], limit: int = 8) -> str:
     """Joins texts as in "2, 3 or 4". With more than `limit` texts, it ends as in "2, 3 or one of 5 more"."""
     if len(texts) > limit:
         return ", ".join(texts[:limit]) + f" or one of {len(texts) - limit} more"

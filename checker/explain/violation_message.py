@@ -7,13 +7,13 @@ from typing import NamedTuple
 
 from ..history import FAIL, Op
 from ..models.base import NOTHING, Model
+from ..models.check_values_returned_by_updates import ResultCheckingModel
 from ..models.lists import AppendList
 from ..models.locks import FencingLock, Mutex, OwnerLock
 from ..models.registers import Register
-from ..models.update_result_checker import ResultCheckingModel
 from ..models.user_model_validation import is_builtin_model
 from . import response_formatting, rules, text_formatting
-from .find_observable_states import PossibleStates
+from .find_legal_read_results import PossibleStates
 from .minimal_counterexample import MinimalCore
 from .violation_diagnosis import Diagnosis
 
@@ -33,7 +33,7 @@ class FailureAnalysis(NamedTuple):
     """Operations as they were recorded, before shrinking. They include at least those of the counterexample."""
 
 
-def find_original_operations(operations: Sequence[Op], recorded_ops: Sequence[Op]) -> dict[int, Op]:
+def look_up_operations_as_recorded(operations: Sequence[Op], recorded_ops: Sequence[Op]) -> dict[int, Op]:
     """Returns a counterexample's operations as they were recorded, before shrinking. The keys are `Op.invoked`."""
     positions = {op.invoked for op in operations}
     return {op.invoked: op for op in recorded_ops if op.invoked in positions}
@@ -107,7 +107,7 @@ def _describe_states(model: Model, possible: PossibleStates) -> str:
     definite_count = len(texts) - possible.indeterminate_count
     if possible.indeterminate_count > _MAX_INDETERMINATE_STATES and definite_count:
         texts[definite_count:] = [f"what one of {possible.indeterminate_count} indeterminate updates would leave"]
-    return text_formatting.join_with_commas_and_or(texts)
+    return text_formatting.format_list_of_alternatives(texts)
 
 
 def _describe_core(model: Model, analysis: FailureAnalysis) -> str:
@@ -123,7 +123,7 @@ def _describe_core(model: Model, analysis: FailureAnalysis) -> str:
     claim = f"these {count} operations alone are impossible together"
     if core.from_any_state:
         claim += ", whatever the state was before them"
-    originals = find_original_operations(core.operations, analysis.recorded)
+    originals = look_up_operations_as_recorded(core.operations, analysis.recorded)
     entries = [
         response_formatting.format_operation_list_entry(model, originals[op.invoked])
         for op in core.operations[-_MAX_LISTED_OPS:]

@@ -27,9 +27,9 @@ from math import gcd
 from typing import NamedTuple
 
 from ..budget import BudgetMeter
+from ..models.check_values_returned_by_updates import ResultCheckingModel
 from ..models.counters import Counter
-from ..models.update_result_checker import ResultCheckingModel
-from ..models.update_result_meanings import NewValue
+from ..models.interpret_values_returned_by_updates import NewValue
 from ..search.breadth_first_search import CONFIGURATION_BYTES, Trail, reconstruct_linearization
 from ..search.encode_operations_as_integers import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid

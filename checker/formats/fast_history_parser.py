@@ -69,8 +69,8 @@ class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
     node: str | UnsetType | None = UNSET
     op: str | None = None
     workload: str | None = None
-    # The event's non-standard fields. `jsonl.convert_to_fast_reader_event` sets this attribute after decoding. The
-    # attribute has an unlikely JSON name so that a real field called "extra" is not decoded into it.
+    # The event's non-standard fields. `jsonl.convert_json_object_to_event_struct` sets this attribute after decoding.
+    # The attribute has an unlikely JSON name so that a real field called "extra" is not decoded into it.
     extra: dict[str, Any] | None = msgspec.field(default=None, name="extra fields of the event")
 
 

@@ -110,8 +110,8 @@ FORMATS: dict[str, Format] = {
     "limo": Format(
         "LiMo's logs of queues and stacks",
         ".hist",
-        write=limo_queue_and_stack_logs.write_limo_log,
-        read_events=limo_queue_and_stack_logs.read_limo_events,
+        write=limo_queue_and_stack_logs.write_history_in_limo_format,
+        read_events=limo_queue_and_stack_logs.read_events_in_limo_format,
     ),
     "etcd": Format("the operations of etcd's robustness tests, JSON", ".operations.json", read_history=etcd.load),
     "parquet": Format(

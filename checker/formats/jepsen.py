@@ -15,7 +15,7 @@ from ..models.registers import Register
 from ..value_interning import short_repr
 from .edn import EdnError, parse_first_value, parse_top_level_values, quote_string, to_edn
 from .fast_history_parser import FastEvent, FastHistoryBuilder, FastPathError
-from .jsonl import convert_to_fast_reader_event, decode_json_lines_block
+from .jsonl import convert_json_object_to_event_struct, decode_json_lines_block
 from .read_file_pipe_or_gzip import Source
 from .reader_helpers import (
     OTHER_LOG_LINE,
@@ -176,7 +176,7 @@ def _parse_complex_line(line: str) -> FastEvent:
     """Parses a line with the EDN parser. Raises `FastPathError` unless it is one event with the usual field types."""
     try:
         ((_, form),) = parse_top_level_values(f"[{line}\n]")
-        return convert_to_fast_reader_event(strip_edn_keyword_colons(form))
+        return convert_json_object_to_event_struct(strip_edn_keyword_colons(form))
     except (ValueError, AttributeError, RecursionError):
         raise FastPathError from None
 

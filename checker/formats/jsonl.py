@@ -11,7 +11,7 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from ..history import EVENT_FIELDS, History, HistoryError, extract_extra_fields
+from ..history import EVENT_FIELDS, History, HistoryError, extract_nonstandard_event_fields
 from .fast_history_parser import FastEvent, FastHistoryBuilder, FastPathError, FastRunEvent
 from .read_file_pipe_or_gzip import Source
 from .reader_helpers import NumberedEvents, TruncatedInputError, iter_numbered_lines, make_malformed_line_error
@@ -97,17 +97,17 @@ def _decode_lines(block: bytes) -> Sequence[FastEvent]:
     for decoder in _EVENT_DECODERS:
         with suppress(msgspec.ValidationError):
             return decoder.decode_lines(block)
-    return [convert_to_fast_reader_event(fields) for fields in _MAP_DECODER.decode_lines(block)]
+    return [convert_json_object_to_event_struct(fields) for fields in _MAP_DECODER.decode_lines(block)]
 
 
-def convert_to_fast_reader_event(fields: dict[str, Any]) -> FastEvent:
+def convert_json_object_to_event_struct(fields: dict[str, Any]) -> FastEvent:
     """Converts a decoded JSON object, which may have non-standard fields, to a `FastEvent`.
 
     Raises `ValueError` if a field has an unusual type. Raises `FastPathError` if a non-standard field may be another
     name for a standard one, such as `register` for `key`.
     """
     event = msgspec.convert({name: fields[name] for name in EVENT_FIELDS.intersection(fields)}, FastEvent)
-    event.extra = extract_extra_fields(fields)
+    event.extra = extract_nonstandard_event_fields(fields)
     if any(map(is_result_column_name, fields)) or (event.extra is not None and rename_aliased_fields(dict(fields))):
         raise FastPathError
     return event

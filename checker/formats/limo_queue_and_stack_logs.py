@@ -21,7 +21,7 @@ _EMPTY = "empty"
 _REMOVE_FUNCTIONS = frozenset({"pop", "deq", "dequeue", "remove", "poll"})
 
 
-def read_limo_events(text: str) -> NumberedEvents:
+def read_events_in_limo_format(text: str) -> NumberedEvents:
     """Yields the events in a LiMo log, which has lines such as `[3] call push(5)`.
 
     The number in brackets becomes the process ID. A pop or dequeue that returned "empty" gets the result None. If its
@@ -65,7 +65,7 @@ def _parse_value(text: str | None) -> Any:
     return text
 
 
-def write_limo_log(history: History, file: BinaryIO) -> list[str]:
+def write_history_in_limo_format(history: History, file: BinaryIO) -> list[str]:
     """Writes a queue or stack history as a LiMo log. Returns messages about the information that the format loses.
 
     Raises `HistoryError` if the format cannot represent the history.

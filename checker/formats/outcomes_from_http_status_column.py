@@ -13,7 +13,7 @@ import numpy as np
 from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, parse_completion_value_as_result
 from ..models.http_status_outcomes import NOT_FOUND, REFUSALS, http_status_to_outcome, parse_http_status_code
 from .input_limits import iter_with_budget_checks
-from .tabular.cell_parsing import is_failure_word, normalize_cell
+from .tabular.cell_parsing import is_failure_word, strip_and_lowercase_cell
 
 _STATUS_FIELD_NAMES = (
     "httpstatus",
@@ -46,7 +46,7 @@ def are_http_statuses(values: Iterable[Any]) -> bool:
     for value in values:
         if parse_http_status_code(value) is not None:
             has_status = True
-        elif normalize_cell(value) not in _NO_RESPONSE and not is_failure_word(value):
+        elif strip_and_lowercase_cell(value) not in _NO_RESPONSE and not is_failure_word(value):
             return False
     return has_status
 
@@ -71,7 +71,7 @@ def set_outcomes_from_http_statuses(history: History) -> History:
 
 
 def _normalize_field_name(name: Any) -> str:
-    return re.sub(r"[\W_]", "", normalize_cell(name))
+    return re.sub(r"[\W_]", "", strip_and_lowercase_cell(name))
 
 
 def _extra_field_names(history: History) -> list[str]:
@@ -129,7 +129,7 @@ def _apply_status_to_operation(op: Op, name: str) -> Op:
     """
     value = _get_extra_field(op, name)
     code = parse_http_status_code(value)
-    if normalize_cell(value) == FAIL:
+    if strip_and_lowercase_cell(value) == FAIL:
         outcome = FAIL
     else:
         outcome = http_status_to_outcome(code)

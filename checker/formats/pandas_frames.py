@@ -17,7 +17,7 @@ from ..history_columns import EXTRA_FIELDS, NEVER, OPTIONAL_FIELDS
 from ..value_interning import freeze, thaw
 from .input_limits import iter_with_budget_checks
 from .outcomes_from_http_status_column import set_outcomes_from_http_statuses
-from .tabular.cell_parsing import normalize_cell
+from .tabular.cell_parsing import strip_and_lowercase_cell
 from .tabular.infer_column_roles import is_header_row
 from .tabular.rows_to_history import TableRow, read_history_from_table
 from .tabular.timestamps import is_never_returned_sentinel
@@ -132,7 +132,7 @@ def _collect_extra_cells(row: dict[Any, Any], known: Collection[str]) -> dict[st
     """Returns the row's non-empty cells that are not in the `known` columns, each as a number or a string."""
     extra = {}
     for name, cell in row.items():
-        if name not in known and normalize_cell(cell):
+        if name not in known and strip_and_lowercase_cell(cell):
             if not isinstance(cell, str | int | float):
                 cell = str(cell)
             extra[str(name)] = cell

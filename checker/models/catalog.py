@@ -14,13 +14,13 @@ from .cockroachdb_workloads import Comments, Monotonic, Sequential
 from .counters import Counter, EventualCounter
 from .etcd import EtcdModel
 from .extract_keys_from_values import split_keys_from_values
-from .infer_meaning_of_update_results import get_return_value_meaning_names
+from .infer_meaning_of_update_results import list_choices_for_meaning_option
 from .kafka import Kafka
 from .key_value import KeyValue
 from .lists import AppendList
 from .locks import FencingLock, Mutex, OwnerLock, ReentrantLock, Semaphore
 from .long_fork import LongFork
-from .operation_name_aliases import normalize_history_functions
+from .operation_name_aliases import translate_operation_names_for_model
 from .queues import Queue, Stack, TotalQueue, UnorderedQueue
 from .registers import Register
 from .sets import ElementSet, FullSet, GrowOnlySet
@@ -28,7 +28,7 @@ from .string_key_value import KeyValueStrings
 from .transactions import ListAppend, RegisterTransactions, Transactions
 from .unique_ids_and_echo import Echo, UniqueIds
 from .unknown_initial_value import UnknownInitModel
-from .versioned_key_value import MEANING_NAMES, Versioned, is_version_field_possibly_metadata
+from .versioned_key_value import MEANING_NAMES, Versioned, may_version_field_be_unrelated_to_keys
 from .watch import Watch
 from .work_queues import UnorderedWorkQueue, WorkQueue
 
@@ -104,7 +104,7 @@ def make_model(name: str, init: Any = None, **options: Any) -> Model:
 
 
 def _parse_meaning_option(text: str, model: Model) -> dict[str, str]:
-    allowed = MEANING_NAMES if isinstance(model, Versioned) else get_return_value_meaning_names(model)
+    allowed = MEANING_NAMES if isinstance(model, Versioned) else list_choices_for_meaning_option(model)
     meanings = {}
     for choice in text.split(","):
         subject, _, meaning = choice.strip().partition("=")
@@ -225,7 +225,7 @@ def list_other_models_fitting_history(name: str, history: History) -> list[str]:
     For example, a history that looks like a mutex may come from a reentrant lock. An alternative model is listed if the
     history's responses are typical of it, or if it closely matches the history's function names.
     """
-    if name == Versioned.name and is_version_field_possibly_metadata(history):
+    if name == Versioned.name and may_version_field_be_unrelated_to_keys(history):
         return [other for other in _UNVERSIONED_MODELS if _accepts_history(other, history)]
     preferred = find_models_supporting_functions(history.functions())
     others = [other for other in _ALTERNATIVES.get(name, ()) if other in preferred or make_model(other).suits(history)]
@@ -245,7 +245,7 @@ def _accepts_history(name: str, history: History) -> bool:
     """Returns whether the model can handle the function, the value and the result of every operation."""
     model = make_model(name)
     try:
-        validate_operations(normalize_history_functions(history, model), model)
+        validate_operations(translate_operation_names_for_model(history, model), model)
     except HistoryError:
         return False
     return True

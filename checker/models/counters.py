@@ -81,7 +81,7 @@ pn-counter).
             return KeyAnalysis(unknown_reason="no client read the sum after all amounts had been added")
         for op in final_reads:
             if op.result not in possible_sums:
-                expected = text_formatting.join_with_commas_and_or([str(total) for total in sorted(possible_sums)])
+                expected = text_formatting.format_list_of_alternatives([str(total) for total in sorted(possible_sums)])
                 return make_invalid_read_anomaly(
                     "wrong-sum", f"gave {op.result}, although all amounts together are {expected}", op
                 )

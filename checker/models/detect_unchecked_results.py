@@ -12,7 +12,7 @@ from ..history import FAIL, OK, History, Op, freeze
 from ..report_ignored_input import Ignored
 from .ambiguous_history_interpretation import summarize_unchecked_results
 from .base import Model, State
-from .update_result_meanings import parse_success_flag
+from .interpret_values_returned_by_updates import parse_success_flag
 from .user_model_validation import limit_time_for_model_smoke_test, strip_undeclared_fields
 
 _PROBED_OPERATIONS = 256

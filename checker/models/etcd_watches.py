@@ -19,8 +19,8 @@ from ..budget import BudgetMeter
 from ..history import OK, History, Op
 from ..watches import anomalies
 from ..watches.anomalies import WatchAnomaly, describe_key_change
-from ..watches.change_log import ChangeLog
-from ..watches.stream_checks import find_stream_anomalies
+from ..watches.check_watch_events import find_stream_anomalies
+from ..watches.reconstruct_store_changes import ChangeLog
 from ..watches.watch_event_types import Delivery, KeyChange, KeyUpdate, Stream
 from .hash_long_etcd_values import hash_value_if_long
 

@@ -21,12 +21,14 @@ from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, freeze
 from ..history_columns import OK_CODE
 from ..report_ignored_input import Ignored
 from ..value_interning import NONE_CODE
-from . import update_result_meanings
+from . import interpret_values_returned_by_updates
 from .ambiguous_history_interpretation import Interpretation, MeaningChoice, summarize_unchecked_results
 from .bank import Bank
 from .base import Model, ModelError
+from .check_values_returned_by_updates import ResultCheckingModel
 from .cockroachdb_workloads import Comments, Sequential
 from .counters import Counter, EventualCounter
+from .interpret_values_returned_by_updates import Meaning, ResultSample, is_result_equal_to_argument, parse_success_flag
 from .key_value import KeyValue
 from .lists import AppendList
 from .locks import FencingLock, Mutex, OwnerLock, Semaphore
@@ -35,71 +37,91 @@ from .registers import Register
 from .sets import FullSet, GrowOnlySet
 from .string_key_value import KeyValueStrings
 from .unknown_initial_value import UnknownInitModel
-from .update_result_checker import ResultCheckingModel
-from .update_result_meanings import Meaning, ResultSample, is_result_equal_to_argument, parse_success_flag
 from .user_model_validation import is_builtin_model
 from .work_queues import WorkQueue
 
 _IGNORED = Meaning()
-_SUCCESS = update_result_meanings.Success()
-_STATUS = update_result_meanings.OpaqueStatus()
-_STRICT = update_result_meanings.StrictCondition()
-_HTTP = update_result_meanings.HttpStatus()
+_SUCCESS = interpret_values_returned_by_updates.Success()
+_STATUS = interpret_values_returned_by_updates.OpaqueStatus()
+_STRICT = interpret_values_returned_by_updates.StrictCondition()
+_HTTP = interpret_values_returned_by_updates.HttpStatus()
 ECHOED_AMOUNTS = "add that repeat the amount"
 _FLAG_NAMES = frozenset({"ok", "success", "succeeded", "applied", "[applied]", "swapped", "acquired"})
 
 # Each tuple below lists what the result of one kind of update could mean, such as a success flag or the old value.
 _PLAIN = (
-    update_result_meanings.EvidentSuccess(),
-    update_result_meanings.EchoedArgument(),
-    update_result_meanings.SuccessOrEcho(),
+    interpret_values_returned_by_updates.EvidentSuccess(),
+    interpret_values_returned_by_updates.EchoedArgument(),
+    interpret_values_returned_by_updates.SuccessOrEcho(),
     _HTTP,
 )
 _WRITE = (
     *_PLAIN,
-    update_result_meanings.ReplacedValue(),
-    update_result_meanings.Created(),
-    update_result_meanings.Replaced(),
+    interpret_values_returned_by_updates.ReplacedValue(),
+    interpret_values_returned_by_updates.Created(),
+    interpret_values_returned_by_updates.Replaced(),
     _STATUS,
-    update_result_meanings.RowCount(),
+    interpret_values_returned_by_updates.RowCount(),
 )
 _DELETE = (
-    update_result_meanings.Existed(),
-    update_result_meanings.ReplacedValue(),
-    update_result_meanings.DeleteSuccess(),
+    interpret_values_returned_by_updates.Existed(),
+    interpret_values_returned_by_updates.ReplacedValue(),
+    interpret_values_returned_by_updates.DeleteSuccess(),
     _STATUS,
     _HTTP,
 )
-_LOCK = (_STRICT, update_result_meanings.NullIsRefusal(), update_result_meanings.ContendedCondition(), _HTTP)
-_CAS = (*_LOCK, update_result_meanings.ComparedValue(), update_result_meanings.ValueAfterCas(), _STATUS)
-_COUNT = (
-    _SUCCESS,
-    update_result_meanings.NewValue(int),
-    update_result_meanings.OldValue(int),
-    update_result_meanings.ConstantStatus(),
+_LOCK = (
+    _STRICT,
+    interpret_values_returned_by_updates.NullIsRefusal(),
+    interpret_values_returned_by_updates.ContendedCondition(),
     _HTTP,
 )
-_PERMIT = (update_result_meanings.NoPermitLeft(), update_result_meanings.ContendedNoPermitLeft())
+_CAS = (
+    *_LOCK,
+    interpret_values_returned_by_updates.ComparedValue(),
+    interpret_values_returned_by_updates.ValueAfterCas(),
+    _STATUS,
+)
+_COUNT = (
+    _SUCCESS,
+    interpret_values_returned_by_updates.NewValue(int),
+    interpret_values_returned_by_updates.OldValue(int),
+    interpret_values_returned_by_updates.ConstantStatus(),
+    _HTTP,
+)
+_PERMIT = (
+    interpret_values_returned_by_updates.NoPermitLeft(),
+    interpret_values_returned_by_updates.ContendedNoPermitLeft(),
+)
 
 
 def _list_append_result_meanings(*types: type) -> tuple[Meaning, ...]:
-    values = update_result_meanings.NewValue(*types), update_result_meanings.OldValue(*types)
-    return (*_PLAIN, update_result_meanings.NewLength(), update_result_meanings.Index(), *values, _STATUS)
+    values = (
+        interpret_values_returned_by_updates.NewValue(*types),
+        interpret_values_returned_by_updates.OldValue(*types),
+    )
+    return (
+        *_PLAIN,
+        interpret_values_returned_by_updates.NewLength(),
+        interpret_values_returned_by_updates.Index(),
+        *values,
+        _STATUS,
+    )
 
 
 def _list_zero_result_meanings(*, has_tokens: bool) -> tuple[Meaning, ...]:
     classes = (
-        update_result_meanings.ZeroIsSuccess,
-        update_result_meanings.ZeroIsRefusal,
-        update_result_meanings.ContendedZeroIsRefusal,
+        interpret_values_returned_by_updates.ZeroIsSuccess,
+        interpret_values_returned_by_updates.ZeroIsRefusal,
+        interpret_values_returned_by_updates.ContendedZeroIsRefusal,
     )
     return tuple(cls(uses_results=has_tokens) for cls in classes)
 
 
 _ACQUIRE = (*_LOCK, *_list_zero_result_meanings(has_tokens=False))
 _FENCED_ACQUIRE = (
-    update_result_meanings.TokenOrFalse(),
-    update_result_meanings.ContendedTokenOrFalse(),
+    interpret_values_returned_by_updates.TokenOrFalse(),
+    interpret_values_returned_by_updates.ContendedTokenOrFalse(),
     *_list_zero_result_meanings(has_tokens=True),
 )
 
@@ -110,8 +132,15 @@ _MEANINGS: Mapping[type[Model], Mapping[str, tuple[Meaning, ...]]] = {
     AppendList: {"append": _list_append_result_meanings(list, tuple)},
     Counter: {"add": _COUNT},
     EventualCounter: {"add": _PLAIN},
-    GrowOnlySet: {"add": (update_result_meanings.Added(), update_result_meanings.AddSuccess(), _STATUS, _HTTP)},
-    FullSet: {"add": (update_result_meanings.AppliedOrUnknown(),)},
+    GrowOnlySet: {
+        "add": (
+            interpret_values_returned_by_updates.Added(),
+            interpret_values_returned_by_updates.AddSuccess(),
+            _STATUS,
+            _HTTP,
+        )
+    },
+    FullSet: {"add": (interpret_values_returned_by_updates.AppliedOrUnknown(),)},
     Comments: {"write": _PLAIN},
     Sequential: {"write": _PLAIN},
     DrainableQueue: {"enqueue": _PLAIN},
@@ -145,7 +174,7 @@ def get_possible_return_value_meanings(model: Model) -> Mapping[str, tuple[Meani
     return next((_MEANINGS[cls] for cls in type(inner).__mro__ if cls in _MEANINGS), {})
 
 
-def get_return_value_meaning_names(model: Model) -> dict[str, list[str]]:
+def list_choices_for_meaning_option(model: Model) -> dict[str, list[str]]:
     """Returns the valid choices for the option `--meaning`, for each kind of update.
 
     For example, a counter's add has the choice "old". With `--meaning add=old`, an add is expected to return the old
@@ -158,7 +187,7 @@ def _index_by_name(options: Sequence[Meaning]) -> dict[str, Meaning]:
     by_name = {meaning.name: meaning for meaning in options}
     by_name[_IGNORED.name] = _IGNORED
     if _is_conditional_update(options):
-        by_name[_SUCCESS.name] = update_result_meanings.UncheckedCondition()
+        by_name[_SUCCESS.name] = interpret_values_returned_by_updates.UncheckedCondition()
     return by_name
 
 

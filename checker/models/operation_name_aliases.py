@@ -12,7 +12,7 @@ from .base import Model
 from .etcd_watches import WATCH_STREAM
 
 
-def normalize_history_functions(history: History, model: Model) -> History:
+def translate_operation_names_for_model(history: History, model: Model) -> History:
     """Renames the history's functions to the model's names, and splits composite operations into simple ones.
 
     For example, the drain of a queue becomes a series of dequeues. If the drain ran alone, the dequeues keep their

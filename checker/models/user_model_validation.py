@@ -98,7 +98,7 @@ def describe_exception(error: Exception) -> str:
     return f"{culprit} failed with {type(error).__name__}: {error} ({_describe_frame(frame)}, in {frame.name}){notes}"
 
 
-def get_operation_equivalence_key(model: Model, op: Op) -> Hashable:
+def make_cache_key_for_operation(model: Model, op: Op) -> Hashable:
     """Returns the parts of an operation that `step` may depend on, as one hashable value.
 
     The model cannot tell two operations apart if this value is equal, so a search can treat them as interchangeable.
@@ -148,7 +148,7 @@ def strip_undeclared_fields(model: Model, op: Op) -> Op:
     )
 
 
-def make_validated_step_function(model: Model) -> Callable[[State, Op], State | None]:
+def wrap_model_step_with_error_checks(model: Model) -> Callable[[State, Op], State | None]:
     """Returns the function that a search should call in place of `model.step`.
 
     For a built-in model, that is `model.step` itself. For a user-defined model, it is a wrapper that checks each call,
@@ -167,7 +167,7 @@ def smoke_test_user_model(model: Model, operations: Sequence[Op], meter: BudgetM
     """
     if is_builtin_model(model):
         return
-    step = make_validated_step_function(model)
+    step = wrap_model_step_with_error_checks(model)
     state = model.init
     probe_meter = limit_time_for_model_smoke_test(meter)
     try:
@@ -261,7 +261,7 @@ class _StepGuard:
         if model_class.readonly is not Model.readonly and model.readonly(op) and after is not None and after != state:
             wrong_hook = "readonly"
         if model_class.blind is not Model.blind and model.blind(op):
-            signature = get_operation_equivalence_key(model, op)
+            signature = make_cache_key_for_operation(model, op)
             if signature not in self._blind_results:
                 self._blind_results[signature] = model.step(model.init, op)
             if after is None or after != self._blind_results[signature]:

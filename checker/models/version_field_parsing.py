@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from ..history import FAIL, INFO, OK, Op, freeze
 from .base import is_integer
 from .http_status_outcomes import USUAL_STATUSES
-from .update_result_meanings import parse_success_flag
+from .interpret_values_returned_by_updates import parse_success_flag
 
 READS = frozenset({"get", "read", "head"})
 CREATES = frozenset({"create", "insert", "setnx", "put_if_absent", "put-if-absent", "putifabsent"})

@@ -22,8 +22,8 @@ from ..report_ignored_input import Ignored, IgnoredKind
 from ..value_interning import thaw
 from .ambiguous_history_interpretation import Interpretation, MeaningChoice, summarize_unchecked_results
 from .base import Model, ModelError, Start, State, format_frozen_value, is_integer
+from .interpret_values_returned_by_updates import find_updates_rejected_under_contention
 from .registers import Register
-from .update_result_meanings import find_updates_rejected_under_contention
 from .version_field_parsing import (
     CREATES,
     DELETES,
@@ -683,7 +683,7 @@ number.
         return f"{self._version_noun} {format_frozen_value(version)}"
 
 
-def is_version_field_possibly_metadata(history: History) -> bool:
+def may_version_field_be_unrelated_to_keys(history: History) -> bool:
     """Returns whether the history's `version` field may be unrelated metadata, such as a schema or client version.
 
     Returns False if the history has a conditional write, such as "put if the version is 3", or a write rejected for a

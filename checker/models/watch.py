@@ -18,8 +18,8 @@ from ..history import OK, History, HistoryError, Op, freeze
 from ..verdict import UNKNOWN, VALID, Verdict
 from ..watches import anomalies
 from ..watches.anomalies import WatchAnomaly, build_watch_verdict, describe_key_change, describe_process_and_time
-from ..watches.change_log import ChangeLog
-from ..watches.stream_checks import find_stream_anomalies
+from ..watches.check_watch_events import find_stream_anomalies
+from ..watches.reconstruct_store_changes import ChangeLog
 from ..watches.watch_event_types import Delivery, KeyChange, KeyUpdate, Stream
 from .base import BuiltInModel, is_integer
 

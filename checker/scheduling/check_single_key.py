@@ -139,7 +139,7 @@ def _run_key_algorithms(model: Model, operations: Sequence[Op], meter: BudgetMet
     else:
         smoke_test_user_model(model, operations, meter)
         list_algorithms = choose_linearizability_algorithm.iter_fast_linearizability_checks
-    problem = choose_linearizability_algorithm.build_linearizability_problem(model, operations, meter)
+    problem = choose_linearizability_algorithm.encode_operations_for_linearizability_check(model, operations, meter)
     return choose_linearizability_algorithm.try_algorithms_until_verdict(
         list_algorithms(problem, meter, witness=False), meter
     )

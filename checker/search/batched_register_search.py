@@ -32,7 +32,7 @@ from .encode_operations_as_arrays import (
     Refuted,
     build_register_search_arrays,
     encode_register_history_as_arrays,
-    renumber_states,
+    renumber_states_consecutively,
 )
 from .encode_operations_as_integers import NEVER, NO_LIMIT
 
@@ -112,7 +112,7 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     produces = np.concatenate([all_objects * arrays.state_count + arrays.initial_state, produces])
     # As the initial value of the combined history, pass a value that no operation uses. The choice does not matter,
     # because each register's operations start with a synthetic write of that register's real initial value.
-    initial_state, state_count = renumber_states(requires, produces, len(objects) * arrays.state_count)
+    initial_state, state_count = renumber_states_consecutively(requires, produces, len(objects) * arrays.state_count)
 
     # Reserve two extra events at the start of each register's history. They are the invocation and the return of an
     # added write that sets the register's initial value.

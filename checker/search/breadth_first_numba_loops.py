@@ -28,7 +28,7 @@ from .numba_helpers import (
     find_lowest_set_bit_index,
     hash_int,
     jit_compile_without_refcounting,
-    look_up_next_state,
+    look_up_model_state_after_operation,
 )
 
 # The status codes that the compiled functions return.
@@ -650,7 +650,7 @@ def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
     `op_class` is a number that identifies the operation, such as write(3). On a cache miss, this returns UNKNOWN and
     saves `state` and `op_class`, so that the Python caller can ask the model.
     """
-    next_state = look_up_next_state(memory.steps, state, op_class)
+    next_state = look_up_model_state_after_operation(memory.steps, state, op_class)
     if next_state == UNKNOWN:
         memory.scalars[MISSING_STATE] = state
         memory.scalars[MISSING_CLASS] = op_class

@@ -26,7 +26,7 @@ from .encode_operations_as_arrays import (
     Refuted,
     TransitionTable,
     encode_invoke_and_return_order,
-    encode_problem_as_arrays,
+    encode_search_input_as_arrays,
 )
 from .encode_operations_as_integers import NEVER, NO_LIMIT, Problem
 
@@ -50,7 +50,7 @@ class ObjectSearch:
         # Whether to use the searches compiled with numba. A caller may later set this to None to switch to plain
         # Python.
         self.compiled: bool | None = large
-        arrays, transitions, self._operations_at = encode_problem_as_arrays(problem, large=large)
+        arrays, transitions, self._operations_at = encode_search_input_as_arrays(problem, large=large)
         self._table: TransitionTable | None = None
         if large and transitions is not None:
             arrays = infer_operation_effects(arrays, transitions, meter)

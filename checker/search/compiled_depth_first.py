@@ -33,7 +33,7 @@ from .encode_operations_as_arrays import (
     encode_invoke_and_return_order,
 )
 from .encode_operations_as_integers import NEVER, OpKind
-from .numba_helpers import compile_with_numba, find_lowest_set_bit_index, hash_int, look_up_next_state
+from .numba_helpers import compile_with_numba, find_lowest_set_bit_index, hash_int, look_up_model_state_after_operation
 
 # The status codes that the compiled functions return.
 #
@@ -307,7 +307,7 @@ def _look_up_transition(steps: StepArrays, cursor: Int64Array, state: int, op_cl
 
     On a cache miss, returns UNKNOWN and records the missing transition, so that the Python caller can ask the model.
     """
-    next_state = look_up_next_state(steps, state, op_class)
+    next_state = look_up_model_state_after_operation(steps, state, op_class)
     if next_state == UNKNOWN:
         cursor[_MISSING_KEY] = state * steps.width + op_class
     return next_state
@@ -615,7 +615,9 @@ def _replay_path(
             group = -1 - move
             op_class = groups[group, _GROUP_CLASS]
             order[order_length] = event_table.info_ops[event_table.group_starts[group] + groups[group, _USED]]
-        _apply_move(operations, groups, cursor, look_up_next_state(steps, cursor[_STATE], op_class), move)
+        _apply_move(
+            operations, groups, cursor, look_up_model_state_after_operation(steps, cursor[_STATE], op_class), move
+        )
         order_length = _advance_past_linearized_returns(
             operations, events, steps, groups, cursor, order, order_length + 1
         )

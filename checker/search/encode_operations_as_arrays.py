@@ -130,8 +130,8 @@ class ProblemArrays(NamedTuple):
 
 
 def build_register_search_arrays(
-    requires: Int64Array,
-    produces: Int64Array,
+    expected_values: Int64Array,
+    written_values: Int64Array,
     invoked: Int64Array,
     returned: Int64Array,
     *,
@@ -143,11 +143,11 @@ def build_register_search_arrays(
 
     An operation that leaves the register's value unchanged counts as a read.
     """
-    is_reader = (produces == NONE) | (produces == requires)
-    update_kinds = np.where(requires == NONE, OpKind.BLIND, OpKind.OTHER)
+    is_reader = (written_values == NONE) | (written_values == expected_values)
+    update_kinds = np.where(expected_values == NONE, OpKind.BLIND, OpKind.OTHER)
     kinds = np.where(is_reader, OpKind.READER, update_kinds).astype(np.int8)
-    produces = np.where(is_reader, NONE, produces)
-    return ProblemArrays(requires, produces, kinds, invoked, returned, initial_state, state_count, rows)
+    written_values = np.where(is_reader, NONE, written_values)
+    return ProblemArrays(expected_values, written_values, kinds, invoked, returned, initial_state, state_count, rows)
 
 
 def encode_register_history_as_arrays(model: Model, columns: Columns) -> ProblemArrays | None:
@@ -170,14 +170,14 @@ def encode_register_history_as_arrays(model: Model, columns: Columns) -> Problem
     if state_count > _MAX_STATES_PER_OP * len(rows):
         # The register values are numbered across all keys, but this key uses only a few of them. Renumber those from 0,
         # so that arrays with one entry per value stay small.
-        initial_state, state_count = renumber_states(requires, produces, initial_state)
+        initial_state, state_count = renumber_states_consecutively(requires, produces, initial_state)
     invoked, returned = columns.invoked[rows], columns.returned[rows]
     return build_register_search_arrays(
         requires, produces, invoked, returned, initial_state=initial_state, state_count=state_count, rows=rows
     )
 
 
-def renumber_states(requires: Int64Array, produces: Int64Array, initial_state: int) -> tuple[int, int]:
+def renumber_states_consecutively(requires: Int64Array, produces: Int64Array, initial_state: int) -> tuple[int, int]:
     """Renumbers the states in `requires` and `produces` as 0, 1, 2, ..., in place.
 
     Returns the new number of the initial state, and the number of states.
@@ -249,7 +249,7 @@ def _group_equal_rows(columns: list[Int64Array]) -> tuple[Int64Array, Int64Array
     return first_rows, groups
 
 
-def convert_problem_lists_to_arrays(problem: Problem) -> ProblemArrays:
+def convert_search_input_lists_to_numpy(problem: Problem) -> ProblemArrays:
     """Converts a `Problem`, which holds Python lists, to NumPy arrays for the compiled searches.
 
     The operations keep their indices. If the model does not work like a register, a search also needs a
@@ -280,7 +280,7 @@ def convert_problem_lists_to_arrays(problem: Problem) -> ProblemArrays:
     )
 
 
-def encode_problem_as_arrays(
+def encode_search_input_as_arrays(
     problem: Problem, *, large: bool = True
 ) -> tuple[ProblemArrays, Transitions | None, Callable[[Int64Array], tuple[Op, ...]]]:
     """Converts the operations on one object to NumPy arrays for the compiled searches.
@@ -306,7 +306,7 @@ def encode_problem_as_arrays(
     def operations_at(rows: Int64Array) -> tuple[Op, ...]:
         return problem.operations_at(rows.tolist())
 
-    arrays = convert_problem_lists_to_arrays(problem)
+    arrays = convert_search_input_lists_to_numpy(problem)
     if arrays.has_assignment_form:
         return arrays, None, operations_at
     return arrays, problem.transitions, operations_at
@@ -351,7 +351,7 @@ class StepArrays(NamedTuple):
     A register uses only `requires` and `produces`. For example, cas(1, 2) requires 1 and produces 2. Any other model
     uses only `cells`, `keys` and `width`, which come from its `TransitionTable`.
 
-    The unused arrays are empty. `numba_helpers.look_up_next_state` handles both cases.
+    The unused arrays are empty. `numba_helpers.look_up_model_state_after_operation` handles both cases.
     """
 
     requires: Int64Array
@@ -395,7 +395,8 @@ class TransitionTable:
         self._transitions = transitions
         self.width = max(1, class_count)
         # Each cached transition has the lookup key `state * width + op_class`, where `op_class` is the ID that
-        # identical operations share. The cache has two layouts, and `numba_helpers.look_up_next_state` reads both:
+        # identical operations share. The cache has two layouts, and `numba_helpers.look_up_model_state_after_operation`
+        # reads both:
         # - While it is small, it is a plain array. `cells[key]` is the next state, and `keys` is empty.
         # - Once it is large, it is a hash table with linear probing. `keys` holds the keys, and `cells` the next
         #   states.

@@ -79,12 +79,12 @@ class Transitions:
 
     def __init__(self, model: Model, meter: BudgetMeter | None = None) -> None:
         self._meter = meter
-        self._model_step = user_model_validation.make_validated_step_function(model)
+        self._model_step = user_model_validation.wrap_model_step_with_error_checks(model)
         self._signature: Callable[[Op], Hashable]
         if isinstance(model, Versioned):
             self._signature = model.signature
         else:
-            self._signature = partial(user_model_validation.get_operation_equivalence_key, model)
+            self._signature = partial(user_model_validation.make_cache_key_for_operation, model)
         self.states: list[State] = [model.init]
         self._state_numbers: dict[State, int] = {model.init: 0}
         self._representatives: list[Op] = []  # This list holds one example operation of each class.

@@ -92,7 +92,7 @@ def compile_with_numba(function: _Function) -> _Function:
 def jit_compile_with_callees(loop: FunctionType) -> Callable[..., int]:
     """Compiles a plain Python function with numba, together with the functions that it calls.
 
-    The functions in `transactions/numba_kernels.py` are compiled this way.
+    The functions in `transactions/dependency_graph_numba_loops.py` are compiled this way.
     """
     for name in loop.__code__.co_names:
         callee = loop.__globals__.get(name)
@@ -153,7 +153,7 @@ def hash_int(number: int) -> int:
 
 
 @compile_with_numba
-def look_up_next_state(steps: StepArrays, state: int, op_class: int) -> int:
+def look_up_model_state_after_operation(steps: StepArrays, state: int, op_class: int) -> int:
     """Returns the model's state after an operation, from the cached transitions.
 
     `op_class` identifies the operation: identical operations share this number. Returns NONE if the operation is

@@ -60,7 +60,7 @@ def check_list_session_guarantees(initial: Sequence[Hashable], operations: Seque
 
     effective_ops = [op for op in operations if op.invoked in reads or (op.f == "append" and op.type != FAIL)]
     representatives = []
-    for op in drop_redundant_list_reads(effective_ops, reads):
+    for op in select_reads_needed_to_check_order(effective_ops, reads):
         representatives.append(_IndexedRead(op, {element: index for index, element in enumerate(reads[op.invoked])}))
     if len(representatives) > 1 and len(representatives) * sum(map(len, reads.values())) > MAX_COMPARISONS:
         return make_all_guarantees_undecided("the reads do not agree on one order, and there are too many to compare")
@@ -81,7 +81,7 @@ def get_elements_returned_by_read(op: Op) -> Elements:
     return tuple(freeze(element) for element in elements)
 
 
-def drop_redundant_list_reads(operations: Sequence[Op], reads: ElementsByRead) -> list[Op]:
+def select_reads_needed_to_check_order(operations: Sequence[Op], reads: ElementsByRead) -> list[Op]:
     """Returns the reads of a list that must be examined to check the order of its elements.
 
     If all reads are prefixes of the longest one, the shorter ones add nothing, so only the longest is returned.

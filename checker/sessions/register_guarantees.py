@@ -27,7 +27,7 @@ from ..explain import text_formatting
 from ..explain.register_value_lifetimes import BEFORE_ALL
 from ..fast import unique_value_registers
 from ..history import Op
-from ..history_columns import UNKNOWN, convert_unknown_sentinel_to_none
+from ..history_columns import UNKNOWN, decode_optional_int
 from ..models.base import Model
 from ..search import encode_operations_as_arrays, resolve_info_ops
 from ..search.encode_operations_as_arrays import NONE, BoolArray, Int64Array, ProblemArrays, Refuted
@@ -51,7 +51,7 @@ from .staleness import (
     make_stale_read,
     stalest_first_sort_key,
 )
-from .topological_sort_writes import can_order_write_groups
+from .topological_sort_writes import can_order_writes_by_time_and_edges
 
 
 class _BlockSpans(NamedTuple):
@@ -176,7 +176,7 @@ def _encode_register(model: Model, operations: Sequence[Op]) -> _RegisterHistory
         invoke_time=_to_column([op.invoke_time for op in problem.operations]),
         return_time=_to_column([op.return_time for op in problem.operations]),
     )
-    ops = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
+    ops = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
     return _RegisterHistory(model, ops, metadata, lambda rows: problem.operations_at(rows.tolist()))
 
 
@@ -329,7 +329,7 @@ def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -
     is_covered = np.cumsum(coverage_changes)[rank] > 0
     new_indices = np.cumsum(is_covered) - 1
     covered_edges = new_indices[edges[is_covered[edges].all(axis=1)]]
-    return can_order_write_groups(
+    return can_order_writes_by_time_and_edges(
         spans.ends[is_covered].tolist(), spans.starts[is_covered].tolist(), list(map(tuple, covered_edges.tolist()))
     )
 
@@ -525,8 +525,8 @@ def _measure_stale_reads(
         measured.append(
             make_stale_read(
                 op,
-                replaced_by_ns=convert_unknown_sentinel_to_none(int(replaced_by)),
-                replaced_after_ns=convert_unknown_sentinel_to_none(int(register.metadata.invoke_time[earliest])),
+                replaced_by_ns=decode_optional_int(int(replaced_by)),
+                replaced_after_ns=decode_optional_int(int(register.metadata.invoke_time[earliest])),
                 min_versions=int(is_certainly_missed.sum()),
                 max_versions=int(is_possibly_missed.sum()),
             )

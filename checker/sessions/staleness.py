@@ -24,8 +24,8 @@ from .append_list_guarantees import (
     MAX_COMPARISONS,
     Elements,
     ElementsByRead,
-    drop_redundant_list_reads,
     get_elements_returned_by_read,
+    select_reads_needed_to_check_order,
 )
 
 MAX_WORST_READS = 20
@@ -95,7 +95,7 @@ def find_stale_list_reads(operations: Sequence[Op], before_position: int = NEVER
     reads = [op for op in operations if op.f == "read" and op.type == OK]
     lists = {op.invoked: get_elements_returned_by_read(op) for op in reads}
     appends_by_element = _find_effective_appends(operations, reads, lists)
-    representatives = drop_redundant_list_reads(reads, lists)
+    representatives = select_reads_needed_to_check_order(reads, lists)
     if any(append.end < append.invoked for append in appends_by_element.values()):
         return None
     if len(representatives) > 1 and len(reads) * len(appends_by_element) > MAX_COMPARISONS:

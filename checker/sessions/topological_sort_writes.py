@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from heapq import heapify, heappop, heappush
 
 
-def can_order_write_groups(ends: Sequence[int], starts: Sequence[int], edges: Sequence[tuple[int, int]]) -> bool:
+def can_order_writes_by_time_and_edges(
+    ends: Sequence[int], starts: Sequence[int], edges: Sequence[tuple[int, int]]
+) -> bool:
     """Checks whether groups of writes (blocks) can be ordered so that they respect both real time and `edges`.
 
     Block a must precede block b if `ends[a] < starts[b]`, or if (a, b) is in `edges`.

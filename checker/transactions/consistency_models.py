@@ -233,7 +233,7 @@ def _forbidden_anomalies(model: str) -> frozenset[str]:
 
 
 def _with_implied_anomalies(anomaly: str) -> set[str]:
-    kind, suffix = split_anomaly_name_suffix(anomaly)
+    kind, suffix = split_off_realtime_or_process_suffix(anomaly)
     anomalies = {anomaly}
     for implied in _IMPLIED_ANOMALIES.get(kind, ()):
         anomalies |= _with_implied_anomalies(implied + suffix)
@@ -243,7 +243,7 @@ def _with_implied_anomalies(anomaly: str) -> set[str]:
     return anomalies
 
 
-def split_anomaly_name_suffix(anomaly: str) -> tuple[str, str]:
+def split_off_realtime_or_process_suffix(anomaly: str) -> tuple[str, str]:
     """Splits an anomaly's name into its kind and its suffix, which is "-process", "-realtime" or empty."""
     for suffix in (PROCESS_SUFFIX, REALTIME_SUFFIX):
         if anomaly.endswith(suffix):

@@ -21,10 +21,8 @@ import msgspec
 import numpy as np
 
 from ..budget import BudgetMeter
-from . import numba_kernels
-from .graph import CsrGraph, DependencyGraph
-from .jit import compile_kernels_if_total_input_is_large, run_interpreted_or_compiled
-from .numba_kernels import (
+from . import dependency_graph_numba_loops
+from .dependency_graph_numba_loops import (
     AUXILIARY,
     BASE_ONLY,
     LEADING_RW,
@@ -37,6 +35,8 @@ from .numba_kernels import (
     WW,
     PathRule,
 )
+from .graph import CsrGraph, DependencyGraph
+from .jit import compile_kernels_if_total_input_is_large, run_interpreted_or_compiled
 from .transaction_table import NEVER, Ints
 
 _MAX_COMPONENTS = 1_000
@@ -267,17 +267,27 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
     order = np.argsort(component, kind="stable")
     earliest = np.full(search_graph.node_count, NEVER, np.int64)
     earliest_via_rw = np.full(search_graph.node_count, NEVER, np.int64)
-    columns = numba_kernels.GraphColumns(
+    columns = dependency_graph_numba_loops.GraphColumns(
         search_graph.first_edge, search_graph.target, search_graph.kind, np.zeros(0, np.int32), returned
     )
     run_interpreted_or_compiled(
-        numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
+        dependency_graph_numba_loops.find_earliest_end_among_graph_descendants,
+        columns,
+        order,
+        base_edges,
+        earliest,
+        earliest_via_rw,
     )
     if kind == "G-single":
         # A G-single cycle has exactly one anti-dependency (rw) edge. The first pass above computed the results for
         # paths with no rw edge. A second pass builds on those to cover the paths with one.
         run_interpreted_or_compiled(
-            numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
+            dependency_graph_numba_loops.find_earliest_end_among_graph_descendants,
+            columns,
+            order,
+            base_edges,
+            earliest,
+            earliest_via_rw,
         )
         earliest = earliest_via_rw
     starts = np.flatnonzero(earliest[: graph.txn_count] < graph.table.invoked)
@@ -449,7 +459,7 @@ class _PathFinder:
         self.returned = returned
         self.edges_visited = 0  # This counts the edges that the most recent search visited.
         columns = [np.zeros(2 * graph.node_count, np.int64) for _ in range(6)]
-        self._buffers = numba_kernels.SearchBuffers._make([*columns, np.zeros(4, np.int64)])
+        self._buffers = dependency_graph_numba_loops.SearchBuffers._make([*columns, np.zeros(4, np.int64)])
 
     def find_shortest_path(
         self, starts: Ints, goals: Ints, limits: Ints, component: Ints, rule: PathRule, max_visits: int
@@ -463,14 +473,16 @@ class _PathFinder:
         """
         graph = self.graph
         counters = self._buffers.counters
-        counters[numba_kernels.EDGES_LEFT] = max_visits
-        columns = numba_kernels.GraphColumns(graph.first_edge, graph.target, graph.kind, component, self.returned)
+        counters[dependency_graph_numba_loops.EDGES_LEFT] = max_visits
+        columns = dependency_graph_numba_loops.GraphColumns(
+            graph.first_edge, graph.target, graph.kind, component, self.returned
+        )
         endpoints = [column.astype(np.int64) for column in (starts, goals, limits)]
         edge_count = run_interpreted_or_compiled(
-            numba_kernels.find_shortest_path, *endpoints, columns, rule, self._buffers
+            dependency_graph_numba_loops.find_shortest_path, *endpoints, columns, rule, self._buffers
         )
-        self.edges_visited = max_visits - int(counters[numba_kernels.EDGES_LEFT])
-        return self._buffers.path[:edge_count][::-1].tolist(), int(counters[numba_kernels.BEST_START])
+        self.edges_visited = max_visits - int(counters[dependency_graph_numba_loops.EDGES_LEFT])
+        return self._buffers.path[:edge_count][::-1].tolist(), int(counters[dependency_graph_numba_loops.BEST_START])
 
 
 def _edges_to_steps(graph: DependencyGraph, edges: list[int]) -> tuple[CycleStep, ...]:

@@ -13,9 +13,9 @@ from typing import NamedTuple
 from ..budget import Budget, BudgetMeter
 from . import consistency_models, explain
 from .cycles import Cycle, CycleReport, find_cycles
+from .dependency_graph_numba_loops import RW, WR, WW
 from .graph import DependencyGraph, EdgeList
 from .inferred_dependencies import Findings
-from .numba_kernels import RW, WR, WW
 from .transaction_table import NIL, READ, WRITE, TransactionTable
 from .version_order_constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
 from .version_order_search import minimize_transactions_without_valid_order
@@ -59,7 +59,7 @@ class Refutation:
         if len(self.txns) <= _MAX_TRANSACTIONS:
             self.proof = _build_proof(findings, core, consistency_model)
         anomalies = [step.cycle.kind for step in self.proof] or [query.cycle_kind + query.suffix]
-        kinds, suffixes = zip(*map(consistency_models.split_anomaly_name_suffix, anomalies), strict=True)
+        kinds, suffixes = zip(*map(consistency_models.split_off_realtime_or_process_suffix, anomalies), strict=True)
         self.kind = max(kinds, key=consistency_models.CYCLE_KINDS.index) + max(
             suffixes, key=consistency_models.SUFFIXES.index
         )

@@ -140,15 +140,18 @@ def _is_supported(fixture: CheckFixture, probe: UpdateProbe) -> bool:
     return fixture.has_methods(*probe.required_methods)
 
 
-def warm_up_connections(fixture: CheckFixture, client_count: int, home: str) -> None:
+def warm_up_connections(fixture: CheckFixture, client_count: int, preferred_node: str) -> None:
     """Lets clients find the leader and complete their handshakes, so that their next operation needs one attempt."""
     probe = find_write_that_works_on_empty_key(fixture)
     assert probe is not None
     reads = [(probe.reader, fixture.new_key(), probe.reader_value) for _ in range(client_count)]
-    fixture.run_concurrently(reads, home=home)
+    fixture.run_concurrently(reads, home=preferred_node)
     for _ in range(MAX_WARM_UP_ROUNDS):
         updates = [(probe.f, fixture.new_key(), probe.value) for _ in range(client_count)]
-        if all(result.is_ok and result.attempt_count == 1 for result in fixture.run_concurrently(updates, home=home)):
+        if all(
+            result.is_ok and result.attempt_count == 1
+            for result in fixture.run_concurrently(updates, home=preferred_node)
+        ):
             return
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.adapters.api import System
-from splitbrain.harness.adapters.roles import Role, RoleError, validate_role
+from splitbrain.harness.adapters.declare_node_roles import Role, RoleError, validate_role
 
 # An adapter that uses Docker Compose must not set these attributes, because its Compose file already determines them.
 REPLACED_ATTRIBUTES = ("image", "dockerfile", "packages", "run_as")

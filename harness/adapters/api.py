@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Any, SupportsIndex, overload
 
 import msgspec
 
+from splitbrain.harness.adapters.declare_node_roles import Role
 from splitbrain.harness.adapters.deprecated_api_aliases import alias_renamed_members, copy_attribute_to_alias
 from splitbrain.harness.adapters.http_connection import HttpConnection, parse_headers_if_raw
-from splitbrain.harness.adapters.roles import Role
 from splitbrain.workloads.invariants import InvariantWorkload
 
 LINEARIZABLE = "linearizable"
@@ -407,7 +407,7 @@ def record_socket_connect_address(event: str, arguments: tuple[Any, ...]) -> Non
         trace.addresses.add(trace.last_address)
 
 
-def contacted_addresses() -> set[str]:
+def addresses_contacted_by_current_operation() -> set[str]:
     """Returns each HOST:PORT to which the current operation has opened a connection."""
     trace = _current_trace.get()
     return trace.addresses if trace else set()

@@ -24,6 +24,7 @@ from splitbrain.harness.adapters.consistency_levels import parse_consistency_mod
 from splitbrain.harness.adapters.find_store_executables import find_files_in_start_commands
 from splitbrain.harness.adapters.git_builds import Repository, build_store_from_source
 from splitbrain.harness.adapters.install_dependencies import LogMessage, install_adapter_libraries
+from splitbrain.harness.adapters.load_compose_services import load_compose_file_and_build_images
 from splitbrain.harness.adapters.loader import (
     EXIT_USAGE_ERROR,
     AdapterCapabilities,
@@ -31,7 +32,6 @@ from splitbrain.harness.adapters.loader import (
     LoadResult,
     load_adapter_and_call_prepare,
 )
-from splitbrain.harness.adapters.prepare_compose_adapter import prepare_compose_adapter
 from splitbrain.harness.adapters.select_container_image import (
     ensure_adapter_image,
     look_up_image_id,
@@ -43,7 +43,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose.project_containers import Deployment
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.topology import Topology
-from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
 from splitbrain.harness.util.operating_system import explain_why_real_clusters_cannot_run
 
 ADAPTERS_FOLDER = Path(__file__).resolve().parent
@@ -256,7 +256,9 @@ def find_adapter(adapter_name: str) -> AdapterChoice:
     if not file.endswith(".py"):
         if Path(f"{file}.py").is_file():
             raise UsageError(f"unknown system {adapter_name!r}; did you mean {file}.py?")
-        require_known_name("system", adapter_name, [*SHIPPED_ADAPTERS, "the path of an adapter, which ends in .py"])
+        raise_if_name_is_unknown(
+            "system", adapter_name, [*SHIPPED_ADAPTERS, "the path of an adapter, which ends in .py"]
+        )
     if not Path(file).is_file():
         raise UsageError(
             f"there is no adapter {file}: a Python file is expected, or one of {', '.join(SHIPPED_ADAPTERS)}"
@@ -275,7 +277,7 @@ def _split_command(command: str) -> list[str]:
 def hash_store_code(
     adapter_name: str, build: str, cluster: str, print_message: LogMessage, options: tuple[str, ...] = ()
 ) -> str:
-    """Returns a hash of the code under test. Raises the same errors as `prepare_adapter`.
+    """Returns a hash of the code under test. Raises the same errors as `find_and_set_up_adapter`.
 
     For the built-in store, the hash covers the node's modules. For other stores, it covers the adapter, the modules
     that the adapter imports, and the store's programs or image.
@@ -287,7 +289,7 @@ def hash_store_code(
     choice = _choose_adapter(adapter_name, build, {"cluster": cluster, "seed": 1}, options, varied_options=())
     choice, loaded = _load_and_build(adapter_name, choice, print_message, is_image_build=bool(image_id))
     if loaded.capabilities.compose:
-        _, deployment = prepare_compose_adapter(choice, loaded.capabilities, image_name, print_message)
+        _, deployment = load_compose_file_and_build_images(choice, loaded.capabilities, image_name, print_message)
         return _hash_files(loaded.sources, deployment.compute_digest())
     if image_id:
         return _hash_files(loaded.sources, image_id)
@@ -298,7 +300,7 @@ def hash_store_code(
     return _hash_files([*loaded.sources, *find_files_in_start_commands(choice, loaded.capabilities)], tracked_digest)
 
 
-def prepare_adapter(
+def find_and_set_up_adapter(
     adapter_name: str,
     build: str,
     settings: dict[str, Any],
@@ -326,7 +328,7 @@ def prepare_adapter(
     consistency_model = parse_consistency_model(loaded.capabilities.consistency_model)
     capabilities = msgspec.structs.replace(loaded.capabilities, consistency_model=consistency_model)
     if capabilities.compose:
-        capabilities, deployment = prepare_compose_adapter(choice, capabilities, image_name, print_message)
+        capabilities, deployment = load_compose_file_and_build_images(choice, capabilities, image_name, print_message)
         digest = _hash_files(loaded.sources, deployment.compute_digest())
         topology = Topology(capabilities.roles)
         client_image = deployment.images[deployment.find_node(topology.client_nodes[0]).service].image

@@ -35,7 +35,12 @@ import msgspec
 
 from splitbrain.harness.adapters.adapter_call_thread_pool import CallThreads, PendingCall
 from splitbrain.harness.adapters.api import Node, Nodes, System, record_socket_connect_address
-from splitbrain.harness.adapters.client_threads import GRACE_SECONDS, ClientGroup, copy_node, enforce_deadlines
+from splitbrain.harness.adapters.client_threads import (
+    GRACE_SECONDS,
+    ClientGroup,
+    copy_node_dataclass,
+    time_out_overdue_operations_and_calls,
+)
 from splitbrain.harness.adapters.custom_fault_api import CustomFaultRunner, is_custom_fault_method
 from splitbrain.harness.adapters.deprecated_api_aliases import get_member_by_any_alias
 from splitbrain.harness.adapters.loader import (
@@ -195,7 +200,9 @@ class ClientDaemon:
             worker: self._group.start_client(read_frames(pipe, OperationRequest))
             for worker, pipe in request_pipes.items()
         }
-        threading.Thread(target=enforce_deadlines, args=(clients, self._group, self._call_threads), daemon=True).start()
+        threading.Thread(
+            target=time_out_overdue_operations_and_calls, args=(clients, self._group, self._call_threads), daemon=True
+        ).start()
 
     def send_to_harness(self, message: AdapterReply | NodeState) -> None:
         with self._control_lock:
@@ -235,12 +242,12 @@ class ClientDaemon:
 
     def _call_adapter_method(self, call: AdapterCall) -> Any:
         if is_custom_fault_method(call.method):
-            node = copy_node(self._home_node, seconds=call.timeout_seconds)
+            node = copy_node_dataclass(self._home_node, seconds=call.timeout_seconds)
             return self._custom_faults.call(call.method, node, self._copy_nodes(call), *call.arguments)
         node_arguments: list[Any] = []
         if call.method != "begin":
             node_arguments.append(
-                copy_node(self._home_node, seconds=call.timeout_seconds, first_start=call.first_start)
+                copy_node_dataclass(self._home_node, seconds=call.timeout_seconds, first_start=call.first_start)
             )
         if call.method == "begin" or call.method in COMMAND_LINE_METHODS:
             node_arguments.append(self._copy_nodes(call))
@@ -257,7 +264,7 @@ class ClientDaemon:
         return result
 
     def _copy_nodes(self, call: AdapterCall) -> Sequence[Node]:
-        nodes = [copy_node(node, seconds=call.timeout_seconds) for node in self._group.nodes]
+        nodes = [copy_node_dataclass(node, seconds=call.timeout_seconds) for node in self._group.nodes]
         return Nodes(nodes) if self._home_node.role else nodes
 
     def _report_hung_call(self, call: AdapterCall, thread_id: int) -> None:
@@ -267,7 +274,7 @@ class ClientDaemon:
         self.send_to_harness(AdapterReply(call.call_id, error=error))
 
     def _poll_leadership(self) -> None:
-        node = copy_node(self._home_node, seconds=LEADER_POLL_TIMEOUT_SECONDS)
+        node = copy_node_dataclass(self._home_node, seconds=LEADER_POLL_TIMEOUT_SECONDS)
         reported_state = None
         while True:
             try:

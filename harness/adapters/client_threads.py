@@ -32,7 +32,7 @@ from splitbrain.harness.adapters.api import (
     OutcomeUnknown,
     System,
     Unreachable,
-    contacted_addresses,
+    addresses_contacted_by_current_operation,
     get_http_error_ignored_by_adapter,
     get_http_error_unread_by_adapter,
     last_contacted_address,
@@ -60,9 +60,9 @@ from splitbrain.harness.adapters.locate_adapter_errors import (
 )
 from splitbrain.harness.adapters.validate_operation_results import (
     UNACKNOWLEDGED,
-    find_result_error,
-    normalize_result,
-    normalize_value,
+    convert_numeric_strings_to_ints,
+    convert_result_to_history_format,
+    explain_invalid_return_value,
 )
 from splitbrain.harness.adapters.watch_api import WATCH_METHOD
 from splitbrain.harness.adapters.watch_stream_readers import WatchContractError, WatcherGroup, WatchRequest
@@ -443,7 +443,7 @@ class AdapterClient:
         if connection is None or isinstance(connection, Node):
             return group.resolve_node(address) or getattr(connection, "name", node_name)
         addresses = self._contacted_addresses[node_name]
-        addresses |= contacted_addresses()
+        addresses |= addresses_contacted_by_current_operation()
         if last_response_status():
             return group.resolve_node(address)
         if address and not has_contacted_several_nodes(addresses, address, group.nodes, group.resolve_node):
@@ -469,7 +469,7 @@ class AdapterClient:
         """
         group = self._group
         client_name, _, operation_number = request.op.rpartition("-")
-        node = copy_node(
+        node = copy_node_dataclass(
             group.nodes_by_name[node_name],
             seconds=max(timeout_seconds, MIN_ATTEMPT_TIMEOUT_SECONDS),
             client=client_name,
@@ -555,7 +555,9 @@ class AdapterClient:
         Also returns the leader to which the node redirected the client, or None.
         """
         if isinstance(error, CasMismatch):
-            return _rejected_attempt(node_name, "cas-mismatch", {"actual": normalize_value(error.found)}), None
+            return _rejected_attempt(
+                node_name, "cas-mismatch", {"actual": convert_numeric_strings_to_ints(error.found)}
+            ), None
         if isinstance(error, NotDone) and error.final:
             return _rejected_attempt(node_name, describe_error(error), {"answered": last_response_status()}), None
         if isinstance(error, OutcomeUnknown) and not isinstance(error, NotDone):
@@ -585,7 +587,7 @@ class AdapterClient:
             except TypeError as error:
                 group.on_contract_violation(f"{_describe_method(group.system, request)} {error}")
                 return OperationAttempt(node_name, error="unreadable")
-        if problem := find_result_error(request.f, result, request.value):
+        if problem := explain_invalid_return_value(request.f, result, request.value):
             group.on_contract_violation(f"{_describe_method(group.system, request)} {problem}")
             return OperationAttempt(node_name, error="unreadable")
         if request.f in {"cas", "cas-pair"} and result is False:
@@ -598,7 +600,7 @@ class AdapterClient:
                 acknowledge = _simulate_lost_client
             result = self._acknowledge_element(node_name, element, acknowledge, timeout_seconds)
         return OperationAttempt(
-            node_name, STATUS_OK, body={"value": normalize_result(request.f, result, request.value)}
+            node_name, STATUS_OK, body={"value": convert_result_to_history_format(request.f, result, request.value)}
         )
 
     def _mark_programming_error(self, attempt: OperationAttempt, error: Exception, method: str) -> OperationAttempt:
@@ -624,7 +626,7 @@ class AdapterClient:
 
         If the store does not confirm the acknowledgement, returns {"unacknowledged": message} instead.
         """
-        unacknowledged = {UNACKNOWLEDGED: normalize_value(element)}
+        unacknowledged = {UNACKNOWLEDGED: convert_numeric_strings_to_ints(element)}
         # Record the received message first, so that the history has it even if the acknowledgement hangs.
         self._attempts.append(OperationAttempt(node_name, STATUS_OK, body={"value": unacknowledged}))
         try:
@@ -653,11 +655,11 @@ class AdapterClient:
             connection = group.await_result(group.system.connect(node, group.nodes), node.seconds)
             self._connections[node.name] = connection
             self._connection_addresses[node.name] = last_contacted_address()
-            self._contacted_addresses[node.name] = set(contacted_addresses())
+            self._contacted_addresses[node.name] = set(addresses_contacted_by_current_operation())
         # The adapter's default `connect` returns a `Node` object as the connection. That object still carries the
         # timeout and id of an earlier operation, so update both for the current one.
         if isinstance(connection, Node):
-            return copy_node(connection, seconds=node.seconds, operation=node.operation)
+            return copy_node_dataclass(connection, seconds=node.seconds, operation=node.operation)
         return connection
 
     def _discard_connection(self, node_name: str) -> None:
@@ -672,7 +674,7 @@ class AdapterClient:
             self._group.await_result(self._group.system.disconnect(connection), DISCONNECT_TIMEOUT_SECONDS)
 
 
-def copy_node(node: Node, **changes: Any) -> Node:
+def copy_node_dataclass(node: Node, **changes: Any) -> Node:
     """Does the same as `dataclasses.replace` for a `Node`, but five times as fast.
 
     The speed matters because a `Node` is copied twice for each request to the store.
@@ -819,7 +821,9 @@ def replace_timed_out_clients(clients: dict[int, AdapterClient], group: ClientGr
             group.on_completion(completion)
 
 
-def enforce_deadlines(clients: dict[int, AdapterClient], group: ClientGroup, calls: CallThreads | None = None) -> None:
+def time_out_overdue_operations_and_calls(
+    clients: dict[int, AdapterClient], group: ClientGroup, calls: CallThreads | None = None
+) -> None:
     """Abandons operations and reports hung calls as soon as they are overdue. Runs until the process exits."""
     while True:
         now = time.monotonic()

@@ -23,7 +23,10 @@ from splitbrain.harness.adapters.custom_fault_api import (
     CustomFaultStep,
     format_custom_fault_method_name,
 )
-from splitbrain.harness.adapters.validate_operation_results import normalize_value, stringify_bytes_and_big_ints
+from splitbrain.harness.adapters.validate_operation_results import (
+    convert_numeric_strings_to_ints,
+    stringify_bytes_and_big_ints,
+)
 from splitbrain.harness.cluster import Fault
 
 OPERATOR_POLL_SECONDS = 0.05
@@ -181,7 +184,10 @@ class ClusterOperator:
         state = self._call_adapter(node, "local_state", (), seconds)
         if not isinstance(state, dict):
             return None
-        return {str(stringify_bytes_and_big_ints(key)): normalize_value(value) for key, value in state.items()}
+        return {
+            str(stringify_bytes_and_big_ints(key)): convert_numeric_strings_to_ints(value)
+            for key, value in state.items()
+        }
 
     def arm_failpoint(self, node: str, point: str, act: str, nth: int) -> bool:
         """Asks a node to crash, stall or fail the `nth` time it reaches a failpoint.

@@ -27,6 +27,12 @@ from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.client_program.build import ClientProgramError, build_client_program
 from splitbrain.harness.adapters.client_program.client_program_config import find_client_program
 from splitbrain.harness.adapters.custom_fault_api import CustomFaultDeclaration
+from splitbrain.harness.adapters.declare_node_roles import (
+    RoleDefaults,
+    RoleError,
+    assign_node_names_to_roles,
+    is_dict_of_node_roles,
+)
 from splitbrain.harness.adapters.deprecated_api_aliases import (
     CURRENT_NAMES,
     EARLIER_NAMES,
@@ -41,7 +47,6 @@ from splitbrain.harness.adapters.locate_adapter_errors import (
 )
 from splitbrain.harness.adapters.parse_store_settings import parse_store_setting_options, read_declared_settings
 from splitbrain.harness.adapters.randomized_settings import choose_random_setting_values, extract_option_names
-from splitbrain.harness.adapters.roles import RoleDefaults, RoleError, assign_node_names_to_roles, declares_roles
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout, Topology
 from splitbrain.harness.util.errors import UsageError
 
@@ -413,7 +418,7 @@ def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> d
     has_leader = "is_leader" in _list_public_methods(type(system))
     try:
         compose = read_compose_declaration(system)
-        if not compose and not (_mentions_roles(system) and declares_roles(getattr(system, "roles", None))):
+        if not compose and not (_mentions_roles(system) and is_dict_of_node_roles(getattr(system, "roles", None))):
             return {"has_readiness_check": _is_ready_marked_as_readiness_check(system)}
         defaults = RoleDefaults(system.port, system.run_as, system.durable, system.fails_fast, has_leader)
         # If the adapter uses Docker Compose, its nodes are not known until the Compose file has been loaded. So leave

@@ -27,11 +27,11 @@ def choose_random_setting_values(
         # in step, and some combinations of their values would never occur.
         order = list(values)
         Random(f"varied/{name}/{block}").shuffle(order)  # noqa: S311 - The shuffle protects no secret.
-        options.append(format_option(name, order[position]))
+        options.append(format_setting_as_name_equals_value(name, order[position]))
     return tuple(options)
 
 
-def format_option(name: str, value: object) -> str:
+def format_setting_as_name_equals_value(name: str, value: object) -> str:
     """Formats a setting as NAME=VALUE, the form that `--set` takes."""
     if isinstance(value, bool):
         return f"{name}={str(value).lower()}"

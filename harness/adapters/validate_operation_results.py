@@ -143,7 +143,7 @@ RESULT_RULES = {
 }
 
 
-def find_result_error(operation_name: str, result: Any, request_value: Any) -> str | None:
+def explain_invalid_return_value(operation_name: str, result: Any, request_value: Any) -> str | None:
     """Returns what is wrong with the return value of the operation `operation_name`, or None if the value is valid."""
     if isinstance(result, (GeneratorType, AsyncGeneratorType)):
         return "returned a generator: it must return its result, not yield it"
@@ -157,7 +157,7 @@ def find_result_error(operation_name: str, result: Any, request_value: Any) -> s
     return None
 
 
-def normalize_result(operation_name: str, result: Any, request_value: Any) -> Any:
+def convert_result_to_history_format(operation_name: str, result: Any, request_value: Any) -> Any:
     """Converts a valid return value of the operation `operation_name` to the form that the history uses."""
     match operation_name:
         case "generate":  # Do not convert a generated id to an integer: the ids "7" and 7 are different.
@@ -170,18 +170,18 @@ def normalize_result(operation_name: str, result: Any, request_value: Any) -> An
         # Everything else is copied from the request, so that the adapter cannot alter it.
         case "transact":
             return [
-                [kind, key, normalize_value(returned_step[2]) if kind == "r" else value]
+                [kind, key, convert_numeric_strings_to_ints(returned_step[2]) if kind == "r" else value]
                 for (kind, key, value), returned_step in zip(request_value, result, strict=True)
             ]
-    return normalize_value(result)
+    return convert_numeric_strings_to_ints(result)
 
 
-def normalize_value(value: Any) -> Any:
+def convert_numeric_strings_to_ints(value: Any) -> Any:
     """Converts numeric strings such as "5" back to integers, including those inside lists and sets."""
     if isinstance(value, list | tuple | set | frozenset):
         if _are_canonical_integer_strings(value):
             return list(map(int, value))
-        return [normalize_value(element) for element in value]
+        return [convert_numeric_strings_to_ints(element) for element in value]
     text = stringify_bytes_and_big_ints(value)
     if isinstance(text, str) and CANONICAL_INTEGER.fullmatch(text.strip()):
         return int(text)

@@ -20,8 +20,8 @@ import msgspec
 
 from splitbrain.harness.adapters.api import Node, System
 from splitbrain.harness.adapters.validate_operation_results import (
+    convert_numeric_strings_to_ints,
     format_value,
-    normalize_value,
     stringify_bytes_and_big_ints,
 )
 from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress
@@ -232,4 +232,4 @@ class WatcherGroup:
         if isinstance(event, Progress):
             return {"progress": event.revision}
         key = str(stringify_bytes_and_big_ints(event.key)).removeprefix(self._key_prefix)
-        return [event.revision, key, normalize_value(event.value)]
+        return [event.revision, key, convert_numeric_strings_to_ints(event.value)]

@@ -16,7 +16,7 @@ from collections.abc import Set as AbstractSet
 from splitbrain.harness.analysis.detect_leader_failover import find_leader_isolation_period
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import REAL_TIME, ClusterTiming, Fault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, OUTAGE_TYPES
 from splitbrain.harness.faults.delay_faults_until_recovery import FaultPacer
 from splitbrain.harness.faults.triggers import FaultScheduler

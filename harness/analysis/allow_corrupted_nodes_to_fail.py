@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import FaultProgress
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND

@@ -59,7 +59,7 @@ from splitbrain.harness.analysis.run_log import (
 )
 from splitbrain.harness.analysis.scan_node_logs import find_logged_errors
 from splitbrain.harness.analysis.verdict_to_findings import convert_verdict_to_findings
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and

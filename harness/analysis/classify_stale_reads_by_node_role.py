@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from splitbrain.harness.analysis.run_log import RunLog, is_node_killing_fault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 # These role names are stored in failure signatures, as in `stale-read/follower`, and in lists of known failures.
@@ -99,7 +99,7 @@ def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, ti
     return elected_ns > 0 and start_ns - margin_ns < elected_ns <= end_ns + margin_ns
 
 
-def pick_one_role_per_stale_read_bug(roles: Iterable[str]) -> list[str]:
+def merge_node_roles_with_same_likely_bug(roles: Iterable[str]) -> list[str]:
     """Groups stale reads by their likely bug, and returns one node role for each bug, the most frequent role first.
 
     `roles` has one entry per stale read: the role of the node that served the read. For example, ["follower",

@@ -10,7 +10,7 @@ import math
 
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import FINAL_PHASES
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 
 

@@ -13,7 +13,7 @@ import msgspec
 
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES
 from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.pause import PAUSE

@@ -55,7 +55,7 @@ def compute_violation_signatures(findings: Sequence[Finding]) -> tuple[str, ...]
 def compute_finding_signature(finding: Finding) -> str:
     """Returns the signature of a single finding, such as `stale-read/follower`."""
     if finding.check in {Check.INVARIANT, Check.HISTORY}:
-        parts = [normalize_rule_name(finding.rule), finding.part]
+        parts = [common_name_for_related_violations(finding.rule), finding.part]
     elif finding.check == Check.ASSERTION:
         parts = [str(finding.check), mask_run_specific_values(finding.rule)]
     else:
@@ -63,7 +63,7 @@ def compute_finding_signature(finding: Finding) -> str:
     return "/".join(part for part in parts if part)
 
 
-def normalize_rule_name(rule: str) -> str:
+def common_name_for_related_violations(rule: str) -> str:
     """Returns a common name for related rules, so that one bug is not reported as several different failures.
 
     For example, a bug in counting votes may break "prevote-quorum" in one run and "vote-quorum" in the next. Both
@@ -84,7 +84,7 @@ def mask_run_specific_values(message: str) -> str:
     return message.replace("0", "#")
 
 
-def signature_matches(entry: str, signature: str) -> bool:
+def matches_known_failure_entry(entry: str, signature: str) -> bool:
     """Returns whether an entry in a list of known failures covers this failure signature.
 
     For example, the entries "stale-read" and "stale-read/follower" both cover "stale-read/follower".

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault, FaultProgress
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.partition import BETWEEN_SIDES
 from splitbrain.harness.faults.targets import ROLE_PARAMETER, affected_nodes
 from splitbrain.harness.topology import RoleLayout

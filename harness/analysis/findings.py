@@ -137,7 +137,7 @@ def format_outcome_counts(outcomes: Iterable[str]) -> str:
     return ", ".join(f"{counts[outcome]} {outcome}" for outcome in Outcome if counts[outcome])
 
 
-def extract_failures(findings: Iterable[Finding]) -> list[Failure]:
+def convert_violations_to_failure_records(findings: Iterable[Finding]) -> list[Failure]:
     """Returns a `Failure` for each violation among the findings, in the same order."""
     return [
         Failure(str(finding.check), finding.subject if finding.check == Check.HISTORY else finding.rule)

@@ -21,7 +21,7 @@ from splitbrain.harness.analysis.look_up_preceding_faults import describe_last_c
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
 from splitbrain.harness.analysis.run_log import RunLog, list_started_faults
 from splitbrain.harness.analysis.scan_node_logs import find_error_of_unresponsive_node
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count
 from splitbrain.workloads.catalog import WORKLOADS

@@ -18,7 +18,7 @@ from splitbrain.harness.analysis.run_log import (
     is_node_killing_fault,
 )
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.clock_skew import CLOCK
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.describe_crash import describe_crashes

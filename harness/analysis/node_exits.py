@@ -42,7 +42,7 @@ SHELL_SIGNAL_EXIT_CODES = range(SHELL_SIGNAL_OFFSET + 1, SHELL_SIGNAL_OFFSET + 3
 ADDRESS_IN_USE = "address already in use"
 
 
-def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
+def record_node_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
     """Records that a node's process has exited. This ends the run, unless the node is restarted."""
     classify_exit = get_store_specific_checks(log.plan.system).classify_exit
     node_exit = NodeExit(now_ns, event.fields)

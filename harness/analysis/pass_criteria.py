@@ -41,17 +41,20 @@ from splitbrain.harness.analysis.run_log import (
     RunLog,
     describe_fault_with_actual_target,
     list_started_faults,
-    map_faults_to_lifecycle_phases,
+    phases_reached_by_each_fault,
 )
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import CHAOS
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.kill import KILL
-from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target, has_target_role_or_node
+from splitbrain.harness.faults.parse_targeted_fault_names import (
+    does_fault_name_specify_target,
+    expand_fault_name_per_target,
+)
 from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
@@ -126,9 +129,7 @@ def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
         if fault.id not in without_live_targets:
             criteria.append(_fault_phase_criterion(log, fault, FaultPhase.HEAL_CONFIRMED, "recovered"))
     if log.schedule:
-        effective_count = sum(
-            FaultPhase.TOOK_EFFECT in phases for phases in map_faults_to_lifecycle_phases(log).values()
-        )
+        effective_count = sum(FaultPhase.TOOK_EFFECT in phases for phases in phases_reached_by_each_fault(log).values())
         criteria.append(_minimum_count_criterion("faults that took effect", 1, effective_count, "use another --seed"))
     return criteria
 
@@ -156,7 +157,7 @@ def find_criteria_needing_longer_run(log: RunLog) -> dict[PassCriterion, str]:
 
 def _can_still_pass(log: RunLog) -> bool:
     interrupted_ids = find_interrupted_custom_faults(log)
-    for fault_id, phases in map_faults_to_lifecycle_phases(log).items():
+    for fault_id, phases in phases_reached_by_each_fault(log).items():
         if fault_id in interrupted_ids and FaultPhase.HEAL_CONFIRMED in phases:
             continue
         healed_without_effect = FaultPhase.HEAL_CONFIRMED in phases and FaultPhase.TOOK_EFFECT not in phases
@@ -235,7 +236,7 @@ def _explain_skipped_fault(log: RunLog, fault: Fault) -> str | None:
 
 def _aimed_fault_criteria(log: RunLog) -> dict[str, PassCriterion]:
     """Checks that each fault for which the user named a target, as in `--faults kill:cache`, has taken effect."""
-    topology, phases = log.plan.topology, map_faults_to_lifecycle_phases(log)
+    topology, phases = log.plan.topology, phases_reached_by_each_fault(log)
     if log.plan.scheduled_faults:
         return {}
     effective_variants = Counter(
@@ -245,7 +246,7 @@ def _aimed_fault_criteria(log: RunLog) -> dict[str, PassCriterion]:
     )
     criteria = {}
     for name in log.plan.faults:
-        if has_target_role_or_node(name, topology):
+        if does_fault_name_specify_target(name, topology):
             variants = {variant for group in expand_fault_name_per_target(name, topology) for variant in group}
             count = sum(effective_variants[parse_fault_type_from_name(name), variant] for variant in variants)
             criteria[name] = _minimum_count_criterion(f"{name} faults that took effect", 1, count, ADVICE_LONGER_RUN)

@@ -21,7 +21,7 @@ from splitbrain.harness.analysis.raft.read_event_logs import EventSource
 from splitbrain.harness.cluster import ClusterCapabilities, Fault, FaultProgress, Trigger, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSummary
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, describe_fault, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
@@ -198,7 +198,7 @@ class RunLog(msgspec.Struct):
         self.findings.append(Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=message))
 
 
-def create_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, int, int] = (0, 0, 0)) -> RunLog:
+def create_empty_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, int, int] = (0, 0, 0)) -> RunLog:
     """Creates the empty log of a new run.
 
     A replay passes the original run's timing in `periods`, which holds three timestamps:
@@ -267,7 +267,7 @@ def find_last_crash_fault(log: RunLog, node: str, until_ns: float = math.inf) ->
     return None
 
 
-def has_served_since_last_heal(log: RunLog, now_ns: int, grace_ns: int = 0) -> bool:
+def has_op_succeeded_since_last_heal(log: RunLog, now_ns: int, grace_ns: int = 0) -> bool:
     """Returns whether an operation has succeeded since the last fault was healed.
 
     Also returns True during the first `grace_ns` after the heal, when it is too early to call the store stuck.
@@ -322,7 +322,7 @@ def is_membership_restored(log: RunLog) -> bool:
 
     Until then, it is unknown which nodes form a majority.
     """
-    phases = map_faults_to_lifecycle_phases(log)
+    phases = phases_reached_by_each_fault(log)
     for fault in log.schedule:
         reached = phases.get(fault.id, set())
         was_installed = fault.family in MEMBERSHIP_FAULT_TYPES and FaultPhase.INSTALLED in reached
@@ -331,7 +331,7 @@ def is_membership_restored(log: RunLog) -> bool:
     return True
 
 
-def map_faults_to_lifecycle_phases(log: RunLog) -> dict[str, set[FaultPhase]]:
+def phases_reached_by_each_fault(log: RunLog) -> dict[str, set[FaultPhase]]:
     """Maps each fault's id to the phases that it has gone through, such as "took effect" and "healed"."""
     phases: dict[str, set[FaultPhase]] = {}
     for step in log.fault_steps:

@@ -18,7 +18,7 @@ from splitbrain.harness.analysis.check_final_reads import LATE_UPDATE, drop_read
 from splitbrain.harness.analysis.classify_stale_reads_by_node_role import (
     UNKNOWN_ROLE,
     NodeRoles,
-    pick_one_role_per_stale_read_bug,
+    merge_node_roles_with_same_likely_bug,
 )
 from splitbrain.harness.analysis.consistency import (
     LEVELS_WITH_LINEARIZABLE_UPDATES,
@@ -166,7 +166,7 @@ def _split_stale_reads_by_role(finding: Finding, stale_reads: list[ServedOperati
     """
     roles = NodeRoles(log)
     read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
-    for index, role in enumerate(pick_one_role_per_stale_read_bug(read_roles or [UNKNOWN_ROLE])):
+    for index, role in enumerate(merge_node_roles_with_same_likely_bug(read_roles or [UNKNOWN_ROLE])):
         # The first finding reuses the checker's explanation, if there is one. Each other finding describes one stale
         # read as an example.
         if index == 0 and finding.evidence:

@@ -19,8 +19,8 @@ from scipy.spatial.distance import pdist
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.classify_stale_reads_by_node_role import RESTARTED
 from splitbrain.harness.analysis.findings import worst_outcome
+from splitbrain.harness.campaigns.execute_test_job import JobResult, SeedResult
 from splitbrain.harness.campaigns.expand_test_matrix import Cell
-from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Outcome

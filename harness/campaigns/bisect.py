@@ -56,7 +56,9 @@ class BisectResult(msgspec.Struct, frozen=True):
     interrupted: bool = False
 
 
-def make_commit_replayer(source: ReplaySource, cluster: str, out: Path, progress: ProgressReporter) -> CommitReplayer:
+def make_function_to_replay_run_on_commit(
+    source: ReplaySource, cluster: str, out: Path, progress: ProgressReporter
+) -> CommitReplayer:
     """Returns a function that replays a failing run (`source`) on any commit. The replays skip writing reports."""
 
     def replay_on_commit(commit: str, first_salt: int, times: int) -> ReplayStatistics:

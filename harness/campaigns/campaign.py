@@ -4,7 +4,7 @@
 - `expand_test_matrix.py` expands it into configurations (called cells in the code), each with its seeds.
 - `campaign_folder.py` creates or resumes the results folder.
 - `job_dispatcher.py` runs the jobs that `scheduler.py` chooses.
-- `journal.py` stores the results, and `aggregate_results.py` counts them.
+- `progress_journal.py` stores the results, and `aggregate_results.py` counts them.
 
 A run that passed or found a violation is never retried. Only a run with an infrastructure error may be.
 """
@@ -24,14 +24,14 @@ from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT
 from splitbrain.harness.adapters.catalog import hash_store_code
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
-from splitbrain.harness.campaigns.campaign_folder import open_campaign_folder
+from splitbrain.harness.campaigns.campaign_folder import create_or_resume_campaign_folder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.compare.run_both_builds import (
     ComparisonSpec,
     compare_builds,
     parse_performance_limits,
-    prepare_comparison_plan,
     should_alternate_load_between_builds,
+    validate_builds_and_make_run_plan,
 )
 from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
 from splitbrain.harness.campaigns.delete_old_runs import delete_expired_runs
@@ -39,7 +39,6 @@ from splitbrain.harness.campaigns.executors.local_process_pool import LocalProce
 from splitbrain.harness.campaigns.expand_test_matrix import Cell, expand_campaign, format_campaign_configuration_label
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
-from splitbrain.harness.campaigns.journal import write_campaign_metadata
 from splitbrain.harness.campaigns.known_failures import (
     TriageStatus,
     find_typos_in_known_failures,
@@ -47,8 +46,9 @@ from splitbrain.harness.campaigns.known_failures import (
     read_known_failures,
 )
 from splitbrain.harness.campaigns.output.write_campaign_reports import write_campaign_outputs
+from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.check_open_file_limit import require_file_descriptors
+from splitbrain.harness.config.check_open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
 from splitbrain.harness.runner.run_result import RunResult
@@ -80,13 +80,15 @@ def run_campaign(
     # go unnoticed for hours.
     for cell in cells:
         if cell.against:
-            prepare_comparison_plan(_build_comparison_spec(cell, out), progress)
+            validate_builds_and_make_run_plan(_build_comparison_spec(cell, out), progress)
     digest = _compute_campaign_digest(cells, progress)
     require_writable_results_dir(out)
     pool = pool or LocalProcessPool(parse_duration_seconds(campaign.timeout, "timeout"))
     try:
         with contextlib.ExitStack() as locks:
-            folder, metadata = open_campaign_folder(campaign, file, out, digest, progress, locks, fresh=fresh)
+            folder, metadata = create_or_resume_campaign_folder(
+                campaign, file, out, digest, progress, locks, fresh=fresh
+            )
             dispatcher = JobDispatcher(campaign, folder, metadata, pool, progress)
             report = dispatcher.run_all_jobs()
             if report.ended:
@@ -186,6 +188,6 @@ def _compute_campaign_digest(cells: Sequence[Cell], progress: ProgressReporter) 
         store_digest = hash_store_code(system, build, cluster, progress.print_message, options)
         store_digests.append((system, build, cluster, options, store_digest))
     for cell in cells:
-        require_file_descriptors(cell.plan)
+        ensure_open_file_limit_suffices(cell.plan)
     content = msgspec.json.encode([cells, store_digests, hash_source_files(PROJECT_ROOT, HASHED_PACKAGES)])
     return hashlib.sha256(content).hexdigest()[:16]

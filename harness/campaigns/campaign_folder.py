@@ -16,7 +16,7 @@ from splitbrain.harness.adapters.builtin.resolve_node_builds import read_git_rev
 from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
 from splitbrain.harness.campaigns.expand_test_matrix import expand_campaign
 from splitbrain.harness.campaigns.failure_groups import METADATA_FILE
-from splitbrain.harness.campaigns.journal import (
+from splitbrain.harness.campaigns.progress_journal import (
     METADATA_VERSION,
     CampaignMetadata,
     read_campaign_metadata,
@@ -28,7 +28,7 @@ from splitbrain.harness.util.files import format_path_as_valid_unicode, lock_fol
 from splitbrain.harness.util.progress import ProgressReporter
 
 
-def open_campaign_folder(
+def create_or_resume_campaign_folder(
     campaign: Campaign,
     file: Path,
     out: Path,

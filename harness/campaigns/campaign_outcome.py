@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.analysis.failure_signature import signature_matches
+from splitbrain.harness.analysis.failure_signature import matches_known_failure_entry
 from splitbrain.harness.analysis.findings import worst_outcome
 from splitbrain.harness.campaigns.aggregate_results import CampaignResults, FailureGroup
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison
@@ -22,8 +22,8 @@ from splitbrain.harness.campaigns.failure_groups import (
     format_notes_on_known_failures,
     read_earlier_campaign_summaries,
 )
-from splitbrain.harness.campaigns.journal import CampaignMetadata
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
+from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.counterexample import list_faults_active_at_violation
@@ -117,7 +117,7 @@ def _summarize_group(
     campaigns_with_failure = 0
     for campaign in earlier_campaigns:
         earlier_signatures = [name for earlier_group in campaign.groups for name in earlier_group.all_signatures]
-        if not any(signature_matches(name, signature) for name in earlier_signatures):
+        if not any(matches_known_failure_entry(name, signature) for name in earlier_signatures):
             last_without = format_date_and_revision(campaign.began, campaign.revision)
             break
         campaigns_with_failure += 1
@@ -179,5 +179,5 @@ def find_disappeared_failures(
     return [
         (group, previous)
         for group in previous.groups
-        if not any(signature_matches(group.signature, signature) for signature in current_signatures)
+        if not any(matches_known_failure_entry(group.signature, signature) for signature in current_signatures)
     ]

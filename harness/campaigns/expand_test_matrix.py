@@ -29,7 +29,7 @@ from splitbrain.harness.config.plan import (
 )
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import describe_non_default_fields
-from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.rewrite_scenario_file_paths import rebase_file_paths
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.run_dir import relative_to_cwd
@@ -158,7 +158,7 @@ def _generate_cells(campaign: Campaign, folder_name: str, file: Path) -> Iterato
         path = relative_to_cwd(file.parent / entry.file)
         if not Path(path).is_file():
             raise UsageError(f"{file} names the scenario {path}, and there is no such file")
-        plan = load_replay_source(Path(), path).scenario.plan
+        plan = load_run_or_scenario_to_replay(Path(), path).scenario.plan
         yield Cell(replace(plan, out="", block=1), entry.times, scenario=path)
     for matrix in campaign.matrix:
         for plan in _expand_matrix(matrix, file.parent):

@@ -15,7 +15,7 @@ from splitbrain.harness.campaigns.aggregate_results import CampaignResults
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import NodePhase, PointSummary
 from splitbrain.harness.reports.fault_coverage_grid import CoverageMap, build_fault_coverage_grid
-from splitbrain.harness.reports.faults_per_node_role_table import RoleTable, build_role_table
+from splitbrain.harness.reports.faults_per_node_role_table import RoleTable, tabulate_fault_counts_by_node_role
 from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
 from splitbrain.harness.search.tried_fault_counts import SearchTotals
@@ -40,7 +40,7 @@ def tabulate_node_fault_coverage_by_store(results: CampaignResults) -> dict[str,
     return {
         store: table
         for store, runs in _group_runs_by_store(results, lambda run: bool(run.roles)).items()
-        if (table := build_role_table(runs[-1].roles, count_faults_in_conclusive_runs(runs)))
+        if (table := tabulate_fault_counts_by_node_role(runs[-1].roles, count_faults_in_conclusive_runs(runs)))
     }
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failure_signature import signature_matches
+from splitbrain.harness.analysis.failure_signature import matches_known_failure_entry
 from splitbrain.harness.analysis.legacy_results import RECOVERY_STEPS, migrate_legacy_failure_signatures
 from splitbrain.harness.reports.correctness_rule_descriptions import RULE_DESCRIPTIONS
 from splitbrain.harness.reports.format_findings import NODE_ROLE_PHRASES, RULE_PHRASES
@@ -106,7 +106,7 @@ def lookup_failure_triage_status(known: Sequence[KnownFailure], signature: str, 
         entry.status
         for entry in known
         if (not entry.planted or build in entry.planted)
-        and any(signature_matches(pattern, signature) for pattern in entry.signatures)
+        and any(matches_known_failure_entry(pattern, signature) for pattern in entry.signatures)
     }
     if TriageStatus.FIXED in statuses:
         return TriageStatus.FIXED

@@ -12,21 +12,21 @@ from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.fault_counts_per_node_role import FaultsByRole
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
-from splitbrain.harness.analysis.run_log import RunLog, create_run_log
-from splitbrain.harness.campaigns.expand_test_matrix import Cell
-from splitbrain.harness.campaigns.jobs import (
+from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
+from splitbrain.harness.campaigns.execute_test_job import (
     Job,
     JobKey,
     JobResult,
-    convert_run_to_seed_result,
     is_interrupted_without_violation,
+    summarize_run_for_campaign,
 )
-from splitbrain.harness.campaigns.scheduler import make_job_for_campaign_configuration, make_rerun_job
+from splitbrain.harness.campaigns.expand_test_matrix import Cell
+from splitbrain.harness.campaigns.scheduler import make_job_for_test_matrix_cell, make_job_to_rerun_failing_seed
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.driver.recorder import read_json_lines
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_findings_as_lines
 from splitbrain.harness.reports.run_loader import list_elections, read_run
@@ -108,7 +108,7 @@ def recover_runs_missing_from_journal(
         if record is None or is_interrupted_without_violation(record) or record.outcome == Outcome.INFRASTRUCTURE:
             continue
         progress.print_message(f"{path.parent.name} was interrupted: {record.outcome}: {record.reasons[0]}")
-        yield JobResult(job.cell, job.number, record, [convert_run_to_seed_result(record)], is_rerun=job.is_rerun)
+        yield JobResult(job.cell, job.number, record, [summarize_run_for_campaign(record)], is_rerun=job.is_rerun)
 
 
 def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
@@ -126,9 +126,9 @@ def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
         ):
             continue
         if cell.in_memory:
-            return make_rerun_job(cell_index, cell, seed, "", "")
+            return make_job_to_rerun_failing_seed(cell_index, cell, seed, "", "")
         if seed in cell.all_seeds:
-            return make_job_for_campaign_configuration(cell_index, cell, cell.all_seeds.index(seed), "", "")
+            return make_job_for_test_matrix_cell(cell_index, cell, cell.all_seeds.index(seed), "", "")
     return None
 
 
@@ -161,7 +161,7 @@ def _rebuild_run_log(folder: Path, plan: Plan) -> RunLog:
     faults: tuple[Fault, ...] = ()
     if (schedule_file := folder / "schedule.json").exists():
         faults = msgspec.json.decode(schedule_file.read_bytes(), type=tuple[Fault, ...])
-    log = create_run_log(plan, faults)
+    log = create_empty_run_log(plan, faults)
     log.history = history
     # A failure's label says whether the leader or a follower responded, as in `stale-read/follower`. Computing the
     # label needs the elections and node outages, so they are restored from the run's files.

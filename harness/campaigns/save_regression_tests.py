@@ -12,10 +12,10 @@ import msgspec
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
-from splitbrain.harness.campaigns.journal import read_campaign_metadata
+from splitbrain.harness.campaigns.progress_journal import read_campaign_metadata
 from splitbrain.harness.campaigns.recover_interrupted_run_results import read_stored_run
 from splitbrain.harness.config.node_counts import parse_node_counts
-from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, load_run_or_scenario_to_replay
 from splitbrain.harness.failures.rewrite_scenario_file_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
@@ -120,7 +120,7 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
         for key in {"systems", "workloads"} & matrix.keys():
             matrix[key] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[key]]
         return _RegressionEntry("matrix", matrix, " ".join(compute_violation_signatures(stored.findings)))
-    scenario = load_replay_source(Path(), str(run)).scenario
+    scenario = load_run_or_scenario_to_replay(Path(), str(run)).scenario
     scenario_file = file.with_name(f"{run.name}.json")
     write_atomically(scenario_file, encode_portable_scenario(scenario, file.parent).decode())
     return _make_entry_for_scenario(scenario_file, file)
@@ -128,7 +128,7 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
 
 def _make_entry_for_scenario(scenario_file: Path, file: Path) -> _RegressionEntry:
     """Returns a regression test for a scenario file. A scenario that fails only sometimes is run several times."""
-    scenario = load_replay_source(Path(), str(scenario_file)).scenario
+    scenario = load_run_or_scenario_to_replay(Path(), str(scenario_file)).scenario
     if scenario.recurrence[0]:
         times = runs_needed_to_reproduce(*scenario.recurrence)
     elif scenario.plan.cluster == "sim":

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from splitbrain.harness.campaigns.execute_test_job import Job, JobResult
 from splitbrain.harness.campaigns.expand_test_matrix import Cell
-from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.outcome import Outcome
 
 
@@ -50,7 +50,7 @@ class Scheduler:
         index = min(candidates, key=self._compute_cell_priority)
         number = self._next_job_number[index]
         self._assigned_job_numbers[index].add(number)
-        return make_job_for_campaign_configuration(index, self._cells[index], number, self._out, self._folder_name)
+        return make_job_for_test_matrix_cell(index, self._cells[index], number, self._out, self._folder_name)
 
     def find_unfinished_cells(self) -> list[int]:
         """Returns the indexes of the test configurations that still have runs to start."""
@@ -114,17 +114,19 @@ class Scheduler:
         )
 
 
-def make_job_for_campaign_configuration(
-    cell_index: int, cell: Cell, job_number: int, out: str, folder_name: str
+def make_job_for_test_matrix_cell(
+    cell_index: int, cell: Cell, job_number: int, results_folder: str, folder_name: str
 ) -> Job:
     seeds = tuple(cell.select_seeds_of_job(job_number))
-    plan = cell.make_plan_for_seed(seeds[0], out, folder_name)
+    plan = cell.make_plan_for_seed(seeds[0], results_folder, folder_name)
     return Job(cell_index, job_number, plan, seeds, keeps_folder=not cell.in_memory, scenario=cell.scenario)
 
 
-def make_rerun_job(cell_index: int, cell: Cell, seed: int, out: str, folder_name: str) -> Job:
+def make_job_to_rerun_failing_seed(
+    cell_index: int, cell: Cell, seed: int, results_folder: str, folder_name: str
+) -> Job:
     """Returns a job that simulates a failing seed again, this time writing a results folder.
 
     The simulator is deterministic, so the job repeats the original run exactly.
     """
-    return Job(cell_index, seed, cell.make_plan_for_seed(seed, out, folder_name), (seed,), is_rerun=True)
+    return Job(cell_index, seed, cell.make_plan_for_seed(seed, results_folder, folder_name), (seed,), is_rerun=True)

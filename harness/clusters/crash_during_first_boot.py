@@ -30,7 +30,7 @@ from splitbrain.harness.disk.crash_point_coverage import (
     NodePhase,
 )
 from splitbrain.harness.disk.disk_fault_interface import Disks, TrapMode
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.crash_at_syscall import (

@@ -43,7 +43,7 @@ from splitbrain.harness.clusters.node_startup import NodeStartup
 from splitbrain.harness.clusters.node_supervisor import NodeSupervisor
 from splitbrain.harness.clusters.resource_monitor import ResourceMonitor, ResourceSample
 from splitbrain.harness.containers.docker_engine import format_engine_error
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET, ProcessHandle

@@ -16,7 +16,7 @@ from splitbrain.harness.containers.docker_engine import (
     Engine,
     connect_to_engine,
     format_engine_error,
-    list_runs_with_network,
+    list_runs_owning_docker_networks,
     remove_orphaned_resources,
 )
 from splitbrain.harness.net.netns.nftables import remove_orphaned_tables
@@ -52,7 +52,7 @@ def reap_docker_orphans(engine: Engine) -> list[str]:
     """
     try:
         removed = remove_orphaned_resources(engine)
-        return removed + remove_orphaned_tables(NAME_PREFIX, list_runs_with_network(engine))
+        return removed + remove_orphaned_tables(NAME_PREFIX, list_runs_owning_docker_networks(engine))
     except RequestException as error:
         message = f"the leftovers of earlier runs could not be removed: {format_engine_error(error)}"
         raise ClusterError(message) from error

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from splitbrain.harness.adapters.catalog import list_store_commits
-from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_commit_replayer
+from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_function_to_replay_run_on_commit
 from splitbrain.harness.commands.terminal_output import (
     EXIT_INTERRUPTED,
     JsonOption,
@@ -17,7 +17,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_plain,
 )
 from splitbrain.harness.config.plan import parse_cluster_type
-from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter
@@ -56,14 +56,14 @@ def find_first_bad_commit(
 ) -> None:
     if not 0 < error < 0.5:
         raise UsageError(f"--error must be between 0 and 0.5, not {error:g}")
-    source = load_replay_source(Path(out), run)
+    source = load_run_or_scenario_to_replay(Path(out), run)
     plan = source.scenario.plan
     if source.scenario.failure is None:
         raise UsageError(f"{run} did not fail: name a run that ended as a violation")
     cluster = parse_cluster_type(cluster or plan.cluster)
     if cluster == "sim":
         require_builtin_store(source.scenario, run)
-    replay = make_commit_replayer(source, cluster, Path(out).absolute(), make_progress_reporter())
+    replay = make_function_to_replay_run_on_commit(source, cluster, Path(out).absolute(), make_progress_reporter())
     commits = list_store_commits(plan.system, good, bad, make_progress_reporter().print_message)
     if not commits:
         raise UsageError(f"no commit between {good} and {bad} changes the store of {run}")

@@ -23,7 +23,7 @@ from splitbrain.harness.campaigns.fault_coverage import (
 )
 from splitbrain.harness.campaigns.filter_campaign_by_store import restrict_campaign_to_systems
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
-from splitbrain.harness.campaigns.upload import check_destination_writable, upload_campaign
+from splitbrain.harness.campaigns.upload_results import check_destination_writable, upload_campaign
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,

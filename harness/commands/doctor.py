@@ -15,7 +15,12 @@ from msgspec.structs import replace
 from rich.markup import escape
 from rich.table import Table
 
-from splitbrain.harness.adapters.catalog import BUILTIN, SHIPPED_ADAPTERS, find_missing_programs, prepare_adapter
+from splitbrain.harness.adapters.catalog import (
+    BUILTIN,
+    SHIPPED_ADAPTERS,
+    find_and_set_up_adapter,
+    find_missing_programs,
+)
 from splitbrain.harness.analysis.findings import EXIT_STATUS
 from splitbrain.harness.cluster import Cluster, ClusterError
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
@@ -136,7 +141,9 @@ def _check_cluster_and_its_faults(cluster_type: str, progress: ProgressReporter)
     cluster: Cluster | None = None
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as folder:
         try:
-            adapter = prepare_adapter(BUILTIN, "current", {"cluster": cluster_type, "seed": 1}, progress.print_message)
+            adapter = find_and_set_up_adapter(
+                BUILTIN, "current", {"cluster": cluster_type, "seed": 1}, progress.print_message
+            )
             cluster = CLUSTER_OPENERS[cluster_type](
                 node_ids=("n1", "n2", "n3"),
                 adapter=replace(adapter, other_build=adapter),

@@ -16,10 +16,10 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.client_templates import write_client_template
 from splitbrain.harness.commands.terminal_output import print_plain
 from splitbrain.harness.compose.docker_compose_cli import ComposeSource
-from splitbrain.harness.compose.guess_roles import (
+from splitbrain.harness.compose.guess_service_purposes import (
     RoleGuess,
+    group_services_by_guessed_purpose,
     guess_monitoring_and_admin_services,
-    guess_roles,
     guess_run_once_services,
 )
 from splitbrain.harness.compose.load_project import load_project
@@ -117,7 +117,7 @@ def _describe_compose_project(given_files: Sequence[Path], adapter_path: Path) -
     loaded = load_project(source, reasons_to_skip) if reasons_to_skip else complete
     one_shots = guess_run_once_services(loaded.project)
     all_one_shots = sorted({*one_shots, *loaded.project.find_awaited_one_shots()})
-    roles = guess_roles(loaded.project, all_one_shots, _inspect_available_images(loaded.project))
+    roles = group_services_by_guessed_purpose(loaded.project, all_one_shots, _inspect_available_images(loaded.project))
     if not roles:
         raise UsageError(f"{source.label} has no service that keeps running, only {join_with_and(all_one_shots)}")
 

@@ -17,7 +17,7 @@ from splitbrain.harness.analysis.findings import (
     sort_root_causes_first,
     worst_outcome,
 )
-from splitbrain.harness.commands.run_multiple_seeds import group_violations
+from splitbrain.harness.commands.run_multiple_seeds import group_runs_by_violation_type
 from splitbrain.harness.commands.terminal_output import (
     make_stdout_console,
     print_client_errors,
@@ -130,7 +130,7 @@ def print_results_of_runs(records: Sequence[RunResult]) -> None:
     Passing runs are omitted, except for the last run, whose output says which faults have been tried so far. A run that
     only repeats the violations of earlier runs is shortened to two lines.
     """
-    numbers_by_signature = group_violations(records)
+    numbers_by_signature = group_runs_by_violation_type(records)
     first_examples = {numbers[0] for numbers in numbers_by_signature.values()}
     repeats = {number for numbers in numbers_by_signature.values() for number in numbers} - first_examples
     for number, record in enumerate(records, 1):

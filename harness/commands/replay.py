@@ -27,7 +27,7 @@ from splitbrain.harness.failures.replay import (
     replay_on_real_cluster,
     replay_with_varied_timing,
 )
-from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.run_timeline import format_run_timeline
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
@@ -82,7 +82,7 @@ def replay_saved_run(
         cluster = parse_cluster_type(cluster)
     if times < 1:
         raise UsageError(f"--times must be 1 or more, not {times}")
-    source = load_replay_source(Path(out), run)
+    source = load_run_or_scenario_to_replay(Path(out), run)
     if skip_adapter_check:
         source = replace(source, scenario=replace_scenario_fields(source.scenario, skip_adapter_check=True))
     plan = source.scenario.plan

@@ -85,7 +85,7 @@ from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.simulate_git_revision import (
     is_build_from_other_git_revision,
-    run_command_with_git_revision,
+    run_cli_on_git_revision,
 )
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
@@ -252,7 +252,7 @@ def _search_seeds_and_exit(
 ) -> NoReturn:
     """Simulates many seeds without writing files, and then reruns the first failing seed to save its results."""
     if is_build_from_other_git_revision(plan.build):
-        raise typer.Exit(run_command_with_git_revision(plan.build, sys.argv[1:]))
+        raise typer.Exit(run_cli_on_git_revision(plan.build, sys.argv[1:]))
     require_writable_results_dir(Path(plan.out))
     search = search_for_failing_seed(plan, seeds, budget_seconds, make_progress_reporter())
     violation = search.violation

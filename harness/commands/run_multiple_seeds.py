@@ -56,7 +56,7 @@ def run_seeds_sequentially(
     return results
 
 
-def group_violations(results: Sequence[RunResult]) -> dict[str, list[int]]:
+def group_runs_by_violation_type(results: Sequence[RunResult]) -> dict[str, list[int]]:
     """Returns which runs had which type of violation, such as {"stale-read/follower": [1, 4]}. Runs count from 1."""
     groups: dict[str, list[int]] = {}
     for number, result in enumerate(results, 1):

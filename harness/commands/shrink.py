@@ -21,7 +21,11 @@ from splitbrain.harness.commands.terminal_output import (
 )
 from splitbrain.harness.driver.scenario import encode_scenario
 from splitbrain.harness.failures.bug_report import adapter_folder, write_bug_report
-from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, ReplaySource, load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import (
+    SCENARIO_FILE,
+    ReplaySource,
+    load_run_or_scenario_to_replay,
+)
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.shrink_real_cluster_failure import (
     find_or_reproduce_failed_run,
@@ -85,7 +89,7 @@ def shrink_failing_run(
     json: JsonOption = False,
 ) -> None:
     budget_seconds = parse_budget_seconds(budget)
-    source = load_replay_source(Path(results), run)
+    source = load_run_or_scenario_to_replay(Path(results), run)
     if source.scenario.plan.cluster != "sim":
         write_bug_report_and_exit(source, budget_seconds or DEFAULT_REAL_BUDGET_SECONDS, Path(results), out, json=json)
     if source.scenario.failure is None:

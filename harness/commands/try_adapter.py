@@ -9,14 +9,18 @@ from rich.markup import escape
 
 from splitbrain.harness.adapter_check.result_cache import check_adapter_and_cache_result
 from splitbrain.harness.adapter_check.run_conformance_checks import DEFAULT_NODE_COUNT, AdapterCheckResult
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.run_options import NodesOption, SetOption, list_options_given_on_command_line
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
-from splitbrain.harness.config.node_counts import map_roles_to_counts, parse_node_counts, require_counts_fit_roles
+from splitbrain.harness.config.node_counts import (
+    parse_node_count_per_role,
+    parse_node_counts,
+    validate_node_counts_against_roles,
+)
 from splitbrain.harness.config.plan_validation import validate_node_count
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS, choose_cluster_start_function
-from splitbrain.harness.util.errors import require_known_name
+from splitbrain.harness.util.errors import raise_if_name_is_unknown
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
@@ -57,12 +61,12 @@ def check_adapter_conformance(
     node_count = node_counts.total_or(DEFAULT_NODE_COUNT)
     validate_node_count(node_count)
     log_message = make_progress_reporter().print_message
-    require_known_name("cluster", cluster, CLUSTER_OPENERS)
+    raise_if_name_is_unknown("cluster", cluster, CLUSTER_OPENERS)
     settings = {"cluster": cluster, "seed": 1, "node_count": node_count}
-    adapter = prepare_adapter(
-        system, build, settings, log_message, tuple(options), role_counts=map_roles_to_counts(node_counts.by_role)
+    adapter = find_and_set_up_adapter(
+        system, build, settings, log_message, tuple(options), role_counts=parse_node_count_per_role(node_counts.by_role)
     )
-    require_counts_fit_roles(node_counts, adapter.capabilities.roles)
+    validate_node_counts_against_roles(node_counts, adapter.capabilities.roles)
     open_cluster = choose_cluster_start_function(cluster, adapter)
     try:
         # A Maelstrom program implements only one workload, so its adapter needs the workload's name. Other adapters

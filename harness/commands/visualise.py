@@ -12,8 +12,8 @@ from splitbrain.harness.commands.terminal_output import (
     print_notice,
     print_plain,
 )
+from splitbrain.harness.reports.run_animation_page import write_run_animation_page
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
-from splitbrain.harness.reports.visualiser import write_visualiser
 from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
@@ -42,7 +42,7 @@ def write_run_visualisation(
         print_notice(f"the files of the nodes were deleted, so {page.name} stays as it is")
     else:
         try:
-            page = write_visualiser(folder)
+            page = write_run_animation_page(folder)
         except JSON_DECODE_ERRORS as error:
             raise UsageError(f"{folder / 'run.json'} is damaged, so nothing can be played: {error}") from error
     if json:

@@ -14,7 +14,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.compose.plan_mounts import PlannedMount, Storage, plan_mounts
+from splitbrain.harness.compose.plan_mounts import PlannedMount, Storage, choose_host_paths_for_volumes
 from splitbrain.harness.compose.project_containers import Deployment, Instance
 from splitbrain.harness.compose.project_model import FileDefinition, FileReference
 from splitbrain.harness.containers.docker_engine import Engine, make_docker_labels_for_run, remove_container
@@ -43,7 +43,7 @@ class RunMounts:
 
     def __init__(self, deployment: Deployment, run_folder: Path, temporary_folder: Path) -> None:
         self._deployment = deployment
-        self._plan = plan_mounts(deployment)
+        self._plan = choose_host_paths_for_volumes(deployment)
         self._run_folder = run_folder
         self._temporary_folder = temporary_folder
         self._seeding_lock = threading.Lock()

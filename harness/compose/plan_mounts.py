@@ -53,7 +53,7 @@ class MountPlan(msgspec.Struct, frozen=True):
 StorageKey = str | Path
 
 
-def plan_mounts(deployment: Deployment) -> MountPlan:
+def choose_host_paths_for_volumes(deployment: Deployment) -> MountPlan:
     declared = {instance: _list_declared_mounts(deployment, instance) for instance in deployment.instances}
     all_mounts = [mount for mounts in declared.values() for mount in mounts]
     copied_paths = {Path(mount.source) for mount in all_mounts if mount.type == "bind" and not mount.read_only}

@@ -14,7 +14,7 @@ from splitbrain.harness.adapters.consistency_levels import (
 )
 from splitbrain.harness.adapters.loader import FALLBACK_METHODS, AdapterCapabilities
 from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
-from splitbrain.harness.config.node_counts import require_counts_fit_roles
+from splitbrain.harness.config.node_counts import validate_node_counts_against_roles
 from splitbrain.harness.config.plan import CHAOS, EXTERNAL_CLUSTER, Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.validate_custom_fault_names import validate_custom_fault_names
@@ -31,11 +31,14 @@ from splitbrain.harness.faults.compound.catalog import (
     list_compound_faults_needing_leader,
 )
 from splitbrain.harness.faults.disk_errors import DISK
-from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target, has_target_role_or_node
+from splitbrain.harness.faults.parse_targeted_fault_names import (
+    does_fault_name_specify_target,
+    expand_fault_name_per_target,
+)
 from splitbrain.harness.faults.power_cut import POWER
 from splitbrain.harness.faults.trigger_store_maintenance import MAINTENANCE, NO_MAINTENANCE_ACTIONS
 from splitbrain.harness.topology import Topology
-from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
@@ -127,7 +130,7 @@ def apply_adapter_node_roles_to_plan(plan: Plan, capabilities: AdapterCapabiliti
         )
     if capabilities.compose:
         plan = msgspec.structs.replace(plan, cluster="docker")
-    require_counts_fit_roles(plan.node_counts, capabilities.roles)
+    validate_node_counts_against_roles(plan.node_counts, capabilities.roles)
     plan = msgspec.structs.replace(plan, custom_faults=tuple(capabilities.custom_faults))
     if not capabilities.roles:
         return plan
@@ -211,7 +214,7 @@ def _choose_workloads(
             " it needs at least read and write, or append and elements"
         )
     for name in workloads:
-        if reason := unsupported_reasons[require_known_name("workload", name, WORKLOADS)]:
+        if reason := unsupported_reasons[raise_if_name_is_unknown("workload", name, WORKLOADS)]:
             raise UsageError(f"workload {name!r} {reason}")
     return workloads
 
@@ -251,7 +254,7 @@ def _exclude_power_cuts_from_chaos(
     descriptions = {POWER.name: "power cuts", DISK.name: "failing disks"}
     # The user can turn on random power cuts by adding `power` to --faults. Names with a target do not count: `power:n2`
     # cuts the power of n2 only, and must not turn on power cuts for the other nodes.
-    unaimed_names = [name for name in faults if not has_target_role_or_node(name, topology)]
+    unaimed_names = [name for name in faults if not does_fault_name_specify_target(name, topology)]
     named_types = {parse_fault_type_from_name(name.removeprefix("-")) for name in unaimed_names}
     excluded_types = [fault_type for fault_type in descriptions if fault_type not in named_types]
     if excluded_types:

@@ -15,7 +15,7 @@ RESERVED_FDS_PER_PROCESS = 32
 RESERVED_FDS_PER_NODE = 400
 
 
-def require_file_descriptors(plan: Plan) -> None:
+def ensure_open_file_limit_suffices(plan: Plan) -> None:
     """Increases this process's limit on open files. Raises `ClusterError` if the limit is still too low for the run."""
     if plan.cluster == "sim":
         return

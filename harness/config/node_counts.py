@@ -36,7 +36,7 @@ def parse_node_counts(value: int | str | None, option: str = "--nodes") -> NodeC
     entries = tuple(entry.strip() for entry in value.split(","))
     if not all(ROLE_COUNT_PATTERN.fullmatch(entry) for entry in entries):
         raise UsageError(f"{option} must be a number, or counts of roles such as app=3,cache=2, not {value!r}")
-    counts = map_roles_to_counts(entries)
+    counts = parse_node_count_per_role(entries)
     if len(counts) < len(entries):
         raise UsageError(f"{option} names a role twice: {value}")
     if not all(1 <= count <= MAX_NODES for count in counts.values()):
@@ -44,12 +44,14 @@ def parse_node_counts(value: int | str | None, option: str = "--nodes") -> NodeC
     return NodeCounts(by_role=entries)
 
 
-def map_roles_to_counts(entries: Sequence[str]) -> dict[str, int]:
+def parse_node_count_per_role(entries: Sequence[str]) -> dict[str, int]:
     """Converts entries of the form ROLE=COUNT into a dict."""
     return {role: int(count) for role, _, count in (entry.partition("=") for entry in entries)}
 
 
-def require_counts_fit_roles(counts: NodeCounts, roles: Sequence[RoleLayout], option: str = "--nodes") -> None:
+def validate_node_counts_against_roles(
+    counts: NodeCounts, roles: Sequence[RoleLayout], option: str = "--nodes"
+) -> None:
     """Checks `--nodes` against the adapter's roles. Raises `UsageError` on a mismatch, or for too many nodes."""
     if not roles:
         if counts.by_role:

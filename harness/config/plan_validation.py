@@ -14,7 +14,7 @@ from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
 from splitbrain.harness.adapters.consistency_levels import explain_why_workload_is_unsupported
 from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.node_counts import MAX_NODES, require_counts_fit_roles
+from splitbrain.harness.config.node_counts import MAX_NODES, validate_node_counts_against_roles
 from splitbrain.harness.config.plan import (
     CHAOS,
     EXTERNAL_CLUSTER,
@@ -39,9 +39,12 @@ from splitbrain.harness.faults.catalog import (
 )
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.min_nodes_per_fault import fault_fits_cluster, min_nodes_for_fault
-from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target, has_target_role_or_node
+from splitbrain.harness.faults.parse_targeted_fault_names import (
+    does_fault_name_specify_target,
+    expand_fault_name_per_target,
+)
 from splitbrain.harness.faults.version_change import VERSION
-from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
@@ -56,7 +59,7 @@ def validate_plan(plan: Plan) -> Plan:
     plan = msgspec.structs.replace(plan, cluster=parse_cluster_type(plan.cluster))
     plan = set_plan_workloads_from_adapter(register_user_workloads(plan), plan.workloads)
     for name in plan.workloads:
-        _validate_workload(plan, WORKLOADS[require_known_name("workload", name, WORKLOADS)])
+        _validate_workload(plan, WORKLOADS[raise_if_name_is_unknown("workload", name, WORKLOADS)])
     if CHAOS in plan.faults:
         _validate_chaos_faults(plan)
     else:
@@ -136,11 +139,11 @@ def _validate_named_faults(plan: Plan) -> None:
         if may_be_custom_fault(fault_type, plan.system):
             continue
         if colon:
-            require_known_name("fault", fault_type, SCHEDULABLE_TYPES)
+            raise_if_name_is_unknown("fault", fault_type, SCHEDULABLE_TYPES)
             if kind not in list_all_fault_variants(fault_type):
                 _validate_aimed_fault(plan, name)
             continue
-        require_known_name("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
+        raise_if_name_is_unknown("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
         # Users may omit the fault type, and write `isolate-leader` for `partition:isolate-leader`. An earlier step has
         # expanded every short name that belongs to only one fault type, so any short name that is left is ambiguous.
         if name not in SCHEDULABLE_TYPES:
@@ -207,14 +210,14 @@ def _validate_chaos_faults(plan: Plan) -> None:
     if excluded_types >= set(timed_types) - {CRASH.name}:
         raise UsageError("this leaves chaos no faults to draw; use --faults none to run without faults")
     if plan.strategy:
-        require_known_name("strategy", plan.strategy, STRATEGIES)
+        raise_if_name_is_unknown("strategy", plan.strategy, STRATEGIES)
     _require_value_in_range("block", plan.block, 1, 1_000_000)
 
 
 def _validate_cluster_size(plan: Plan) -> None:
     for name in plan.faults:
         if (
-            not has_target_role_or_node(name, plan.topology)
+            not does_fault_name_specify_target(name, plan.topology)
             and not plan.roles
             and not fault_fits_cluster(name, plan.nodes)
         ):
@@ -228,7 +231,7 @@ def _validate_cluster_size(plan: Plan) -> None:
 def _validate_adapter_options(plan: Plan) -> None:
     """Checks that each `--set` has the form NAME=VALUE. The names are checked later, once the adapter is loaded."""
     if plan.system == BUILTIN:
-        require_counts_fit_roles(plan.node_counts, roles=())
+        validate_node_counts_against_roles(plan.node_counts, roles=())
     if plan.options and plan.system == BUILTIN:
         raise UsageError("--set changes settings that an adapter declares, and the built-in Raft store has none")
     for option in plan.options:

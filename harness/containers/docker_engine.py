@@ -270,6 +270,6 @@ def is_bridge_on_host(network: DockerNetwork) -> bool:
     return Path("/sys/class/net", network.interface).exists()
 
 
-def list_runs_with_network(engine: Engine) -> set[str]:
+def list_runs_owning_docker_networks(engine: Engine) -> set[str]:
     """Returns the names of the test runs that currently have a Docker or Podman network."""
     return {network.name.removeprefix(NAME_PREFIX) for network in engine.networks.list(filters={"label": LABEL_RUN})}

@@ -23,7 +23,7 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.raftnode.machine import KEY_VALUE, State, apply
 from splitbrain.raftnode.messages import Entry, Put, Txn
 from splitbrain.raftnode.replica import LEADER
-from splitbrain.workloads.scripted import PlannedOp
+from splitbrain.workloads.replay_recorded_operations import PlannedOp
 
 BANK_WORKLOAD = "bank"
 BANK_KEY = "bank0"

@@ -14,8 +14,8 @@ from splitbrain.harness.adapters.builtin.dump_raft_logs import format_log_entry_
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_history_with_step_budget, check_workload_history
 from splitbrain.harness.cluster import ClusterReport, Completion, Fault, FaultProgress
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
-from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.reports.run_animation_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.cluster_factory import look_up_node_build_by_name
 from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions

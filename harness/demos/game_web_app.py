@@ -14,8 +14,8 @@ from starlette.routing import Route
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.demos.fault_injection_game import PLAYABLE_BUILDS, Game
+from splitbrain.harness.reports.run_animation_steps import VisualiserStep
 from splitbrain.harness.reports.templates import render_html_page
-from splitbrain.harness.reports.visualiser_steps import VisualiserStep
 from splitbrain.harness.web.app import LOOPBACK_HOSTS
 
 # The most simulated time that one HTTP request from the game's page may advance.

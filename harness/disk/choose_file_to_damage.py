@@ -19,7 +19,7 @@ from splitbrain.harness.disk.file_damage import (
     DamageKind,
     FileDamage,
     count_nonzero_bytes,
-    find_nonzero_byte_at_fraction,
+    find_nonzero_byte_at_relative_position,
     has_nonzero_bytes,
     iter_changed_block_offsets,
     plan_bit_flip,
@@ -72,7 +72,9 @@ def make_glob_pattern_for_file(path: Path, data_folder: Path) -> str:
     return replace_path_counters_with_wildcards(str(path.relative_to(data_folder)))
 
 
-def group_matching_files_by_kind(paths: Iterable[Path], data_folder: Path, pattern: str) -> dict[str, list[Path]]:
+def group_damageable_files_by_name_pattern(
+    paths: Iterable[Path], data_folder: Path, pattern: str
+) -> dict[str, list[Path]]:
     """Returns the files that a corruption fault may damage, grouped by name patterns such as `wal/*.wal`.
 
     Only files that match the glob in `DamageRequest.file` are included.
@@ -142,10 +144,10 @@ class DamageChooser(msgspec.Struct, frozen=True):
         match request.kind:
             case DamageKind.BIT_FLIP:
                 return plan_bit_flip(
-                    path, find_nonzero_byte_at_fraction(path, request.place), rng.randrange(BITS_PER_BYTE)
+                    path, find_nonzero_byte_at_relative_position(path, request.place), rng.randrange(BITS_PER_BYTE)
                 )
             case DamageKind.TRUNCATION:
-                return plan_truncation(path, find_nonzero_byte_at_fraction(path, request.place))
+                return plan_truncation(path, find_nonzero_byte_at_relative_position(path, request.place))
             case DamageKind.OLD_BLOCK:
                 assert self.earlier_copy is not None
                 offsets = self._list_changed_blocks(path)

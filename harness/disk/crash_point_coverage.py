@@ -567,7 +567,7 @@ class PointSummary(msgspec.Struct, frozen=True):
     role: str = ""
 
 
-def summarize_crash_points(record: CoverageRecord, attempts: Iterable[CrashAttempt]) -> list[PointSummary]:
+def count_crashes_per_crash_point(record: CoverageRecord, attempts: Iterable[CrashAttempt]) -> list[PointSummary]:
     """Lists all known file system calls of the store, each with the number of crashes at that call.
 
     The counts for the current run come from `attempts`. The totals for all runs, including the current one, come from

@@ -123,7 +123,7 @@ def count_nonzero_bytes(path: Path) -> int:
     return sum(len(block) - block.count(0) for _, block in _iter_blocks_with_data(path))
 
 
-def find_nonzero_byte_at_fraction(path: Path, fraction: float) -> int:
+def find_nonzero_byte_at_relative_position(path: Path, fraction: float) -> int:
     """Returns the offset of the nonzero byte at a relative position in the file.
 
     Only nonzero bytes are counted. For example, a `fraction` of 0.5 gives the middle one of them.

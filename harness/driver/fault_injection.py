@@ -12,7 +12,7 @@ from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import describe_f
 from splitbrain.harness.analysis.run_log import describe_fault_with_actual_target, has_live_leader
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.schedule import generate_extra_fault_for_coverage, update_fault_parameters
 from splitbrain.harness.faults.schedule_targeted_faults import build_scheduling_rules_for_fault_type

@@ -12,9 +12,9 @@ from splitbrain.harness.driver.poll_cluster_events import poll_cluster, wait_bef
 from splitbrain.harness.driver.submit_client_operations import invoke_operation
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import MILLISECOND, SECOND
-from splitbrain.workloads.arrivals import Invocation
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import DRAIN, Op
+from splitbrain.workloads.schedule_invocations import Invocation
 
 CONVERGED_AFTER_NS = SECOND  # How long read results must stay unchanged before the nodes count as converged.
 REPLICA_POLL_INTERVAL_NS = 500 * MILLISECOND

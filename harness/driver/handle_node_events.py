@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from splitbrain.harness.analysis.detect_leader_failover import find_leader_isolation_period
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.node_exits import record_exit
+from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.outcome import Check, Outcome
@@ -25,7 +25,7 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
             if loop.cluster.timing.measures_time_scale:
                 _update_longest_failover(loop)
         case "process-exited":
-            record_exit(loop.log, event, loop.elapsed_ns())
+            record_node_exit(loop.log, event, loop.elapsed_ns())
         case "resigned":
             loop.log.resignations.append((at_ns, event.node))
         case "refused":

@@ -8,7 +8,7 @@
 | `run_workload_phases.py` | the baseline without faults, the load under faults, and the extension of a run |
 | `verify_cluster_recovery.py` | healing all faults, and waiting for the cluster to recover |
 | `final_reads.py` | reading every key at every node, and comparing the replicas |
-| `await_watchers.py` | waiting until all watchers have received the last change |
+| `wait_for_watch_clients.py` | waiting until all watchers have received the last change |
 | `poll_cluster_events.py` | waiting for the cluster, and dispatching its reports |
 | `submit_client_operations.py` | invoking operations and recording their completions |
 | `fault_injection.py` | starting and ending faults, and recording their progress |
@@ -24,7 +24,6 @@ from splitbrain.harness.analysis.adaptive_fault_timing import FaultTiming
 from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import LEADER_POLL_FAILED, Cluster, ClusterError, ClusterTiming, NodeEvent
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
-from splitbrain.harness.driver.await_watchers import await_watchers
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
 from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, drain_queues, run_final_reads
 from splitbrain.harness.driver.handle_node_events import REQUIRED_EVENT_KINDS, handle_node_event
@@ -37,16 +36,17 @@ from splitbrain.harness.driver.run_workload_phases import (
     run_load_until_fault_finishes,
 )
 from splitbrain.harness.driver.verify_cluster_recovery import check_recovery, heal_all_faults, record_liveness_failure
+from splitbrain.harness.driver.wait_for_watch_clients import wait_for_watch_clients_to_catch_up
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.triggers import FaultScheduler, warn_if_trigger_delay_too_short
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.alternate_load_between_builds import AlternatingLoad
-from splitbrain.workloads.arrivals import LONG_TIMEOUT_CLIENT_STRIDE, GeneratedLoad, Load, TimeoutSampler
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.mix import WorkloadMix
-from splitbrain.workloads.scripted import PlannedOp, ScriptedLoad
+from splitbrain.workloads.combine_workloads import WorkloadMix
+from splitbrain.workloads.replay_recorded_operations import PlannedOp, ScriptedLoad
+from splitbrain.workloads.schedule_invocations import LONG_TIMEOUT_CLIENT_STRIDE, GeneratedLoad, Load, TimeoutSampler
 
 FIRST_LEADER_TIMEOUT_SECONDS = 10.0
 # The number of clients per node when the performance of two builds is compared. It is small because with more clients,
@@ -151,7 +151,7 @@ def run_loop(loop: LoopState) -> None:
         loop.unhealed_nodes = find_nodes_with_unhealed_faults(loop.log, loop.unrecovered_faults)
         if check_recovery(loop):
             run_final_reads(loop, overdue_nodes)
-            await_watchers(loop)
+            wait_for_watch_clients_to_catch_up(loop)
             compare_replicas(loop)
         loop.log.completed = True
     finally:

@@ -17,8 +17,8 @@ from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.triggers import FaultScheduler
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND
-from splitbrain.workloads.arrivals import Load
 from splitbrain.workloads.generator import Op
+from splitbrain.workloads.schedule_invocations import Load
 
 RETRY_INTERVAL_NS = 100 * MILLISECOND
 # The sliding window in which a node's crashes are counted to detect a crash loop. If a node keeps crashing, the harness

@@ -20,7 +20,7 @@ from splitbrain.harness.analysis.pass_criteria import (
 from splitbrain.harness.analysis.run_log import (
     describe_fault_with_actual_target,
     has_live_leader,
-    has_served_since_last_heal,
+    has_op_succeeded_since_last_heal,
 )
 from splitbrain.harness.driver.fault_injection import (
     end_or_cancel_remaining_faults,
@@ -133,7 +133,7 @@ def extend_run_if_coverage_too_low(loop: LoopState) -> None:
         log.faults_end_ns = loop.elapsed_ns()
         log.extended_ns = log.faults_end_ns - loop.plan.end_ns
         grace_ns = round(UNRESPONSIVE_AFTER_NS * log.time_scale)
-        if not loop.unrecovered_faults and not has_served_since_last_heal(log, loop.elapsed_ns(), grace_ns):
+        if not loop.unrecovered_faults and not has_op_succeeded_since_last_heal(log, loop.elapsed_ns(), grace_ns):
             break
         unmet = find_criteria_needing_longer_run(log)
 
@@ -147,7 +147,7 @@ def _can_extend_run(loop: LoopState) -> bool:
     if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load():
         return False
     grace_ns = round(loop.cluster.timing.election_grace_ns * loop.log.time_scale)
-    return has_served_since_last_heal(loop.log, loop.elapsed_ns(), grace_ns)
+    return has_op_succeeded_since_last_heal(loop.log, loop.elapsed_ns(), grace_ns)
 
 
 def _announce_extension(loop: LoopState, unmet: Collection[PassCriterion]) -> None:

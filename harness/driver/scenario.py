@@ -29,7 +29,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.bodies import KEY_LIMIT
 from splitbrain.raftnode.messages import Limits
-from splitbrain.workloads.scripted import PlannedOp, extract_operations_to_replay
+from splitbrain.workloads.replay_recorded_operations import PlannedOp, extract_operations_to_replay
 
 MAX_KEY_BYTES = KEY_LIMIT
 DEFAULT_PLAN = Plan()

@@ -18,9 +18,9 @@ from splitbrain.harness.cluster import ANY_NODE, Completion
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, ReadId
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.util.units import MILLISECOND
-from splitbrain.workloads.arrivals import Invocation
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, DRAIN, Op
+from splitbrain.workloads.schedule_invocations import Invocation
 from splitbrain.workloads.watch import WATCH
 
 ANY_IDLE_WORKER = -1

@@ -22,9 +22,9 @@ from splitbrain.harness.driver.loop_state import (
 from splitbrain.harness.driver.poll_cluster_events import poll_cluster, wait_before_retry
 from splitbrain.harness.driver.submit_client_operations import ANY_IDLE_WORKER, invoke_operation
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.workloads.arrivals import Invocation
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
+from splitbrain.workloads.schedule_invocations import Invocation
 
 
 def heal_all_faults(loop: LoopState) -> None:

@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import Failure, extract_failures
+from splitbrain.harness.analysis.findings import Failure, convert_violations_to_failure_records
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import (
@@ -75,7 +75,7 @@ class ExportResult(msgspec.Struct, frozen=True):
     rate_with_triggers: FailureRate = msgspec.field(name="chance")
 
 
-def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter) -> ExportResult:
+def convert_scenario_for_real_cluster(scenario: Scenario, cluster: str, progress: ProgressReporter) -> ExportResult:
     """Converts a failing simulated scenario for a real cluster. `cluster` is "local" or "docker".
 
     Returns the converted scenario, and how often it fails in simulations that imitate that cluster.
@@ -175,7 +175,7 @@ def _simulate_for_failures(scenario: Scenario) -> list[Failure]:
         run = simulate(scenario)
     except Exception:  # noqa: BLE001 - The cluster may never elect a leader, or a buggy node may raise any exception.
         return []
-    return extract_failures(run.analysis.findings)
+    return convert_violations_to_failure_records(run.analysis.findings)
 
 
 def _describe_fault_timings(original_faults: Sequence[Fault], exported_faults: Sequence[Fault]) -> Iterator[str]:

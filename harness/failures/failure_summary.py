@@ -17,7 +17,7 @@ import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
 from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count
 from splitbrain.harness.reports.format_findings import format_finding_as_line

@@ -22,7 +22,7 @@ from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.counterexample import build_counterexample_table_rows
-from splitbrain.harness.reports.find_faults_on_dependencies import find_fault_that_took_backend_down
+from splitbrain.harness.reports.find_faults_that_hit_backend_nodes import find_fault_that_took_backend_down
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -86,18 +86,18 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
     def nearest_then_latest_first(fault: Fault) -> tuple[int, int]:
         if outage and fault.id == outage.fault.id:
             return -1, 0
-        distance_ns = min(distance_to_fault_ns(fault, time_ns) for time_ns in (violation_start_ns, violation_end_ns))
+        distance_ns = min(time_gap_to_fault_ns(fault, time_ns) for time_ns in (violation_start_ns, violation_end_ns))
         return distance_ns, -scheduled_start_time_ns(fault)
 
     return sorted(suspects, key=nearest_then_latest_first)
 
 
-def distance_to_fault_ns(fault: Fault, time_ns: int) -> int:
+def time_gap_to_fault_ns(fault: Fault, time_ns: int) -> int:
     """Returns how long before the fault's start or after its end `time_ns` is, or 0 if the fault was active then."""
     return max(0, scheduled_start_time_ns(fault) - time_ns, time_ns - scheduled_end_time_ns(fault))
 
 
-def build_short_scenario(
+def shorten_scenario_around_faults(
     scenario: Scenario,
     faults: Sequence[Fault],
     violation_ns: int,

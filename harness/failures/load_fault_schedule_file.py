@@ -8,11 +8,11 @@ from typing import Annotated, Any
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import BUILTIN, prepare_adapter
+from splitbrain.harness.adapters.catalog import BUILTIN, find_and_set_up_adapter
 from splitbrain.harness.adapters.randomized_settings import extract_option_names
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.adapt_plan_to_store import apply_adapter_node_roles_to_plan
-from splitbrain.harness.config.node_counts import MAX_NODES, map_roles_to_counts
+from splitbrain.harness.config.node_counts import MAX_NODES, parse_node_count_per_role
 from splitbrain.harness.config.parse_fault_from_name import build_fault_from_name
 from splitbrain.harness.config.plan import Plan, parse_cluster_type
 from splitbrain.harness.driver.scenario import generate_scenario
@@ -108,8 +108,10 @@ def _add_roles_of_adapter(plan: Plan) -> Plan:
         return plan
     settings = {"cluster": parse_cluster_type(plan.cluster), "seed": plan.seed, "node_count": plan.nodes}
     print_message = make_progress_reporter().print_message
-    role_counts = map_roles_to_counts(plan.role_counts)
-    adapter = prepare_adapter(plan.system, plan.build, settings, print_message, plan.options, role_counts=role_counts)
+    role_counts = parse_node_count_per_role(plan.role_counts)
+    adapter = find_and_set_up_adapter(
+        plan.system, plan.build, settings, print_message, plan.options, role_counts=role_counts
+    )
     return apply_adapter_node_roles_to_plan(plan, adapter.capabilities)
 
 

@@ -18,7 +18,7 @@ import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.failures.failure_summary import TRIGGER_KIND_BY_HISTORY_TYPE, TracedSimulation
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.targets import affected_nodes
 from splitbrain.harness.util.units import MILLISECOND
 

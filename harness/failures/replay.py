@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import Failure, extract_failures
+from splitbrain.harness.analysis.findings import Failure, convert_violations_to_failure_records
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, Plan
 from splitbrain.harness.driver.recorder import read_json_lines
@@ -33,11 +33,11 @@ from splitbrain.harness.failures.replay_scenario_loader import (
     UNKNOWN_VERSION,
     ReplaySource,
     decode_json_file,
-    load_replay_source,
+    load_run_or_scenario_to_replay,
     read_recorded_code_versions,
 )
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.outcome import Check, Outcome
@@ -48,7 +48,7 @@ from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result, make_run_result_from_analysis
 from splitbrain.harness.runner.simulate_git_revision import (
     is_build_from_other_git_revision,
-    run_json_command_with_git_revision,
+    run_cli_on_revision_and_parse_json,
 )
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.sim.run import simulate
@@ -130,7 +130,7 @@ def replay_in_simulator(
     scenario = _configure_replay(original, "sim", results_folder, build)
     command = _format_replay_command(source, results_folder, build=build)
     if is_build_from_other_git_revision(scenario.plan.build):
-        output = run_json_command_with_git_revision(scenario.plan.build, shlex.split(command)[1:])
+        output = run_cli_on_revision_and_parse_json(scenario.plan.build, shlex.split(command)[1:])
         output.pop("nondeterministic")
         return msgspec.convert(output, SimulatedReplay)
     result = run_scenario(scenario, progress, argv, command)
@@ -151,20 +151,25 @@ def replay_in_simulator(
 
 
 def replay_with_varied_timing(
-    source: ReplaySource, first_salt: int, times: int, results_folder: Path, build: str, progress: ProgressReporter
+    saved_run: ReplaySource,
+    first_timing_seed: int,
+    replay_count: int,
+    results_folder: Path,
+    build: str,
+    progress: ProgressReporter,
 ) -> ReplayStatistics:
-    """Simulates the scenario `times` times, each time with another seed for its delays, disks, clocks and timeouts."""
-    scenario = _configure_replay(source.scenario, "sim", results_folder, build)
-    command = _format_replay_command(source, results_folder, build=build)
+    """Simulates the scenario repeatedly, each time with another seed for its delays, disks, clocks and timeouts."""
+    scenario = _configure_replay(saved_run.scenario, "sim", results_folder, build)
+    command = _format_replay_command(saved_run, results_folder, build=build)
     if is_build_from_other_git_revision(scenario.plan.build):
-        arguments = [*shlex.split(command)[1:], "--times", str(times), "--world", str(first_salt)]
-        output = run_json_command_with_git_revision(scenario.plan.build, arguments, quiet=True)
+        arguments = [*shlex.split(command)[1:], "--times", str(replay_count), "--world", str(first_timing_seed)]
+        output = run_cli_on_revision_and_parse_json(scenario.plan.build, arguments, quiet=True)
         return msgspec.convert(output, ReplayStatistics)
     results = []
-    for salt in range(first_salt, first_salt + times):
+    for salt in range(first_timing_seed, first_timing_seed + replay_count):
         results.append(_simulate_in_memory(msgspec.structs.replace(scenario, salt=salt), command))
-        progress.update_progress(len(results), times, f"{len(results)} of {times} simulations")
-    return _compute_replay_statistics("sim", source.scenario.failure, results, (), ())
+        progress.update_progress(len(results), replay_count, f"{len(results)} of {replay_count} simulations")
+    return _compute_replay_statistics("sim", saved_run.scenario.failure, results, (), ())
 
 
 def _simulate_in_memory(scenario: Scenario, command: str) -> RunResult:
@@ -259,7 +264,10 @@ def _collect_failures(result: RunResult) -> list[Failure]:
     same bug in either form.
     """
     error_signatures = filter(None, map(node_error_signature, result.findings))
-    return [*extract_failures(result.findings), *(Failure(Check.LOG, signature) for signature in error_signatures)]
+    return [
+        *convert_violations_to_failure_records(result.findings),
+        *(Failure(Check.LOG, signature) for signature in error_signatures),
+    ]
 
 
 def _compute_replay_statistics(
@@ -309,7 +317,7 @@ def assert_scenario_passes(
     - no run tested anything, because in each of them no operation succeeded or no fault took effect.
     """
     __tracebackhide__ = True  # pytest omits this frame, so that a failure points to the user's test.
-    original = load_replay_source(folder, str(file)).scenario
+    original = load_run_or_scenario_to_replay(folder, str(file)).scenario
     start_time = time.monotonic()
     scenario = _configure_replay(original, original.plan.cluster, folder, build)
     if skip_adapter_check:

@@ -19,11 +19,11 @@ from splitbrain.harness.failures.prepare_scripted_faults_for_replay import (
 from splitbrain.harness.failures.rewrite_scenario_file_paths import rebase_plan_paths
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.validate_scenario import validate_scenario
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.workloads.scripted import extract_operations_to_replay
+from splitbrain.workloads.replay_recorded_operations import extract_operations_to_replay
 
 SCENARIO_FILE = "scenario.json"
 UNKNOWN_VERSION = "?"
@@ -53,7 +53,7 @@ class ReplaySource(msgspec.Struct, frozen=True):
         return None
 
 
-def load_replay_source(results_folder: Path, name_or_path: str) -> ReplaySource:
+def load_run_or_scenario_to_replay(results_folder: Path, name_or_path: str) -> ReplaySource:
     """Loads a scenario file, or a run by its folder or name. Raises `UsageError` if it is missing or invalid."""
     if (file := Path(name_or_path)).is_file():
         scenario = decode_json_file(file, Scenario)

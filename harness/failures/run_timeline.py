@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from splitbrain.harness.driver.recorder import read_json_lines
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.util.units import SECOND
 
 MAX_TIMELINE_LINES = 40

@@ -19,7 +19,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.units import MILLISECOND, SECOND
-from splitbrain.workloads.scripted import PlannedOp
+from splitbrain.workloads.replay_recorded_operations import PlannedOp
 
 ScenarioEdit = Callable[[Scenario], Scenario]
 FaultEdit = Callable[[Fault], Fault]

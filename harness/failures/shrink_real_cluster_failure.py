@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.classify_stale_reads_by_node_role import EXPLAINED_ROLES
-from splitbrain.harness.analysis.failure_signature import normalize_rule_name
+from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.driver.recorder import read_json_lines
@@ -29,10 +29,10 @@ from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import node
 from splitbrain.harness.failures.fault_start_end_times import scheduled_end_time_ns, scheduled_start_time_ns
 from splitbrain.harness.failures.find_faults_that_caused_violation import (
     LOAD_BEFORE_FAULTS_NS,
-    build_short_scenario,
-    distance_to_fault_ns,
     rank_suspect_faults,
     select_primary_violation,
+    shorten_scenario_around_faults,
+    time_gap_to_fault_ns,
     violation_interval_ns,
 )
 from splitbrain.harness.failures.prepare_scripted_faults_for_replay import (
@@ -47,7 +47,7 @@ from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
 from splitbrain.harness.failures.shrink_metrics import FailureRate, scenario_digest, scenario_size
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields, restrict_scenario_to_nodes
 from splitbrain.harness.failures.shrink_simulated_failure import ShrinkBudgetExceeded, ShrinkEnd, ShrinkResult
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.schedule import postpone_faults
@@ -60,7 +60,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.stats import is_frequent_failure
 from splitbrain.harness.util.text import format_count
-from splitbrain.workloads.scripted import extract_operations_to_replay
+from splitbrain.workloads.replay_recorded_operations import extract_operations_to_replay
 
 SMALL_CLIENT_COUNT = 6
 SMALL_NODE_COUNT = 3
@@ -183,7 +183,7 @@ def _is_same_violation(expected: Finding, actual: Finding) -> bool:
         return node_error_signature(actual) == error_signature
     if (actual.outcome, actual.check) != (expected.outcome, expected.check):
         return False
-    if normalize_rule_name(actual.rule) != normalize_rule_name(expected.rule):
+    if common_name_for_related_violations(actual.rule) != common_name_for_related_violations(expected.rule):
         return False
     return not expected.part or actual.part in {"", expected.part, *EXPLAINED_ROLES.get(expected.part, ())}
 
@@ -274,30 +274,30 @@ class _RealShrinker:
         small_load: dict[str, Any] = {"concurrency": min(plan.concurrency, max(SMALL_CLIENT_COUNT, plan.nodes))}
         if self._violation.check == Check.HISTORY:
             small_load["workloads"] = (self._violation.subject,)
-        yield build_short_scenario(self.best, suspects[:1], violation_ns, **small_load)
+        yield shorten_scenario_around_faults(self.best, suspects[:1], violation_ns, **small_load)
 
         # An update can be lost during one fault, but a read may notice the loss only during a later fault. So also test
         # whether a fault from around the time of the update causes the failure alone.
-        early_suspects = sorted(suspects, key=lambda fault: distance_to_fault_ns(fault, self._violation_start_ns))
+        early_suspects = sorted(suspects, key=lambda fault: time_gap_to_fault_ns(fault, self._violation_start_ns))
         for fault in early_suspects[:MAX_EARLY_SUSPECTS]:
-            yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
+            yield shorten_scenario_around_faults(self.best, [fault], violation_ns, **small_load)
         yield from self._candidates_with_one_exclusive_fault(small_load)
         yield from self._candidates_with_file_damage()
         for count in range(2, min(MAX_TOP_SUSPECTS, len(suspects)) + 1):
-            yield build_short_scenario(self.best, suspects[:count], violation_ns, **small_load)
+            yield shorten_scenario_around_faults(self.best, suspects[:count], violation_ns, **small_load)
         if suspects:
             yield self._candidate_with_repeated_fault(suspects[0], small_load)
 
         # A multi-step fault, such as `crash`, can do damage that stays hidden until the end of the run. So try each
         # multi-step fault alone, even if it ran long before the violation.
         for fault in filter(is_scripted_fault, suspects[MAX_TOP_SUSPECTS:]):
-            yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
-        yield build_short_scenario(self.best, suspects, violation_ns)
+            yield shorten_scenario_around_faults(self.best, [fault], violation_ns, **small_load)
+        yield shorten_scenario_around_faults(self.best, suspects, violation_ns)
 
         # Some failures need many operations rather than many faults, so also try a long run with one fault. This is
         # cheap if it works, because the run stops as soon as the violation occurs.
         for plan_changes in (small_load, {}):
-            candidate = build_short_scenario(self.best, suspects[:1], violation_ns, **plan_changes)
+            candidate = shorten_scenario_around_faults(self.best, suspects[:1], violation_ns, **plan_changes)
             yield replace_scenario_fields(candidate, seconds=max(LONG_RUN_SECONDS, candidate.plan.seconds))
 
     def _candidates_with_one_exclusive_fault(self, small_load: dict[str, Any]) -> Iterator[Scenario]:
@@ -309,14 +309,14 @@ class _RealShrinker:
         violation_ns = self._violation_end_ns
         scripted_faults = [fault for fault in self._suspects[:MAX_TOP_SUSPECTS] if is_scripted_fault(fault)]
         for fault in scripted_faults:
-            yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
-            yield build_short_scenario(self.best, [disable_torn_writes(fault)], violation_ns, **small_load)
+            yield shorten_scenario_around_faults(self.best, [fault], violation_ns, **small_load)
+            yield shorten_scenario_around_faults(self.best, [disable_torn_writes(fault)], violation_ns, **small_load)
         if scripted_faults:
             # Also try the fault at its original time, instead of early in the run. The bug may involve files that the
             # store creates only later, such as a snapshot.
             original_start_ns = scheduled_start_time_ns(scripted_faults[0])
             if original_start_ns > 2 * LOAD_BEFORE_FAULTS_NS:
-                yield build_short_scenario(
+                yield shorten_scenario_around_faults(
                     self.best, scripted_faults[:1], violation_ns, original_start_ns, **small_load
                 )
 
@@ -334,7 +334,7 @@ class _RealShrinker:
             for fault in damage_faults[:MAX_TOP_SUSPECTS]:
                 faults = [fault, *companions]
                 start_ns = max(LOAD_BEFORE_FAULTS_NS, min(map(scheduled_start_time_ns, faults)))
-                yield build_short_scenario(self.best, faults, self._violation_end_ns, start_ns)
+                yield shorten_scenario_around_faults(self.best, faults, self._violation_end_ns, start_ns)
 
     def _candidate_with_repeated_fault(self, fault: Fault, small_load: dict[str, Any]) -> Scenario:
         period_ns = scheduled_end_time_ns(fault) - scheduled_start_time_ns(fault) + LOAD_BEFORE_FAULTS_NS
@@ -343,7 +343,7 @@ class _RealShrinker:
             for index in range(FAULT_REPETITIONS)
         ]
         violation_ns = self._violation_end_ns + (FAULT_REPETITIONS - 1) * period_ns
-        return build_short_scenario(self.best, repetitions, violation_ns, **small_load)
+        return shorten_scenario_around_faults(self.best, repetitions, violation_ns, **small_load)
 
     def _read_latest_violation_ns(self) -> int:
         _, end_ns = violation_interval_ns(read_run(self.last_failed_run))
@@ -352,7 +352,7 @@ class _RealShrinker:
     def _candidates_with_one_fault_less(self) -> Iterator[Scenario]:
         for removed_fault in self.best.faults:
             remaining_faults = [fault for fault in self.best.faults if fault != removed_fault]
-            yield build_short_scenario(self.best, remaining_faults, self._read_latest_violation_ns())
+            yield shorten_scenario_around_faults(self.best, remaining_faults, self._read_latest_violation_ns())
 
     def _candidates_with_simpler_scripted_faults(self) -> Iterator[Scenario]:
         faults = self.best.faults
@@ -394,7 +394,7 @@ class _RealShrinker:
             for fault in self.best.faults
             if scheduled_start_time_ns(fault) < violation_ns
         ]
-        candidate = build_short_scenario(self.best, faults, violation_ns)
+        candidate = shorten_scenario_around_faults(self.best, faults, violation_ns)
         if candidate.plan.seconds < MAX_SHORTENED_SHARE * self.best.plan.seconds:
             yield candidate
 

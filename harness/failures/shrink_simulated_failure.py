@@ -30,8 +30,8 @@ import msgspec
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.failures import shrink_passes
+from splitbrain.harness.failures.accept_or_reject_shrunk_scenario import AcceptanceRule
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events, simulate_and_summarize_failure
-from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
 from splitbrain.harness.failures.shrink_metrics import (
     FailureRate,
     ScenarioSize,
@@ -111,22 +111,22 @@ class ShrinkResult(msgspec.Struct):
         return self.rate.share < FRAGILE_BELOW_SHARE
 
 
-def reproduces_failure(scenario: Scenario, failure: Failure, salt: int | None = None) -> bool:
+def reproduces_failure(scenario: Scenario, failure: Failure, timing_seed: int | None = None) -> bool:
     """Simulates the scenario once, and returns whether it ends in exactly this failure.
 
-    If `salt` is given, it replaces the random seed that decides the scenario's timing.
+    If `timing_seed` is given, it replaces the random seed that decides the scenario's timing.
     """
-    if salt is not None:
-        scenario = replace_scenario_fields(scenario, salt=salt)
+    if timing_seed is not None:
+        scenario = replace_scenario_fields(scenario, salt=timing_seed)
     try:
         return simulate(scenario).failure == failure
     except Exception:  # noqa: BLE001 - A candidate may be impossible to run, for example if it never elects a leader.
         return False
 
 
-def check_reproduction_per_timing_seed(scenario: Scenario, failure: Failure, salts: Sequence[int]) -> list[bool]:
-    """Simulates the scenario once per random seed in `salts`, and returns whether each run reproduced `failure`."""
-    return [reproduces_failure(scenario, failure, salt) for salt in salts]
+def check_reproduction_per_timing_seed(scenario: Scenario, failure: Failure, timing_seeds: Sequence[int]) -> list[bool]:
+    """Simulates the scenario once per timing seed, and returns whether each run reproduced `failure`."""
+    return [reproduces_failure(scenario, failure, salt) for salt in timing_seeds]
 
 
 def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool] | None:

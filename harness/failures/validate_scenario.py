@@ -14,7 +14,7 @@ from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 
 from splitbrain.harness.adapters.builtin.operation_http_requests import TRANSACTION_STEPS
-from splitbrain.harness.adapters.builtin.resolve_node_builds import is_valid_build_name
+from splitbrain.harness.adapters.builtin.resolve_node_builds import is_valid_build_option_value
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
@@ -47,7 +47,7 @@ from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.scripted import PlannedOp
+from splitbrain.workloads.replay_recorded_operations import PlannedOp
 
 DAY_SECONDS = 86_400
 DAY_MS = DAY_SECONDS * 1_000
@@ -194,7 +194,7 @@ def _find_plan_problems(plan: Plan) -> Iterator[ScenarioProblem]:
     yield from _expect_in_range("plan.check_seconds", plan.check_seconds, 0.001, DAY_SECONDS)
     if not FOLDER_NAME_PATTERN.fullmatch(plan.name):
         yield ScenarioProblem("plan.name", plan.name, "a folder name without slashes and without a leading dot")
-    if plan.system == BUILTIN and not is_valid_build_name(plan.build):
+    if plan.system == BUILTIN and not is_valid_build_option_value(plan.build):
         yield ScenarioProblem("plan.build", plan.build, "current, bug:<one of `list bugs`>, git:<rev> or image:<tag>")
 
 

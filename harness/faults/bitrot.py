@@ -20,7 +20,7 @@ from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.disk.choose_file_to_damage import ANY_FILE, LARGE_FILE_BYTES
 from splitbrain.harness.disk.data_folder_backup import list_regular_files
 from splitbrain.harness.disk.file_damage import DamageKind, FileDamage, file_size_without_trailing_zeros, plan_bit_flip
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.damage_node_files import (
     DEFAULT_PLACE,

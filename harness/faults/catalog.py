@@ -24,6 +24,7 @@ from splitbrain.harness.faults.force_snapshot import SNAPSHOT
 from splitbrain.harness.faults.format_fault_descriptions import describe_trigger
 from splitbrain.harness.faults.graceful_stop import STOP
 from splitbrain.harness.faults.kill import KILL
+from splitbrain.harness.faults.kill_and_restart_repeatedly import RESTART
 from splitbrain.harness.faults.leadership_transfer import TRANSFER
 from splitbrain.harness.faults.lying_fsync import LYING_FSYNC
 from splitbrain.harness.faults.membership import MEMBERS
@@ -34,7 +35,6 @@ from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.pause import PAUSE
 from splitbrain.harness.faults.power_cut import POWER
 from splitbrain.harness.faults.replace_node import REPLACE
-from splitbrain.harness.faults.restarts import RESTART
 from splitbrain.harness.faults.slow_fsync import STALL
 from splitbrain.harness.faults.slow_process import SLOW
 from splitbrain.harness.faults.stalled_link import CLOG
@@ -144,7 +144,7 @@ def list_all_fault_variants(fault_type: str) -> tuple[str, ...]:
     return (*list_default_fault_variants(fault_type), *policy.opt_in_variants)
 
 
-def get_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> SchedulePolicy:
+def get_fault_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> SchedulePolicy:
     """Returns the rules for scheduling a fault type. They include only the subtypes that `--faults` selects."""
     policy = FAULT_TYPES[fault_type].schedule_policy
     assert policy is not None, f"{fault_type} faults cannot be scheduled"

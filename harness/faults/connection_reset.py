@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
@@ -14,12 +14,12 @@ from splitbrain.harness.faults.fault_type import (
     SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
-    format_kind_and_targets,
+    format_fault_type_and_targets,
     pick_random_fault_target,
 )
 from splitbrain.harness.faults.format_fault_descriptions import format_nodes
-from splitbrain.harness.faults.packet_impairment import get_network_with_packet_faults
-from splitbrain.harness.faults.partition import network_unsupported_reason
+from splitbrain.harness.faults.packet_impairment import require_network_supporting_packet_faults
+from splitbrain.harness.faults.partition import explain_why_network_faults_are_unsupported
 from splitbrain.harness.faults.targets import select_links_of_target_nodes
 from splitbrain.harness.net.network_fault_interface import LossyNetwork
 from splitbrain.harness.sim.env.fault_injection_primitives import (
@@ -35,7 +35,7 @@ def _reset_unsupported_reason(ctx: FaultContext) -> str | None:
 
     As a test, this resets the connections of one link. The test raises `HostError` if the kernel lacks support.
     """
-    if reason := network_unsupported_reason(ctx):
+    if reason := explain_why_network_faults_are_unsupported(ctx):
         return reason
     network = ctx.partitions.network
     if not isinstance(network, LossyNetwork):
@@ -46,7 +46,7 @@ def _reset_unsupported_reason(ctx: FaultContext) -> str | None:
 
 def _run_real_reset(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     """Resets the connections once, and reports how many connections the kernel has closed."""
-    network, pairs = get_network_with_packet_faults(ctx), ctx.partitions.edges_to_address_pairs(targets.edges)
+    network, pairs = require_network_supporting_packet_faults(ctx), ctx.partitions.edges_to_address_pairs(targets.edges)
 
     def try_to_reset_connections() -> Evidence | None:
         try:
@@ -106,6 +106,6 @@ RESET = FaultType(
     simulated=SimulatedImplementation(_inject_simulated_reset, _count_simulated_resets),
     sample_for_chaos=lambda rng, _node_ids: SampledFault(None, pick_random_fault_target(rng), {}),
     select_edges=select_links_of_target_nodes,
-    format_label=format_kind_and_targets,
+    format_label=format_fault_type_and_targets,
     describe_start=lambda _fault, nodes, _resolved: f"the connections of {format_nodes(nodes)} break",
 )

@@ -35,7 +35,7 @@ from splitbrain.harness.disk.crash_point_coverage import (
     NodePhase,
     parse_syscall_from_crash_point,
 )
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.crash_at_syscall import CRASH_METHODS, TRAP_MECHANISM, CrashSeries
 from splitbrain.harness.faults.describe_crash import (
@@ -56,8 +56,8 @@ from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.kill import KILL, heal_simulated_kill, inject_simulated_kill
 from splitbrain.harness.faults.power_cut import (
     check_node_files_readable,
+    draw_seed_for_unsynced_write_loss,
     mark_all_data_durable,
-    sample_seed_for_surviving_writes,
 )
 from splitbrain.harness.faults.prepare_node_for_crash import CrashScript, list_node_states_to_crash_in
 from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
@@ -234,7 +234,7 @@ def _expose_damage_on_victim(lifecycle: FaultLifecycle, script: CrashScript, ser
 def _sample_crash_variant(variant: str, rng: Random, _number: int) -> SampledFault:
     kind = "kill" if variant == MINORITY_VARIANT else variant
     parameters = {
-        "survives": sample_seed_for_surviving_writes(rng),
+        "survives": draw_seed_for_unsynced_write_loss(rng),
         "promote": rng.random() < 0.5,
         # In the simulator, `effects=3` kills the node at its third action from now, such as sending a message. Real
         # nodes ignore this parameter.

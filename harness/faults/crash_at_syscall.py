@@ -18,7 +18,7 @@ from splitbrain.harness.disk.crash_point_coverage import (
     choose_crash_at_next_syscall,
 )
 from splitbrain.harness.disk.disk_fault_interface import TrapMode, TrapSpec, TrapState
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
 from splitbrain.harness.faults.describe_crash import (
     Crash,

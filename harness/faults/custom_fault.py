@@ -19,7 +19,7 @@ from typing import NoReturn
 from splitbrain.harness.adapters.custom_fault_api import CustomFaultStep
 from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError
 from splitbrain.harness.cluster import ClusterError, Fault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.fault_type import (

@@ -26,11 +26,11 @@ from splitbrain.harness.disk.choose_file_to_damage import (
     ChosenDamage,
     DamageChooser,
     DamageRequest,
-    group_matching_files_by_kind,
+    group_damageable_files_by_name_pattern,
 )
 from splitbrain.harness.disk.data_folder_backup import DataFolderCopy, list_regular_files
 from splitbrain.harness.disk.file_damage import DamageKind, FileDamage
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import (
     ALL_TARGETS_DOWN,
@@ -132,7 +132,7 @@ class _DamageScript:
 
     def _find_files(self) -> dict[str, list[Path]]:
         paths = filter(self._node.has_written_file, list_regular_files(self._data_folder))
-        return group_matching_files_by_kind(paths, self._data_folder, self._request.file)
+        return group_damageable_files_by_name_pattern(paths, self._data_folder, self._request.file)
 
     def _describe_missing_file(self) -> str:
         files = "no file" if self._request.file == ANY_FILE else f"no file {self._request.file}"

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from splitbrain.harness.cluster import ClusterError, Fault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.units import SECOND
 

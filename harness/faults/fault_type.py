@@ -252,6 +252,6 @@ def copy_fault_without_parameters(fault: Fault, *names: str) -> Fault:
     return msgspec.structs.replace(fault, parameters=parameters)
 
 
-def format_kind_and_targets(fault: Fault) -> str:
+def format_fault_type_and_targets(fault: Fault) -> str:
     """Returns a label such as "kill leader"."""
     return f"{fault.kind} {', '.join(fault.targets)}"

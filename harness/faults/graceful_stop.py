@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.faults.fault_type import (
@@ -22,7 +22,7 @@ from splitbrain.harness.faults.fault_type import (
     RealImplementation,
     SchedulePolicy,
     SimulatedImplementation,
-    format_kind_and_targets,
+    format_fault_type_and_targets,
 )
 from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count, format_nodes
 from splitbrain.harness.faults.kill import (
@@ -140,7 +140,7 @@ STOP = FaultType(
         variants=KILL_VARIANTS,
     ),
     sequential=True,
-    format_label=format_kind_and_targets,
+    format_label=format_fault_type_and_targets,
     describe_start=lambda _fault, nodes, _resolved: (
         f"{format_nodes(nodes)} {choose_is_or_are_by_count(nodes)} stopped with SIGTERM"
     ),

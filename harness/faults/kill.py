@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Sequence
 from random import Random
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.faults.fault_type import (
@@ -25,7 +25,7 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
     copy_fault_without_parameters,
-    format_kind_and_targets,
+    format_fault_type_and_targets,
 )
 from splitbrain.harness.faults.format_fault_descriptions import (
     choose_is_or_are_by_count,
@@ -294,7 +294,7 @@ KILL = FaultType(
     sample_for_chaos=_sample_kill_for_chaos,
     sequential=True,
     to_real_fault=_translate_kill_for_real_nodes,
-    format_label=format_kind_and_targets,
+    format_label=format_fault_type_and_targets,
     describe_start=lambda fault, nodes, _resolved: (
         f"{format_nodes(nodes)} {choose_is_or_are_by_count(nodes)} killed{describe_crash_within_raft_step(fault)}"
     ),

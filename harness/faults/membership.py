@@ -22,7 +22,7 @@ from splitbrain.harness.adapters.cluster_admin_actions import (
     ClusterOperator,
 )
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
@@ -32,7 +32,7 @@ from splitbrain.harness.faults.fault_type import (
     SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
-    format_kind_and_targets,
+    format_fault_type_and_targets,
     shuffled_copy,
 )
 from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count, format_nodes
@@ -63,7 +63,7 @@ MEMBERSHIP_CONTRACT = (
 ANY_CONFIGURATION_INDEX = -1
 
 
-def membership_unsupported_reason(ctx: FaultContext) -> str | None:
+def explain_why_membership_changes_are_unsupported(ctx: FaultContext) -> str | None:
     def reports_members(_leader: str) -> bool:
         return ctx.admin.fetch_membership() is not None
 
@@ -219,7 +219,7 @@ def _sample_membership_change_for_chaos(rng: Random, node_ids: tuple[str, ...]) 
 
 def _format_membership_label(fault: Fault) -> str:
     if fault.kind == "remove":
-        return format_kind_and_targets(fault)
+        return format_fault_type_and_targets(fault)
     if fault.kind == "set":
         return "set members"
     return fault.kind
@@ -242,7 +242,7 @@ MEMBERS = FaultType(
     ),
     real=RealImplementation(
         _run_real_membership_change,
-        unsupported_reason=membership_unsupported_reason,
+        unsupported_reason=explain_why_membership_changes_are_unsupported,
         adapter_methods=MEMBERSHIP_METHODS,
         external_methods=MEMBERSHIP_METHODS,
     ),

@@ -11,7 +11,7 @@ import statistics
 from collections.abc import Sequence
 from random import Random
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
@@ -28,7 +28,10 @@ from splitbrain.harness.faults.packet_impairment import (
     heal_simulated_impairment,
     inject_simulated_impairment,
 )
-from splitbrain.harness.faults.partition import network_unsupported_reason, select_initially_reachable_pairs
+from splitbrain.harness.faults.partition import (
+    explain_why_network_faults_are_unsupported,
+    select_initially_reachable_pairs,
+)
 from splitbrain.harness.faults.targets import select_links_of_target_nodes
 from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.net.partitions import PROBE_TIMEOUT_SECONDS, PartitionTracker
@@ -148,7 +151,7 @@ def _run_real_delay(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
 
 
 def _delay_unsupported_reason(ctx: FaultContext) -> str | None:
-    return network_unsupported_reason(ctx) or ctx.partitions.check_delay_support()
+    return explain_why_network_faults_are_unsupported(ctx) or ctx.partitions.check_delay_support()
 
 
 def _build_sampled_delay(kind: str, delay_ms: int, jitter_ms: int) -> SampledFault:

@@ -23,7 +23,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
@@ -35,7 +35,10 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.partition import network_unsupported_reason, select_initially_reachable_pairs
+from splitbrain.harness.faults.partition import (
+    explain_why_network_faults_are_unsupported,
+    select_initially_reachable_pairs,
+)
 from splitbrain.harness.faults.targets import select_links_of_target_nodes
 from splitbrain.harness.net.network_fault_interface import (
     PROBE_BURST_INTERVAL_SECONDS,
@@ -74,7 +77,7 @@ SUPPORT_CHECK_TIMEOUT_SECONDS = 0.05
 MEAN_MESSAGE_BYTES = 300
 
 
-def get_network_with_packet_faults(ctx: FaultContext) -> LossyNetwork:
+def require_network_supporting_packet_faults(ctx: FaultContext) -> LossyNetwork:
     """Returns the cluster's network, and asserts that it supports packet-level faults such as loss."""
     network = ctx.partitions.network
     assert isinstance(network, LossyNetwork)
@@ -83,7 +86,7 @@ def get_network_with_packet_faults(ctx: FaultContext) -> LossyNetwork:
 
 def _impairment_unsupported_reason(ctx: FaultContext) -> str | None:
     """Tests packet loss on one link. Returns why packets cannot be dropped here, or None if they can."""
-    if reason := network_unsupported_reason(ctx):
+    if reason := explain_why_network_faults_are_unsupported(ctx):
         return reason
     network = ctx.partitions.network
     if not isinstance(network, LossyNetwork):
@@ -169,7 +172,7 @@ def _send_probe_bursts(ctx: FaultContext, pairs: Sequence[AddressPair]) -> tuple
     Returns the combined counts, and the pairs on which every probe was lost.
     """
     unblocked = ctx.partitions.filter_unpartitioned(pairs)
-    arrivals_by_pair = get_network_with_packet_faults(ctx).send_probe_burst(
+    arrivals_by_pair = require_network_supporting_packet_faults(ctx).send_probe_burst(
         unblocked, PROBES_PER_BURST, BURST_TIMEOUT_SECONDS
     )
     # Another fault may have partitioned some links while the test packets were under way. Ignore those links, because
@@ -188,7 +191,10 @@ def _send_probe_bursts(ctx: FaultContext, pairs: Sequence[AddressPair]) -> tuple
 
 def _run_real_impairment(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     """Impairs the links until the fault is healed. Bursts of probes confirm both the impairment and its removal."""
-    network, impairment = get_network_with_packet_faults(ctx), build_packet_impairment_settings(lifecycle.fault)
+    network, impairment = (
+        require_network_supporting_packet_faults(ctx),
+        build_packet_impairment_settings(lifecycle.fault),
+    )
     pairs = ctx.partitions.edges_to_address_pairs(targets.edges)
     probed_pairs = select_initially_reachable_pairs(ctx.partitions, pairs)
 

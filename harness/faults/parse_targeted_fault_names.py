@@ -25,14 +25,14 @@ from splitbrain.harness.faults.catalog import (
 )
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.disk_errors import DISK
+from splitbrain.harness.faults.kill_and_restart_repeatedly import RESTART, SUCCESSION
 from splitbrain.harness.faults.membership import MEMBERS, SHRINK
 from splitbrain.harness.faults.min_nodes_per_fault import fault_fits_cluster
 from splitbrain.harness.faults.partition import PARTITION
-from splitbrain.harness.faults.restarts import RESTART, SUCCESSION
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.faults.version_change import VERSION
 from splitbrain.harness.topology import RoleLayout, Topology
-from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
 from splitbrain.harness.util.text import format_count
 
 SIDE_SEPARATOR = "/"
@@ -58,7 +58,7 @@ class FaultName(NamedTuple):
     kind: str
 
 
-def split_fault_name(name: str, topology: Topology) -> FaultName:
+def split_fault_name_at_colons(name: str, topology: Topology) -> FaultName:
     """Splits a name such as `kill`, `kill:leader`, `kill:cache` or `kill:master:leader`, without validating it."""
     fault_type, _, rest = name.partition(":")
     aim, colon, kind = rest.partition(":")
@@ -67,21 +67,21 @@ def split_fault_name(name: str, topology: Topology) -> FaultName:
     return FaultName(fault_type, "", rest)
 
 
-def has_target_role_or_node(name: str, topology: Topology) -> bool:
-    return bool(split_fault_name(name, topology).aim)
+def does_fault_name_specify_target(name: str, topology: Topology) -> bool:
+    return bool(split_fault_name_at_colons(name, topology).aim)
 
 
 def _list_aims(topology: Topology) -> list[str]:
     return list(dict.fromkeys([*(role.name for role in topology.roles if role.name), *topology.node_ids]))
 
 
-def find_role_by_role_or_node_name(aim: str, topology: Topology) -> RoleLayout:
-    """Returns the role (a named group of nodes) called `aim`. Given a node's name, returns that node's role."""
-    return topology.role_of(aim) if aim in topology.node_ids else topology.role_named(aim)
+def resolve_fault_target_to_node_group(target_name: str, topology: Topology) -> RoleLayout:
+    """Returns the role (a named group of nodes) called `target_name`. Given a node's name, returns that node's role."""
+    return topology.role_of(target_name) if target_name in topology.node_ids else topology.role_named(target_name)
 
 
-def list_nodes_by_role_or_node_name(aim: str, topology: Topology) -> tuple[str, ...]:
-    return (aim,) if aim in topology.node_ids else topology.role_named(aim).nodes
+def resolve_fault_target_to_nodes(target_name: str, topology: Topology) -> tuple[str, ...]:
+    return (target_name,) if target_name in topology.node_ids else topology.role_named(target_name).nodes
 
 
 def expand_fault_name_per_target(name: str, topology: Topology) -> list[list[str]]:
@@ -94,18 +94,18 @@ def expand_fault_name_per_target(name: str, topology: Topology) -> list[list[str
     """
     if "" in name.split(":"):
         raise UsageError(f"the fault {name!r} has an empty part; write TYPE, TYPE:KIND, TYPE:AIM or TYPE:AIM:KIND")
-    fault_type, aim, kind = split_fault_name(name, topology)
+    fault_type, aim, kind = split_fault_name_at_colons(name, topology)
     if SIDE_SEPARATOR in aim:
         return [_expand_partition_between_sides(FaultName(fault_type, aim, kind), topology)]
     known_kinds = _list_all_kinds(fault_type)
     if aim:
-        require_known_name("role or node", aim, _list_aims(topology))
+        raise_if_name_is_unknown("role or node", aim, _list_aims(topology))
     if kind:
         choices = known_kinds if aim else [*known_kinds, *_list_aims(topology)]
-        require_known_name(
+        raise_if_name_is_unknown(
             f"kind of {fault_type} fault" if aim else f"role, node or kind of {fault_type}", kind, choices
         )
-    kinds = [kind] if kind else list_default_fault_kinds_by_priority(fault_type)
+    kinds = [kind] if kind else list_default_fault_variants_by_priority(fault_type)
     if aim:
         groups = [_list_variants_for_aim(fault_type, kinds, aim, topology)]
     else:
@@ -143,7 +143,7 @@ def list_partitions_between_roles(topology: Topology) -> list[str]:
     return [f"{left.name}{SIDE_SEPARATOR}{right.name}:one" for left, right in combinations(topology.roles, 2)]
 
 
-def list_default_fault_kinds_by_priority(fault_type: str) -> list[str]:
+def list_default_fault_variants_by_priority(fault_type: str) -> list[str]:
     """Returns the subtypes, such as `leader` and `all` for `kill`, that run if the user names only the fault type.
 
     The subtype that hits the leader comes first.
@@ -158,7 +158,7 @@ def list_default_fault_kinds_by_priority(fault_type: str) -> list[str]:
 
 def _list_all_kinds(fault_type: str) -> list[str]:
     return list(
-        dict.fromkeys([*list_default_fault_kinds_by_priority(fault_type), *list_all_fault_variants(fault_type)])
+        dict.fromkeys([*list_default_fault_variants_by_priority(fault_type), *list_all_fault_variants(fault_type)])
     )
 
 
@@ -169,14 +169,14 @@ def _expand_partition_between_sides(name: FaultName, topology: Topology) -> list
             f"{name.fault_type}:{name.aim} is not a fault: only a partition has two sides, as in partition:app/cache"
         )
     left, right = (
-        list_nodes_by_role_or_node_name(require_known_name("role or node", side, _list_aims(topology)), topology)
+        resolve_fault_target_to_nodes(raise_if_name_is_unknown("role or node", side, _list_aims(topology)), topology)
         for side in sides
     )
     if shared := [node for node in left if node in right]:
         raise UsageError(f"partition:{name.aim} has {shared[0]} on both sides")
     if name.kind:
         kinds: Sequence[str] = [
-            require_known_name("kind of partition between two sides", name.kind, KINDS_BETWEEN_SIDES)
+            raise_if_name_is_unknown("kind of partition between two sides", name.kind, KINDS_BETWEEN_SIDES)
         ]
     elif len(left) == len(right) == 1:
         kinds = KINDS_BETWEEN_SIDES[:1]
@@ -212,8 +212,8 @@ class _Effect(NamedTuple):
 
 
 def _predict_effect(fault_type: str, kind: str, aim: str, topology: Topology) -> _Effect:
-    nodes = list_nodes_by_role_or_node_name(aim, topology)
-    has_leader = find_role_by_role_or_node_name(aim, topology).has_leader and len(nodes) > 1
+    nodes = resolve_fault_target_to_nodes(aim, topology)
+    has_leader = resolve_fault_target_to_node_group(aim, topology).has_leader and len(nodes) > 1
     if fault_type == PARTITION.name and kind in TARGET_BY_ISOLATION_KIND:
         node_count = len(nodes) if kind == "isolate-all" else 1
         return _Effect("isolate", node_count, has_leader and kind == "isolate-leader", frozenset())
@@ -226,7 +226,7 @@ def _predict_effect(fault_type: str, kind: str, aim: str, topology: Topology) ->
 
 def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> str | None:
     """Returns why this fault cannot run on the node or group of nodes named `aim`, or None if it can."""
-    role, nodes = find_role_by_role_or_node_name(aim, topology), list_nodes_by_role_or_node_name(aim, topology)
+    role, nodes = resolve_fault_target_to_node_group(aim, topology), resolve_fault_target_to_nodes(aim, topology)
     definition = FAULT_TYPES[fault_type]
     is_administrative = bool(definition.real and definition.real.adapter_methods)
     names_leader = not LEADER_WORDS.isdisjoint(kind.split("-"))

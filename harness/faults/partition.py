@@ -28,7 +28,7 @@ from random import Random
 from typing import Any
 
 from splitbrain.harness.cluster import Edge, Fault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
@@ -154,7 +154,7 @@ def _select_majority_ring_edges(ring: Sequence[str]) -> list[Edge]:
     return blocked
 
 
-def network_unsupported_reason(ctx: FaultContext) -> str | None:
+def explain_why_network_faults_are_unsupported(ctx: FaultContext) -> str | None:
     """Returns why this cluster cannot have any network fault, or None if it can."""
     if len(ctx.nodes) < 2:
         return "there is no link in a cluster of one node"
@@ -163,9 +163,9 @@ def network_unsupported_reason(ctx: FaultContext) -> str | None:
     return None
 
 
-def partition_unsupported_reason(ctx: FaultContext) -> str | None:
+def explain_why_partitions_are_unsupported(ctx: FaultContext) -> str | None:
     """Returns why this cluster cannot be partitioned, or None if it can. Tests that by briefly blocking one link."""
-    return network_unsupported_reason(ctx) or ctx.partitions.check_partition_support()
+    return explain_why_network_faults_are_unsupported(ctx) or ctx.partitions.check_partition_support()
 
 
 def select_initially_reachable_pairs(partitions: PartitionTracker, pairs: Sequence[AddressPair]) -> list[AddressPair]:
@@ -427,7 +427,7 @@ PARTITION = FaultType(
     description="cuts the network between nodes, and between clients and nodes",
     real=RealImplementation(
         _run_real_partition,
-        unsupported_reason=partition_unsupported_reason,
+        unsupported_reason=explain_why_partitions_are_unsupported,
         external_methods=EXTERNAL_PARTITION_METHODS,
     ),
     simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),

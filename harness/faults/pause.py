@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.faults.fault_type import (
@@ -12,7 +12,7 @@ from splitbrain.harness.faults.fault_type import (
     SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
-    format_kind_and_targets,
+    format_fault_type_and_targets,
     pick_random_fault_target,
 )
 from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count, format_nodes
@@ -105,7 +105,7 @@ PAUSE = FaultType(
         variants=("leader", "one", "minority"),
     ),
     sample_for_chaos=lambda rng, _node_ids: SampledFault(None, pick_random_fault_target(rng), {}),
-    format_label=format_kind_and_targets,
+    format_label=format_fault_type_and_targets,
     describe_start=lambda _fault, nodes, _resolved: f"{format_nodes(nodes)} {choose_is_or_are_by_count(nodes)} paused",
     describe_end=lambda _fault, nodes, _resolved: f"{join_with_and(nodes)} {choose_is_or_are_by_count(nodes)} resumed",
 )

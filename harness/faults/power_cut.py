@@ -16,7 +16,7 @@ from random import Random
 import msgspec
 
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
@@ -57,7 +57,7 @@ def describe_power_loss(nodes: Sequence[str]) -> str:
     return f"{format_nodes(nodes)} {verb} power"
 
 
-def sample_seed_for_surviving_writes(rng: Random) -> int:
+def draw_seed_for_unsynced_write_loss(rng: Random) -> int:
     """Returns a random seed that decides which unsynced writes survive a power cut.
 
     Half of the time the result is 0, which means that no unsynced write survives.
@@ -109,7 +109,7 @@ def _run_real_power_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
 
 
 def _sample_power_cut_variant(variant: str, rng: Random, _number: int) -> SampledFault:
-    parameters = {"survives": sample_seed_for_surviving_writes(rng)}
+    parameters = {"survives": draw_seed_for_unsynced_write_loss(rng)}
     if variant == UNSYNCED_NAMES:
         return SampledFault(variant, ("all",), parameters)
     return SampledFault(None, (variant,), parameters)

@@ -7,7 +7,7 @@ section 4.2 of the Raft thesis, and docs/node.md). So this fault wipes a disk on
 from __future__ import annotations
 
 from splitbrain.harness.adapters.cluster_admin_actions import OPERATOR_TIMEOUT_SECONDS
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
@@ -16,7 +16,7 @@ from splitbrain.harness.faults.fault_type import (
     RealImplementation,
     SchedulePolicy,
     SimulatedImplementation,
-    format_kind_and_targets,
+    format_fault_type_and_targets,
 )
 from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.limit_data_loss_to_one_node import ONLY_ONE_DAMAGED_NODE, select_node_to_lose_data
@@ -24,8 +24,8 @@ from splitbrain.harness.faults.membership import (
     ANY_CONFIGURATION_INDEX,
     MEMBERSHIP_CONTRACT,
     MEMBERSHIP_METHODS,
+    explain_why_membership_changes_are_unsupported,
     lock_membership_and_restore_on_exit,
-    membership_unsupported_reason,
 )
 from splitbrain.harness.nodes.cluster_node import JOINING_NODE, ClusterNode
 from splitbrain.harness.sim.env.admin_requests import (
@@ -112,7 +112,7 @@ REPLACE = FaultType(
     description="a node leaves the cluster, loses its disk, and joins again",
     real=RealImplementation(
         _run_real_replacement,
-        unsupported_reason=membership_unsupported_reason,
+        unsupported_reason=explain_why_membership_changes_are_unsupported,
         adapter_methods=MEMBERSHIP_METHODS | {"join"},
     ),
     simulated=SimulatedImplementation(_inject_simulated_replacement, _heal_simulated_replacement),
@@ -125,7 +125,7 @@ REPLACE = FaultType(
     ),
     needs_other_nodes=True,
     sequential=True,
-    format_label=format_kind_and_targets,
+    format_label=format_fault_type_and_targets,
     describe_start=lambda _fault, nodes, _resolved: (
         f"{format_nodes(nodes)} leaves the cluster, loses its disk and joins again"
     ),

@@ -11,7 +11,7 @@ that leader at once. So the schedule follows these rules:
   with a wiped disk under its old id.
 
 All faults here start and end at fixed times. `triggers.py` handles faults that start at an event. A store with several
-roles, such as an app and a cache, uses `schedule_for_roles.py` instead.
+roles, such as an app and a cache, uses `schedule_across_node_groups.py` instead.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from splitbrain.harness.faults.catalog import (
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.fault_type import SchedulePolicy, shuffled_copy
-from splitbrain.harness.faults.schedule_for_roles import generate_round_robin_fault_schedule
+from splitbrain.harness.faults.schedule_across_node_groups import generate_round_robin_fault_schedule
 from splitbrain.harness.faults.schedule_targeted_faults import build_scheduling_rules_for_fault_type
 from splitbrain.harness.topology import Topology
 from splitbrain.harness.util.units import SECOND

@@ -17,16 +17,16 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.faults.catalog import FAULT_TYPES, get_scheduling_rules, parse_fault_type_from_name
+from splitbrain.harness.faults.catalog import FAULT_TYPES, get_fault_scheduling_rules, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH, MINORITY_PARAMETERS
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, SchedulePolicy
 from splitbrain.harness.faults.parse_targeted_fault_names import (
     SIDE_SEPARATOR,
     TARGET_BY_ISOLATION_KIND,
+    does_fault_name_specify_target,
     expand_fault_name_per_target,
-    find_role_by_role_or_node_name,
-    has_target_role_or_node,
-    list_nodes_by_role_or_node_name,
+    resolve_fault_target_to_node_group,
+    resolve_fault_target_to_nodes,
 )
 from splitbrain.harness.faults.partition import BETWEEN_SIDES, PARTITION
 from splitbrain.harness.faults.targets import ROLE_PARAMETER, resolve_targets
@@ -74,7 +74,7 @@ class AimedPolicy(SchedulePolicy, frozen=True, kw_only=True):
 def _aim_between_sides(fault: Fault, sides: Sequence[str], topology: Topology) -> Fault:
     side_size = 1 if fault.kind == "one" else None
     left, right = (
-        _select_nodes_in_order(fault, list_nodes_by_role_or_node_name(side, topology))[:side_size] for side in sides
+        _select_nodes_in_order(fault, resolve_fault_target_to_nodes(side, topology))[:side_size] for side in sides
     )
     return replace(fault, kind=BETWEEN_SIDES, targets=left, parameters={"order": (*left, *right)})
 
@@ -85,8 +85,8 @@ def _aim_at_nodes(fault: Fault, aim: str, topology: Topology) -> Fault:
     A target such as "any one node" is replaced with a node name. Targets that depend on the leader are resolved only
     when the fault starts, because the leader may change.
     """
-    role = find_role_by_role_or_node_name(aim, topology)
-    nodes = _select_nodes_in_order(fault, list_nodes_by_role_or_node_name(aim, topology))
+    role = resolve_fault_target_to_node_group(aim, topology)
+    nodes = _select_nodes_in_order(fault, resolve_fault_target_to_nodes(aim, topology))
     is_isolation = fault.family == PARTITION.name and fault.kind in TARGET_BY_ISOLATION_KIND
     if is_isolation:
         target = TARGET_BY_ISOLATION_KIND[fault.kind]
@@ -114,7 +114,7 @@ def _select_nodes_in_order(fault: Fault, nodes: Sequence[str]) -> tuple[str, ...
     return tuple(node for node in fault.parameters["order"] if node in nodes)
 
 
-def make_targeted_fault_schedule_policy(
+def build_scheduling_rules_for_chosen_nodes(
     fault_type: str, topology: Topology, groups: Sequence[Sequence[str]] = ()
 ) -> AimedPolicy:
     """Returns the scheduling rules for a fault type that is limited to certain nodes, as in `kill:app`.
@@ -125,7 +125,7 @@ def make_targeted_fault_schedule_policy(
     """
     variants = tuple(variant for group in groups for variant in group)
     leader_variants = [variant for variant in variants if "leader" in variant.rpartition(":")[2]]
-    fields = msgspec.structs.asdict(get_scheduling_rules(fault_type, ())) | {
+    fields = msgspec.structs.asdict(get_fault_scheduling_rules(fault_type, ())) | {
         "variants": variants,
         "opening_variants": (),
         "long_run_variants": (),
@@ -142,10 +142,10 @@ def build_scheduling_rules_for_fault_type(
     Raises `UsageError` if a requested fault is not possible in this cluster.
     """
     names = [name for name in fault_names if parse_fault_type_from_name(name) == fault_type] or [fault_type]
-    aimed_names = [name for name in names if topology.has_named_roles or has_target_role_or_node(name, topology)]
+    aimed_names = [name for name in names if topology.has_named_roles or does_fault_name_specify_target(name, topology)]
     if not aimed_names:
-        return get_scheduling_rules(fault_type, names)
+        return get_fault_scheduling_rules(fault_type, names)
     groups = [group for name in aimed_names for group in expand_fault_name_per_target(name, topology)]
     if other_names := [name for name in names if name not in aimed_names]:
-        groups.append(list(get_scheduling_rules(fault_type, other_names).variants))
-    return make_targeted_fault_schedule_policy(fault_type, topology, groups)
+        groups.append(list(get_fault_scheduling_rules(fault_type, other_names).variants))
+    return build_scheduling_rules_for_chosen_nodes(fault_type, topology, groups)

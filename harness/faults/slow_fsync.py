@@ -8,7 +8,7 @@ from __future__ import annotations
 from random import Random
 
 from splitbrain.harness.disk.disk_fault_interface import SyncFault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import NO_FSYNC_CALLED, Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (

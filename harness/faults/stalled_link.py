@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
@@ -18,16 +18,16 @@ from splitbrain.harness.faults.fault_type import (
     SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
-    format_kind_and_targets,
+    format_fault_type_and_targets,
     pick_random_fault_target,
 )
 from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.packet_impairment import add_impairment_or_roll_back
 from splitbrain.harness.faults.partition import (
     EXTERNAL_PARTITION_METHODS,
+    explain_why_partitions_are_unsupported,
     heal_simulated_partition,
     inject_simulated_partition,
-    partition_unsupported_reason,
     select_initially_reachable_pairs,
 )
 from splitbrain.harness.faults.targets import select_links_of_target_nodes
@@ -89,7 +89,9 @@ CLOG = FaultType(
     name="clog",
     description="messages are held back, then delivered all at once",
     real=RealImplementation(
-        _run_real_clog, unsupported_reason=partition_unsupported_reason, external_methods=EXTERNAL_PARTITION_METHODS
+        _run_real_clog,
+        unsupported_reason=explain_why_partitions_are_unsupported,
+        external_methods=EXTERNAL_PARTITION_METHODS,
     ),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(
@@ -101,7 +103,7 @@ CLOG = FaultType(
     simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),
     sample_for_chaos=lambda rng, _node_ids: SampledFault(None, pick_random_fault_target(rng), {"hold": True}),
     select_edges=select_links_of_target_nodes,
-    format_label=format_kind_and_targets,
+    format_label=format_fault_type_and_targets,
     describe_start=lambda _fault, nodes, _resolved: f"messages to and from {format_nodes(nodes)} are held back",
     describe_end=lambda _fault, nodes, _resolved: f"the held messages to and from {join_with_and(nodes)} arrive",
 )

@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultProgress, FaultTime, Trigger
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
 from splitbrain.harness.faults.format_fault_descriptions import describe_trigger
 from splitbrain.harness.faults.prevent_fault_overlap import FaultSequencer

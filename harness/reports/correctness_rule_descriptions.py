@@ -13,7 +13,7 @@ from collections.abc import Sequence
 import msgspec
 
 from splitbrain.checker import rules as history_rules
-from splitbrain.harness.analysis.failure_signature import normalize_rule_name
+from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding, sort_root_causes_first
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.workloads.watch import WATCH_GUARANTEES
@@ -225,6 +225,6 @@ def _find_specific_rule_name(finding: Finding) -> str | None:
         return finding.part or "asserted"
     if finding.check != Check.HISTORY:
         return RULE_BY_CHECK.get(finding.check, finding.rule)
-    if normalize_rule_name(finding.rule) == MISSED_UPDATE:
+    if common_name_for_related_violations(finding.rule) == MISSED_UPDATE:
         return "isolated"
     return RULE_BY_ANOMALY.get(finding.rule)

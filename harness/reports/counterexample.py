@@ -19,7 +19,7 @@ from splitbrain.harness.reports.format_operations import (
     list_attempt_results,
 )
 from splitbrain.harness.reports.history_and_fault_records import NodeInterval, RecordedFault, RecordedOperation
-from splitbrain.harness.reports.leader_history import find_latest_election_of_each_role
+from splitbrain.harness.reports.leader_history import find_latest_election_per_node_group
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -199,7 +199,7 @@ def _format_completion(operation: RecordedOperation) -> str:
     return label
 
 
-def describe_violation_context(run: RunFiles) -> list[ContextFact]:
+def describe_faults_and_leader_at_violation(run: RunFiles) -> list[ContextFact]:
     """Returns when the violation happened, which faults were active then, and which node was the leader."""
     interval_ns = _find_violation_interval_ns(run)
     if interval_ns is None:
@@ -215,7 +215,7 @@ def describe_violation_context(run: RunFiles) -> list[ContextFact]:
         facts += [ContextFact("Active fault", _describe_active_fault(fault), fault.family) for fault in active_faults]
     else:
         facts.append(ContextFact("Active fault", _describe_last_ended_fault(run, start_ns)))
-    for role, election in find_latest_election_of_each_role(run, end_ns).items():
+    for role, election in find_latest_election_per_node_group(run, end_ns).items():
         name = f"Leader of {role}" if role else "Leader"
         facts.append(ContextFact(name, _describe_leader(election, with_term=run.has_raft_events)))
     return facts

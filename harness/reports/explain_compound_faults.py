@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.scenario_scripting_api import parse_script_step
 from splitbrain.harness.reports.run_loader import RunFiles

@@ -157,12 +157,12 @@ class CoverageMap(msgspec.Struct, frozen=True):
         return {call: [tiles.get(call) for tiles in tiles_by_phase] for call in calls}
 
 
-def count_tried_faults(tiles: Sequence[Tile]) -> int:
-    return sum(tile.state is not TileState.UNTRIED for tile in tiles)
+def count_tried_faults(grid_tiles: Sequence[Tile]) -> int:
+    return sum(tile.state is not TileState.UNTRIED for tile in grid_tiles)
 
 
-def median_tries_per_fault(tiles: Sequence[Tile]) -> int:
-    return statistics.median_low([tile.total_tries for tile in tiles] or [0])
+def median_tries_per_fault(grid_tiles: Sequence[Tile]) -> int:
+    return statistics.median_low([tile.total_tries for tile in grid_tiles] or [0])
 
 
 def build_fault_coverage_grid(coverage: SearchCoverage, crash_points: Sequence[PointSummary]) -> CoverageMap:

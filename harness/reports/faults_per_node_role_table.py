@@ -25,7 +25,7 @@ class RoleTable(msgspec.Struct, frozen=True):
     never_hit: list[str]
 
 
-def build_role_table(roles: Sequence[RoleLayout], faults_by_role: FaultsByRole) -> RoleTable | None:
+def tabulate_fault_counts_by_node_role(roles: Sequence[RoleLayout], faults_by_role: FaultsByRole) -> RoleTable | None:
     """Builds a table with one row for each kind of node (role), which counts the faults that hit those nodes.
 
     Returns None if the store has no roles. `faults_by_role` is empty if the run was never analyzed.

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from splitbrain.harness.reports.jsonl_files import read_gzipped_jsonl
-from splitbrain.harness.reports.visualiser_steps import VisualiserEvent
+from splitbrain.harness.reports.run_animation_steps import VisualiserEvent
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -39,7 +39,7 @@ MESSAGE_TEMPLATES = {
 }
 
 
-def find_causal_messages(run_folder: Path, node: str, clock_offset_ns: int) -> list[VisualiserEvent]:
+def find_messages_leading_to_last_event(run_folder: Path, node: str, clock_offset_ns: int) -> list[VisualiserEvent]:
     """Returns the chain of messages that caused the last simulated event on `node`, oldest first.
 
     If `node` is "", the chain ends at the last event of the whole run.

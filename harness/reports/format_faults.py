@@ -14,8 +14,8 @@ BLOCKED_ARROW = "\N{RIGHTWARDS ARROW WITH STROKE}"
 MAX_LISTED_COUNTERS = 3
 
 
-def fault_type_colour(family: str) -> str:
-    return FAULT_COLOURS.get(family, OTHER_FAULT_COLOUR)
+def fault_type_colour(fault_type: str) -> str:
+    return FAULT_COLOURS.get(fault_type, OTHER_FAULT_COLOUR)
 
 
 def format_fault_targets(fault: RecordedFault) -> str:

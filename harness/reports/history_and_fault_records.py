@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.workloads.generator import READS
 
 COMPLETION_TYPES = ("ok", "fail", "info")

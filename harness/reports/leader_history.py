@@ -43,33 +43,33 @@ def _ends_leadership(event: dict[str, Any], election: NodeInterval) -> bool:
     return event.get("kind") in EVENTS_THAT_END_LEADERSHIP and event["t"] > election.start_ns
 
 
-def list_latest_term_leader_intervals(run: RunFiles, role: str | None = None) -> list[NodeInterval]:
+def list_current_leader_over_time(run: RunFiles, node_group: str | None = None) -> list[NodeInterval]:
     """Returns the intervals in which each node was the current leader.
 
     An interval starts when a node wins an election. It ends at the next election, or when the leader steps down or
     dies. There was no leader in the gaps between the intervals.
 
-    `role` selects one group of nodes with its own leader, such as a shard. None selects all groups.
+    `node_group` selects one group of nodes with its own leader, such as a shard. None selects all groups.
     """
     step_down_ns = {(claim.node, claim.term): claim.end_ns for claim in list_claimed_leaderships(run)}
     leaders = []
-    for election in list_elections(run, role):
+    for election in list_elections(run, node_group):
         candidates_ns = (election.end_ns, step_down_ns.get((election.node, election.term)))
         end_ns = min((time_ns for time_ns in candidates_ns if time_ns is not None), default=None)
         leaders.append(msgspec.structs.replace(election, end_ns=end_ns))
     return leaders
 
 
-def find_latest_election(run: RunFiles, at_ns: int, role: str) -> NodeInterval | None:
+def find_latest_election(run: RunFiles, at_ns: int, node_group: str) -> NodeInterval | None:
     """Returns the election with the highest term up to the time `at_ns`, or None if there was no election.
 
-    Only elections in the group of nodes named `role`, such as one shard, are considered.
+    Only elections in the group of nodes named `node_group`, such as one shard, are considered.
     """
-    earlier_elections = [election for election in list_elections(run, role) if election.start_ns <= at_ns]
+    earlier_elections = [election for election in list_elections(run, node_group) if election.start_ns <= at_ns]
     return max(earlier_elections, key=lambda election: election.term, default=None)
 
 
-def find_latest_election_of_each_role(run: RunFiles, at_ns: int) -> dict[str, NodeInterval]:
+def find_latest_election_per_node_group(run: RunFiles, at_ns: int) -> dict[str, NodeInterval]:
     """Returns the latest election up to the time `at_ns` in each group of nodes with its own leader, such as a shard.
 
     The keys are the names of the groups (roles). If the store has no such groups, the only key is "".

@@ -19,8 +19,8 @@ import msgspec
 from splitbrain.harness.reports.format_operations import abbreviate_value
 from splitbrain.harness.reports.history_and_fault_records import RecordedOperation
 from splitbrain.harness.reports.jsonl_files import iter_jsonl_records
+from splitbrain.harness.reports.run_animation_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
-from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.generator import is_read
 
@@ -155,11 +155,11 @@ def select_diagram_messages(run: RunFiles) -> MessageExtract | None:
     return MessageExtract(title, messages[-MAX_DIAGRAM_MESSAGES:], _format_message_statistics(run))
 
 
-def build_sequence_diagram_steps(extract: MessageExtract) -> list[VisualiserStep]:
+def build_sequence_diagram_steps(selected_messages: MessageExtract) -> list[VisualiserStep]:
     """Turns each message into a step of a sequence diagram. All clients share the diagram's first column."""
-    lanes = {lane for message in extract.messages for lane in _source_and_target_lanes(message)}
+    lanes = {lane for message in selected_messages.messages for lane in _source_and_target_lanes(message)}
     tracker = ClusterStateTracker(sorted(lanes, key=lambda lane: (lane != CLIENTS_LANE, len(lane), lane)), {})
-    events = map(_to_visualiser_event, extract.messages)
+    events = map(_to_visualiser_event, selected_messages.messages)
     return [tracker.capture_step(event, tracker.apply_event(event), 0) for event in events]
 
 

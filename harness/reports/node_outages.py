@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from splitbrain.harness.cluster import SERVES_AGAIN
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.reports.history_and_fault_records import NodeInterval
 from splitbrain.harness.reports.run_loader import RunFiles
 

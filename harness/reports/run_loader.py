@@ -18,7 +18,7 @@ from splitbrain.harness.analysis.fault_counts_per_node_role import FaultsByRole
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.analysis.legacy_results import load_stored_findings, parse_legacy_failure_messages
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_START_EVENT
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.fault_coverage_grid import CoverageMap, build_fault_coverage_grid
@@ -228,12 +228,12 @@ def read_run(folder: Path) -> RunFiles:
     )
 
 
-def list_elections(run: RunFiles, role: str | None = None) -> list[NodeInterval]:
+def list_elections(run: RunFiles, node_group: str | None = None) -> list[NodeInterval]:
     """Returns a run's elections in order. Each is an interval that lasts from that election until the next one.
 
     Some stores have several groups of nodes that each elect their own leader, such as shards. An interval then ends
-    only at the next election in the same group. `role` names the group whose elections to return, or is None for all
-    groups.
+    only at the next election in the same group. `node_group` names the group whose elections to return, or is None for
+    all groups.
     """
     wins = sorted(run.events_of_kind("leader-elected"), key=lambda event: (event["t"], event.get("term", 0)))
     role_by_node = run.role_by_node
@@ -242,7 +242,7 @@ def list_elections(run: RunFiles, role: str | None = None) -> list[NodeInterval]
     for event in reversed(wins):
         node = str(event["node"])
         winner_role = role_by_node.get(node, UNNAMED_ROLE)
-        if role in {None, winner_role}:
+        if node_group in {None, winner_role}:
             elections.append(NodeInterval(node, event["t"], next_win_ns_by_role.get(winner_role), event.get("term", 0)))
         next_win_ns_by_role[winner_role] = event["t"]
     return elections[::-1]

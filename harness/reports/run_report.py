@@ -20,8 +20,11 @@ from markupsafe import Markup
 from splitbrain.harness.analysis.client_errors import select_client_errors_to_show
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.charts import build_charts, load_vega_bundle
-from splitbrain.harness.reports.counterexample import build_counterexample_table_rows, describe_violation_context
-from splitbrain.harness.reports.faults_per_node_role_table import build_role_table
+from splitbrain.harness.reports.counterexample import (
+    build_counterexample_table_rows,
+    describe_faults_and_leader_at_violation,
+)
+from splitbrain.harness.reports.faults_per_node_role_table import tabulate_fault_counts_by_node_role
 from splitbrain.harness.reports.log_excerpts import read_log_tail, select_violation_log_lines
 from splitbrain.harness.reports.message_diagram import build_sequence_diagram_steps, select_diagram_messages
 from splitbrain.harness.reports.outcome_explanation import (
@@ -32,6 +35,7 @@ from splitbrain.harness.reports.outcome_explanation import (
 )
 from splitbrain.harness.reports.performance_summary import summarize_performance
 from splitbrain.harness.reports.porcupine_export import build_porcupine_visualization
+from splitbrain.harness.reports.run_animation_chapters import Walkthrough, build_step_by_step_animation
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.templates import (
     compress_for_embedding_in_html,
@@ -45,7 +49,6 @@ from splitbrain.harness.reports.violation_causes import (
     explain_violation_causes,
     is_user_invariant_violation,
 )
-from splitbrain.harness.reports.visualiser_chapters import Walkthrough, build_step_by_step_animation
 from splitbrain.harness.util.files import format_path_as_valid_unicode, write_atomically
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count
@@ -105,7 +108,7 @@ def render_report(folder: Path) -> str:
         title=f"{OUTCOME_LABELS[outcome]}: {subject} \N{MIDDLE DOT} Splitbrain",
         run=run,
         coverage=coverage,
-        role_table=build_role_table(run.roles, run.metadata.get("faults_by_role", {})),
+        role_table=tabulate_fault_counts_by_node_role(run.roles, run.metadata.get("faults_by_role", {})),
         files=_list_file_links(folder),
         **_build_banner_variables(run, outcome, walkthrough),
         **_build_explanation_variables(run, outcome),
@@ -132,7 +135,7 @@ def write_counterexample(folder: Path) -> Path | None:
         "command": _format_rerun_command(run),
         "counterexample": build_counterexample_table_rows(run),
         "is_invariant": is_user_invariant_violation(run),
-        "context_facts": describe_violation_context(run),
+        "context_facts": describe_faults_and_leader_at_violation(run),
     }
     causes = filter(None, [describe_node_that_gave_wrong_response(run), *explain_violation_causes(run)])
     markdown = render_markdown_document(
@@ -182,7 +185,7 @@ def _build_explanation_variables(run: RunFiles, outcome: Outcome) -> TemplateVar
         variables["counterexample"] = counterexample
         variables["explanation"] = _explain_violation_below_headline(run, has_table=bool(counterexample))
         variables["reasons"] = format_secondary_findings(run)
-        variables["context_facts"] = describe_violation_context(run)
+        variables["context_facts"] = describe_faults_and_leader_at_violation(run)
     elif outcome == Outcome.PASS:
         variables["explanation"] = [_explain_pass(run)]
     else:

@@ -31,7 +31,7 @@ from splitbrain.harness.reports.history_and_fault_records import (
     RecordedFault,
     RecordedOperation,
 )
-from splitbrain.harness.reports.leader_history import list_claimed_leaderships, list_latest_term_leader_intervals
+from splitbrain.harness.reports.leader_history import list_claimed_leaderships, list_current_leader_over_time
 from splitbrain.harness.reports.node_outages import list_downtimes, list_pauses
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.util.units import MICROSECOND
@@ -174,7 +174,7 @@ def build_timeline_data(
         keys=keys,
         tooltips=tooltips,
         operations=columns,
-        histogram=build_completion_histogram(run.operations, run.end_ns),
+        histogram=count_completed_operations_over_time(run.operations, run.end_ns),
         nodes=run.nodes,
         role_by_node=run.role_by_node,
         has_terms=run.has_raft_events,
@@ -184,21 +184,21 @@ def build_timeline_data(
             *(_to_timeline_outage(pause, "pause") for pause in list_pauses(run)),
         ],
         leaderships=[_to_timeline_leadership(interval) for interval in list_claimed_leaderships(run)],
-        current_leaders=[_to_timeline_leadership(interval) for interval in list_latest_term_leader_intervals(run)],
+        current_leaders=[_to_timeline_leadership(interval) for interval in list_current_leader_over_time(run)],
     )
 
 
 def select_operations_near_time(
     focus_ns: int,
     operations: list[RecordedOperation],
-    core: list[RecordedOperation],
+    counterexample: list[RecordedOperation],
     on_violated_key: list[RecordedOperation],
     limit: int,
 ) -> tuple[list[RecordedOperation], tuple[int, int]]:
     """Selects which operations to draw in the timeline, because a long run has too many.
 
-    The counterexample's operations (`core`) are always selected, plus up to `limit` others near the time `focus_ns`.
-    Returns the selected operations, and the time window in which none was left out.
+    The operations in `counterexample` are always selected, plus up to `limit` others near the time
+    `focus_ns`. Returns the selected operations, and the time window in which none was left out.
     """
     if len(operations) <= limit:
         return operations, (0, END_OF_TIME_US)
@@ -212,13 +212,13 @@ def select_operations_near_time(
     nearest_count = max(0, limit - len(on_violated_key)) or limit // 2
     nearest = sorted(operations, key=distance_from_focus_ns)[:nearest_count]
     nearest_on_key = sorted(on_violated_key, key=distance_from_focus_ns)[: limit - len(nearest)]
-    selected_ids = {id(operation) for operation in (*core, *nearest_on_key, *nearest)}
+    selected_ids = {id(operation) for operation in (*counterexample, *nearest_on_key, *nearest)}
     radius_ns = max(map(distance_from_focus_ns, nearest), default=0)
     window_us = max(0, focus_ns - radius_ns) // MICROSECOND, (focus_ns + radius_ns) // MICROSECOND
     return [operation for operation in operations if id(operation) in selected_ids], window_us
 
 
-def build_completion_histogram(operations: list[RecordedOperation], run_end_ns: int) -> CompletionHistogram:
+def count_completed_operations_over_time(operations: list[RecordedOperation], run_end_ns: int) -> CompletionHistogram:
     bucket_ns = run_end_ns // HISTOGRAM_BUCKETS + 1
     counts = {completion_type: [0] * HISTOGRAM_BUCKETS for completion_type in COMPLETION_TYPES}
     for operation in operations:

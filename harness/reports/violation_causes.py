@@ -17,7 +17,7 @@ from splitbrain.harness.analysis.classify_stale_reads_by_node_role import (
     CATCH_UP_AFTER_RESTART_NS,
     was_elected_during_operation,
 )
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.describe_crash import describe_crashes
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.counterexample import (
@@ -29,7 +29,7 @@ from splitbrain.harness.reports.counterexample import (
 from splitbrain.harness.reports.explain_compound_faults import explain_compound_fault
 from splitbrain.harness.reports.explain_custom_faults import explain_custom_fault
 from splitbrain.harness.reports.explain_watch_violation import explain_watch_violation, is_watch_violation
-from splitbrain.harness.reports.find_faults_on_dependencies import (
+from splitbrain.harness.reports.find_faults_that_hit_backend_nodes import (
     find_fault_that_took_backend_down,
     list_unreachable_required_peers,
 )
@@ -38,7 +38,7 @@ from splitbrain.harness.reports.history_and_fault_records import RecordedOperati
 from splitbrain.harness.reports.leader_history import (
     find_latest_election,
     list_claimed_leaderships,
-    list_latest_term_leader_intervals,
+    list_current_leader_over_time,
 )
 from splitbrain.harness.reports.log_excerpts import (
     ORDINARY_WEIGHT,
@@ -119,7 +119,7 @@ def describe_node_that_gave_wrong_response(run: RunFiles) -> str | None:
     node, at_ns = operation.node, operation.last_event_ns
     if find_nonlinearizable_operation(run) is None:
         return f"The last of these responses came from {node} at {at_ns / SECOND:.3f} s."
-    leaderships = list_latest_term_leader_intervals(run, run.role_of(node))
+    leaderships = list_current_leader_over_time(run, run.role_of(node))
     leaders = [leader.node for leader in leaderships if leader.contains_time(at_ns)]
     if not leaders:
         return f"The impossible response came from {node}."

@@ -18,7 +18,7 @@ from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_c
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Cluster, ClusterError, UnsupportedFault
 from splitbrain.harness.clusters.crash_during_first_boot import FirstStart, plan_crash_during_first_boot
-from splitbrain.harness.config.check_open_file_limit import require_file_descriptors
+from splitbrain.harness.config.check_open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES, Plan
 from splitbrain.harness.config.user_workloads import find_traceback_location_in_files
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord
@@ -32,10 +32,10 @@ from splitbrain.harness.runner.real_cluster_session import (
     CLUSTER_OPENERS,
     choose_cluster_start_function,
     connect_to_external_cluster,
-    start_managed_cluster,
+    start_local_or_docker_cluster,
 )
 from splitbrain.harness.runner.simulated_cluster_session import SimulatedClusterSession
-from splitbrain.harness.search.allowed_faults import allowed_fault_kinds
+from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.tried_fault_counts import SearchHistory
 from splitbrain.harness.util.progress import ProgressReporter
@@ -45,8 +45,8 @@ from splitbrain.workloads.check_user_invariants import INVARIANTS_HOLD
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 SESSION_OPENERS: dict[str, Callable[[SessionInputs], ClusterSession]] = {
-    "local": start_managed_cluster,
-    "docker": start_managed_cluster,
+    "local": start_local_or_docker_cluster,
+    "docker": start_local_or_docker_cluster,
     "sim": SimulatedClusterSession,
 }
 """Maps a value of `--cluster` to the function that starts such a cluster.
@@ -69,7 +69,7 @@ def check_adapter(adapter: PreparedAdapter, log: RunLog, progress: ProgressRepor
     Raises `ClusterError` if this machine does not allow enough open files for the run.
     """
     plan = log.plan
-    require_file_descriptors(plan)
+    ensure_open_file_limit_suffices(plan)
     if plan.skip_adapter_check:
         progress.print_message(ADAPTER_CHECK_SKIPPED_WARNING)
         return {"skipped": True, "checks": 0, "notes": [], "warnings": [ADAPTER_CHECK_SKIPPED_WARNING], "seconds": 0.0}
@@ -168,7 +168,7 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
     #   hold up all the others.
     if search_history is None or adapter.capabilities.uses_first_start or log.plan.roles:
         return plan_crash_during_first_boot(log, None)
-    may_crash_nodes = "crash:kill" in allowed_fault_kinds(log.plan).get("crash", ())
+    may_crash_nodes = "crash:kill" in allowed_variants_by_fault_type(log.plan).get("crash", ())
     return plan_crash_during_first_boot(log, search_history.crash_points if may_crash_nodes else None)
 
 
@@ -197,7 +197,7 @@ def _drop_unsupported_chaos_faults(
     # Check every fault type that could end up in the final schedule. If `search_history` is None, the code below only
     # removes faults, so these are just the types that are already scheduled. Otherwise, it may generate a new schedule,
     # which can use any allowed type.
-    fault_types = log.fault_types if search_history is None else allowed_fault_kinds(log.plan)
+    fault_types = log.fault_types if search_history is None else allowed_variants_by_fault_type(log.plan)
     unsupported_faults = _find_unsupported_faults(cluster, fault_types)
     if not unsupported_faults:
         return

@@ -68,7 +68,7 @@ class RealClusterSession:
         self._log.restarts = sum(max(0, node.start_count - 1) for node in self.cluster.nodes.values())
 
 
-def start_managed_cluster(inputs: SessionInputs) -> RealClusterSession:
+def start_local_or_docker_cluster(inputs: SessionInputs) -> RealClusterSession:
     """Starts the nodes as local processes or as containers."""
     if warning := format_shared_folder_warning(inputs.folder):
         inputs.progress.print_message(warning)

@@ -12,17 +12,17 @@ from typing import Literal
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter
+from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
 from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
-from splitbrain.harness.analysis.run_log import RunLog, create_run_log
+from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
-from splitbrain.harness.config.node_counts import map_roles_to_counts
+from splitbrain.harness.config.node_counts import parse_node_count_per_role
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
-from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, summarize_crash_points
+from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, count_crashes_per_crash_point
 from splitbrain.harness.driver.recorder import load_history_into_run_log
 from splitbrain.harness.driver.scenario import Scenario, default_simulator_parameters, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
@@ -109,7 +109,7 @@ def run_scenario(
     adapter = adapter or _prepare_plan_adapter(plan, scenario.conditions, progress)
     _require_same_nodes(plan, adapter)
     adapter = adapter.with_settings(workloads=list(plan.workloads))
-    log = create_run_log(plan, scenario.faults, scenario.periods)
+    log = create_empty_run_log(plan, scenario.faults, scenario.periods)
     metadata = collect_run_metadata(scenario, adapter, argv, command or format_run_command(plan))
     metadata["trial"] = check_adapter(adapter, log, progress)
     folder = _create_run_folder(plan, progress)
@@ -136,7 +136,7 @@ def run_scenario(
         # `search_history`, which was just updated. It includes this run's crashes only if the run finished its final
         # checks or found a violation.
         crash_points = search_history.crash_points
-    log.crash_points = summarize_crash_points(crash_points, log.crash_visits)
+    log.crash_points = count_crashes_per_crash_point(crash_points, log.crash_visits)
     if report == "unless-pass":
         report = analysis.outcome != Outcome.PASS
     return write_results(scenario, folder, metadata, log, analysis, progress, with_report=report, coverage=coverage)
@@ -157,10 +157,10 @@ def _prepare_plan_adapter(
         "limits": msgspec.to_builtins(conditions.limits),
     }
     varied_options = None if is_new_run and plan.varies_settings else plan.varied_options
-    role_counts = map_roles_to_counts(plan.role_counts)
+    role_counts = parse_node_count_per_role(plan.role_counts)
 
     def prepare_build(build: str) -> PreparedAdapter:
-        return prepare_adapter(
+        return find_and_set_up_adapter(
             plan.system, build, settings, progress.print_message, plan.options, varied_options, role_counts
         )
 
@@ -209,7 +209,7 @@ def _add_run_to_search(
     record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata))
     try:
         folder.write_json(tried_fault_counts_file.RUN_RECORD_FILE, record)
-        search_history = tried_fault_counts_file.add_run_to_search_history(log.plan, record)
+        search_history = tried_fault_counts_file.add_run_to_tried_fault_counts(log.plan, record)
     except (OSError, ClusterError) as error:
         progress.print_message(f"later runs will not know what this run has tried: {error}")
         search_history.add_run(record)

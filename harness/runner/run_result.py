@@ -17,7 +17,12 @@ from splitbrain.harness.analysis.fault_counts_per_node_role import (
     count_faults_by_role,
     sum_faults_by_role,
 )
-from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Failure, Finding, extract_failures
+from splitbrain.harness.analysis.findings import (
+    INTERRUPTED_MESSAGE,
+    Failure,
+    Finding,
+    convert_violations_to_failure_records,
+)
 from splitbrain.harness.analysis.raft.consensus_properties import ConsensusProperty
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.config.plan import Plan
@@ -115,7 +120,7 @@ def make_run_result_from_analysis(scenario: Scenario, log: RunLog, analysis: Run
         extended_seconds=round(log.extended_ns / SECOND, 3),
         extended_for=log.extended_for,
         strategy=scenario.strategy,
-        failure=next(iter(extract_failures(analysis.findings)), None),
+        failure=next(iter(convert_violations_to_failure_records(analysis.findings)), None),
         client_errors=list_most_frequent_errors(log.failed),
         crash_points=log.crash_points,
         roles=list(log.plan.roles),

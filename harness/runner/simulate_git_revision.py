@@ -51,11 +51,11 @@ def run_plan_with_git_revision(plan: Plan, command: str) -> RunResult:
     require_compatible_revision(plan.build)
     run_command = format_run_command(plan)
     _program, *arguments = shlex.split(run_command)
-    result = msgspec.convert(run_json_command_with_git_revision(plan.build, arguments), RunResult)
+    result = msgspec.convert(run_cli_on_revision_and_parse_json(plan.build, arguments), RunResult)
     return msgspec.structs.replace(result, command=command or run_command)
 
 
-def run_json_command_with_git_revision(build: str, arguments: Sequence[str], *, quiet: bool = False) -> Any:
+def run_cli_on_revision_and_parse_json(build: str, arguments: Sequence[str], *, quiet: bool = False) -> Any:
     """Runs a Splitbrain command with `--json` in a subprocess, and returns the decoded output.
 
     The subprocess uses the built-in store of the git revision that `build` names. Its progress messages go to standard
@@ -76,7 +76,7 @@ def run_json_command_with_git_revision(build: str, arguments: Sequence[str], *, 
         raise ClusterError(f"the simulator with the node of {build} returned no result ({reason})") from error
 
 
-def run_command_with_git_revision(build: str, arguments: Sequence[str]) -> int:
+def run_cli_on_git_revision(build: str, arguments: Sequence[str]) -> int:
     """Runs a Splitbrain command with another git revision of the built-in store, and returns its exit status.
 
     The command runs in a subprocess that shares this process's terminal.

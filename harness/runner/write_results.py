@@ -22,10 +22,10 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.counterexample import find_violating_operation
 from splitbrain.harness.reports.export_csv_and_parquet import write_csv_and_parquet_tables
 from splitbrain.harness.reports.message_diagram import merge_network_message_logs
+from splitbrain.harness.reports.run_animation_page import write_run_animation_page
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
-from splitbrain.harness.reports.visualiser import write_visualiser
 from splitbrain.harness.run_dir import LEFT_OUT_FILE, MIB, RunFolder
 from splitbrain.harness.runner.run_metadata import RunMetadata
 from splitbrain.harness.runner.run_result import RunResult, make_run_result_from_analysis
@@ -204,7 +204,7 @@ def _write_tables_and_reports(
             write_counterexample(folder.path)
             message = "the page that plays the run step by step could not be written"
             with _log_and_ignore_errors(f"the visualiser of {folder.path}", progress, message):
-                write_visualiser(folder.path)
+                write_run_animation_page(folder.path)
         folder.write_json("run.json", {**run_json, "phase": "reported"})
         write_report(folder.path)
     message = f"the list of runs, {folder.out / 'index.html'}, could not be written; the run itself is complete"

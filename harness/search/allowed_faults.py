@@ -25,8 +25,8 @@ from splitbrain.harness.faults.crash import CRASH, MINORITY_VARIANT, list_weight
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.min_nodes_per_fault import fault_fits_cluster
 from splitbrain.harness.faults.parse_targeted_fault_names import (
+    does_fault_name_specify_target,
     expand_fault_name_per_target,
-    has_target_role_or_node,
     list_fault_variants_per_role,
 )
 from splitbrain.harness.faults.partition import PARTITION
@@ -64,7 +64,7 @@ def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) ->
     return excluded
 
 
-def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> dict[str, list[str]]:
+def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str] = ()) -> dict[str, list[str]]:
     """Maps each allowed fault type, such as `kill`, to its allowed variants, such as `kill:leader`.
 
     A variant that is listed twice is tried twice as often.
@@ -105,7 +105,7 @@ def expand_targeted_and_custom_fault_names(plan: Plan, unavailable_types: Collec
         fault_type = parse_fault_type_from_name(name)
         if fault_type in unavailable_types:
             continue
-        if has_target_role_or_node(name, plan.topology):
+        if does_fault_name_specify_target(name, plan.topology):
             groups.append(_list_aimed_kinds(name, plan.topology))
         elif fault_type in plan.custom_faults:
             groups.append(_list_aimed_kinds(name, plan.topology) if plan.roles else [name])
@@ -172,7 +172,7 @@ def list_equivalent_fault_names(kind: str, node_count: int) -> list[str]:
     return [name for name in names if name == kind or name in _list_default_kinds(parse_fault_type_from_name(kind))]
 
 
-def fault_kind_name(fault: Fault) -> str:
+def format_fault_type_and_variant(fault: Fault) -> str:
     """Returns a fault's name such as `kill:leader`, or only its type such as `kill` if the variant is unknown."""
     if fault.parameters.get("phase") == NodePhase.FIRST_START:
         # This crash happened while the cluster was first starting, so it was not one of the regular scheduled faults.
@@ -210,7 +210,7 @@ def _group_named_kinds_by_type(plan: Plan) -> dict[str, list[str]]:
     kinds_by_type: dict[str, list[str]] = {}
     for name in plan.faults:
         fault_type = parse_fault_type_from_name(name)
-        if plan.roles or has_target_role_or_node(name, plan.topology):
+        if plan.roles or does_fault_name_specify_target(name, plan.topology):
             kinds = _list_aimed_kinds(name, plan.topology)
         elif name == fault_type:
             kinds = _list_distinct_kinds(fault_type, plan.nodes)

@@ -32,9 +32,9 @@ from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
 from splitbrain.harness.faults.pause import PAUSE
 from splitbrain.harness.faults.schedule import postpone_faults
-from splitbrain.harness.faults.schedule_targeted_faults import make_targeted_fault_schedule_policy
+from splitbrain.harness.faults.schedule_targeted_faults import build_scheduling_rules_for_chosen_nodes
 from splitbrain.harness.search.allowed_faults import (
-    allowed_fault_kinds,
+    allowed_variants_by_fault_type,
     excluded_fault_types,
     expand_targeted_and_custom_fault_names,
     list_enabled_opt_in_faults,
@@ -84,7 +84,7 @@ def plan_chaos_schedule(
     plan: Plan, search_history: SearchHistory, unavailable_types: Collection[str] = ()
 ) -> tuple[Fault, ...]:
     """Returns the fault schedule of a run, without the fault types that are unavailable on this cluster."""
-    kinds_by_type = allowed_fault_kinds(plan, unavailable_types)
+    kinds_by_type = allowed_variants_by_fault_type(plan, unavailable_types)
     planner = _EpisodePlanner(plan, search_history, kinds_by_type)
     # Every run must include the user-defined faults, and the faults that the user has aimed at a particular node or
     # group of nodes. If these had to compete with all other faults, they might never be chosen.
@@ -233,7 +233,7 @@ class _EpisodePlanner:
         fault_type, _, variant = kind.partition(":")
         self._attempts_by_kind[kind] += 1
         self._planned_count_by_type[fault_type] += 1
-        policy = make_targeted_fault_schedule_policy(fault_type, self._plan.topology)
+        policy = build_scheduling_rules_for_chosen_nodes(fault_type, self._plan.topology)
         end_ns = start_ns + self._to_scaled_ns(self._rng.uniform(*policy.timing.duration_seconds))
         order = shuffled_copy(self._rng, self._plan.node_ids)
         number = self._planned_count_by_type[fault_type]

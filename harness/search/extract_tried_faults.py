@@ -13,11 +13,11 @@ from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import FINAL_PHASES, Fault
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, DamagedFile, NodePhase
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.describe_crash import parse_crashes_from_fault_parameters
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.search.allowed_faults import fault_kind_name
+from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
 from splitbrain.harness.search.tried_fault_counts import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
 from splitbrain.harness.util.units import SECOND
 
@@ -115,7 +115,9 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
         # as tried.
         was_aborted = any(step.evidence.get("completed") is False for step in steps)
         took_effect = is_checked and FaultPhase.TOOK_EFFECT in time_ns_by_phase and not was_aborted
-        yield FaultAttempt(fault_kind_name(fault), round(duration_ns / SECOND, 3), took_effect, failed=fault is culprit)
+        yield FaultAttempt(
+            format_fault_type_and_variant(fault), round(duration_ns / SECOND, 3), took_effect, failed=fault is culprit
+        )
 
 
 def _guess_culprit_fault(violations: Sequence[Finding], log: RunLog, analysis: RunAnalysis) -> Fault | None:

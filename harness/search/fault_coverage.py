@@ -10,7 +10,7 @@ import msgspec
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, parse_fault_type_from_name
 from splitbrain.harness.search.allowed_faults import (
-    allowed_fault_kinds,
+    allowed_variants_by_fault_type,
     list_equivalent_fault_names,
     list_opt_in_faults_not_enabled,
 )
@@ -46,7 +46,7 @@ class FaultKindSummary(msgspec.Struct, frozen=True):
 class SearchCoverage(msgspec.Struct, frozen=True):
     """Says which faults have been tried against a store, in the latest run and in all runs so far.
 
-    Crashes at individual file system calls are summarized separately, by `summarize_crash_points`.
+    Crashes at individual file system calls are summarized separately, by `count_crashes_per_crash_point`.
     """
 
     this_run: SearchTotals
@@ -70,7 +70,7 @@ def summarize_fault_coverage(
     plan: Plan, search_history: SearchHistory, run: SearchRunRecord, unavailable_types: Collection[str]
 ) -> SearchCoverage:
     """Summarizes which faults have been tried so far. The search history must already include the latest `run`."""
-    kinds_by_type = allowed_fault_kinds(plan, unavailable_types)
+    kinds_by_type = allowed_variants_by_fault_type(plan, unavailable_types)
     tries_in_run = Counter(attempt.kind for attempt in run.attempts if attempt.took_effect)
     summaries = []
     for kind in dict.fromkeys(kind for kinds in kinds_by_type.values() for kind in kinds):

@@ -24,7 +24,7 @@ RUN_RECORD_FILE = "search.json"
 MAX_NAME_LENGTH = 80
 
 
-def search_history_path(plan: Plan) -> Path:
+def tried_fault_counts_path(plan: Plan) -> Path:
     """Returns the path of the file that records which faults earlier runs have tried against the plan's store.
 
     Each combination of adapter, build, options and cluster has its own file.
@@ -41,7 +41,7 @@ def load_tried_fault_counts(plan: Plan) -> SearchHistory:
 
     Raises `ClusterError` if the file cannot be read.
     """
-    path = search_history_path(plan)
+    path = tried_fault_counts_path(plan)
     try:
         return msgspec.json.decode(path.read_bytes(), type=SearchHistory)
     except (FileNotFoundError, NotADirectoryError):
@@ -55,14 +55,14 @@ def load_tried_fault_counts(plan: Plan) -> SearchHistory:
 
 
 def save_tried_fault_counts(plan: Plan, search_history: SearchHistory) -> None:
-    path = search_history_path(plan)
+    path = tried_fault_counts_path(plan)
     path.parent.mkdir(parents=True, exist_ok=True)
     write_atomically(path, msgspec.json.format(msgspec.json.encode(search_history)).decode())
 
 
-def add_run_to_search_history(plan: Plan, run: SearchRunRecord) -> SearchHistory:
+def add_run_to_tried_fault_counts(plan: Plan, run: SearchRunRecord) -> SearchHistory:
     """Adds one run to the saved record of tried faults, and returns the new record. Safe for concurrent runs."""
-    folder = search_history_path(plan).parent
+    folder = tried_fault_counts_path(plan).parent
     folder.mkdir(parents=True, exist_ok=True)
     with lock_folder(folder, wait=True):
         search_history = load_tried_fault_counts(plan)
@@ -71,8 +71,8 @@ def add_run_to_search_history(plan: Plan, run: SearchRunRecord) -> SearchHistory
     return search_history
 
 
-def add_remote_run_to_search_history(plan: Plan, run_folder: Path) -> None:
+def add_remote_run_to_tried_fault_counts(plan: Plan, run_folder: Path) -> None:
     """Updates the local record of tried faults with a run from another machine, if that run saved its faults."""
     path = run_folder / RUN_RECORD_FILE
     if path.is_file():
-        add_run_to_search_history(plan, msgspec.json.decode(path.read_bytes(), type=SearchRunRecord))
+        add_run_to_tried_fault_counts(plan, msgspec.json.decode(path.read_bytes(), type=SearchRunRecord))

@@ -34,7 +34,7 @@ from splitbrain.harness.cluster import (
     OperationRequest,
     UnsupportedFault,
 )
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, list_links_affected_by_fault
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.sim.cluster_event_collector import SimulatedClusterListener

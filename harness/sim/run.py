@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
-from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
-from splitbrain.harness.analysis.run_log import RunLog, create_run_log
+from splitbrain.harness.analysis.findings import Failure, Finding, convert_violations_to_failure_records
+from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.recorder import MemoryRecording
@@ -40,7 +40,7 @@ class SimulatedRun(msgspec.Struct, frozen=True):
     @property
     def failure(self) -> Failure | None:
         """Returns the run's first failure, which a replay must reproduce, or None if there was no violation."""
-        return next(iter(extract_failures(self.analysis.findings)), None)
+        return next(iter(convert_violations_to_failure_records(self.analysis.findings)), None)
 
     @property
     def history(self) -> list[dict[str, Any]]:
@@ -75,7 +75,7 @@ def simulate(
     # which Raft's invariants are checked after the run.
     event_log_handler = collect_event_log if scenario.black_box else save_events
     cluster = create_simulated_cluster(scenario, event_log_handler, observer, coverage)
-    log = create_run_log(scenario.plan, scenario.faults, scenario.periods)
+    log = create_empty_run_log(scenario.plan, scenario.faults, scenario.periods)
     recording = MemoryRecording()
     loop = create_run_loop_state(scenario.plan, cluster, recording, log, SilentProgress(), scenario.operations)
     drive_simulated_run(loop, cluster, scenario)

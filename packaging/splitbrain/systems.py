@@ -26,7 +26,7 @@ from splitbrain.harness.adapters.api import (
 )
 from splitbrain.harness.adapters.client_program.client_program_config import ClientProgram
 from splitbrain.harness.adapters.custom_fault_api import CustomFault
-from splitbrain.harness.adapters.roles import Role
+from splitbrain.harness.adapters.declare_node_roles import Role
 from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, http_stream
 
 __all__ = [

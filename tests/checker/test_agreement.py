@@ -75,7 +75,7 @@ def run_all_algorithms(model: Model, operations: Sequence[Op]) -> dict[str, Outc
         "beam": Sweep(problem, make_meter(), 1 << 20, width=2).decide(),
         "portfolio": choose_linearizability_algorithm.check_object_linearizability(model, operations, make_meter()),
     }
-    narrowed = choose_linearizability_algorithm.build_linearizability_problem(model, operations)
+    narrowed = choose_linearizability_algorithm.encode_operations_for_linearizability_check(model, operations)
     if narrowed.model is not model:
         outcomes["narrowed, depth"] = depth_first.run_depth_first_search(narrowed, make_meter(), 1 << 16)
         outcomes["narrowed, sweep"] = Sweep(narrowed, make_meter(), 1 << 16).decide()

@@ -14,7 +14,7 @@ from splitbrain.checker.models.string_key_value import KeyValueStrings
 from splitbrain.checker.search import encode_operations_as_arrays
 from splitbrain.checker.search.encode_operations_as_arrays import TransitionTable, build_transition_arrays
 from splitbrain.checker.search.encode_operations_as_integers import Problem
-from splitbrain.checker.search.numba_helpers import look_up_next_state
+from splitbrain.checker.search.numba_helpers import look_up_model_state_after_operation
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import scaled_count, seeds
 
@@ -37,7 +37,11 @@ def _step_and_fill(
 ) -> int:
     """Calls the compiled transition function, and fills the table if it lacks the transition."""
     while True:
-        next_state = int(look_up_next_state(build_transition_arrays(encoded, table, encoded.classes), state, op_class))
+        next_state = int(
+            look_up_model_state_after_operation(
+                build_transition_arrays(encoded, table, encoded.classes), state, op_class
+            )
+        )
         if next_state != encode_operations_as_arrays.UNKNOWN:
             return next_state
         assert table is not None
@@ -52,7 +56,7 @@ def test_dense_and_hashed_tables_match_the_model(monkeypatch: pytest.MonkeyPatch
         problem = Problem(model, simulate.small_history(Random(seed), model, 30))
         if not len(problem):
             continue
-        encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
+        encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
         assert not encoded.has_assignment_form
         table = TransitionTable(problem.transitions, len(set(problem.classes)))
         for _ in range(3):  # Covers the states that are reachable in three steps.
@@ -65,7 +69,7 @@ def test_assignment_form_matches_the_model() -> None:
     for seed in seeds(100):
         model = Register()
         problem = Problem(model, simulate.small_history(Random(seed), model))
-        encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
+        encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
         if not encoded.has_assignment_form:
             continue
         states = {0: model.init}
@@ -85,7 +89,7 @@ def test_assignment_form_matches_the_model() -> None:
 
 def test_select_keeps_state_numbers_and_renumbers_classes() -> None:
     problem = Problem(Register(), simulate.small_history(Random(3), Register()))
-    encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
+    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
     numbers = np.arange(0, len(encoded.rows), 2)
     selection = encoded.select(numbers, encoded.returned)
     assert selection.rows.tolist() == numbers.tolist()
@@ -101,7 +105,7 @@ def test_columns_and_operations_have_the_same_encoding() -> None:
         problem = Problem(Register(), history.operations)
         from_columns, from_ops = (
             encode_operations_as_arrays.encode_register_history_as_arrays(Register(), history.columns),
-            encode_operations_as_arrays.convert_problem_lists_to_arrays(problem),
+            encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem),
         )
         assert (from_columns is not None) == from_ops.has_assignment_form
         if from_columns is None:

@@ -13,7 +13,7 @@ from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.history import OK, HistoryBuilder
 from splitbrain.checker.scheduling import batch_short_key_histories, check_single_key
 from splitbrain.checker.search import batched_register_search
-from splitbrain.checker.split_history import SelectedOperations, split_by_object
+from splitbrain.checker.split_history import SelectedOperations, split_into_independent_objects
 from splitbrain.checker.verdict import VALID, Valid
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import seeds
@@ -46,7 +46,7 @@ def count_accepted_and_valid_objects(seed: int, corruption_rate: float) -> tuple
     history = generate_many_keys(Random(seed), corruption_rate)
     objects = [
         operations
-        for operations in split_by_object(history, MODEL).values()
+        for operations in split_into_independent_objects(history, MODEL).values()
         if isinstance(operations, SelectedOperations)
     ]
     accepted = batched_register_search.find_linearizable_registers(MODEL, objects, BudgetMeter(Budget()))

@@ -21,7 +21,7 @@ from splitbrain.checker.search import compiled_depth_first, depth_first
 from splitbrain.checker.search.breadth_first_search import Sweep
 from splitbrain.checker.search.choose_python_or_numba_search import ObjectSearch
 from splitbrain.checker.search.compiled_breadth_first_search import CompiledSweep
-from splitbrain.checker.search.encode_operations_as_arrays import convert_problem_lists_to_arrays
+from splitbrain.checker.search.encode_operations_as_arrays import convert_search_input_lists_to_numpy
 from splitbrain.checker.search.encode_operations_as_integers import Problem
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -240,7 +240,7 @@ def hard_register_problem() -> Problem:
             ops.append(Op(process=number, f="read", result=number % 5, type="ok", invoked=invoked, returned=returned))
         else:
             ops.append(Op(process=number, f="write", value=number % 5, type="ok", invoked=invoked, returned=returned))
-    return choose_linearizability_algorithm.build_linearizability_problem(make_model("register"), ops)
+    return choose_linearizability_algorithm.encode_operations_for_linearizability_check(make_model("register"), ops)
 
 
 SEARCHES = {
@@ -249,16 +249,16 @@ SEARCHES = {
     "beam": lambda problem, meter: Sweep(problem, meter, 1 << 20, width=32).decide(),
     "relaxed": lambda problem, meter: Sweep(problem, meter, 1 << 30, relaxed=True).decide(),
     "compiled depth": lambda problem, meter: compiled_depth_first.run_compiled_depth_first_search(
-        convert_problem_lists_to_arrays(problem), None, meter, 1 << 30
+        convert_search_input_lists_to_numpy(problem), None, meter, 1 << 30
     ),
     "compiled exact": lambda problem, meter: CompiledSweep(
-        convert_problem_lists_to_arrays(problem), None, meter, 1 << 30
+        convert_search_input_lists_to_numpy(problem), None, meter, 1 << 30
     ).decide(),
     "compiled beam": lambda problem, meter: CompiledSweep(
-        convert_problem_lists_to_arrays(problem), None, meter, 1 << 20, width=32
+        convert_search_input_lists_to_numpy(problem), None, meter, 1 << 20, width=32
     ).decide(),
     "compiled relaxed": lambda problem, meter: CompiledSweep(
-        convert_problem_lists_to_arrays(problem), None, meter, 1 << 30, relaxed=True
+        convert_search_input_lists_to_numpy(problem), None, meter, 1 << 30, relaxed=True
     ).decide(),
 }
 

@@ -603,7 +603,7 @@ def test_ctrl_c_during_explanation_or_witness_keeps_the_verdict(
     tmp_path: Path, run_check: EntryPoint, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """After Ctrl-C, the exit status is 1 if a violation was proved, and otherwise 3."""
-    monkeypatch.setattr("splitbrain.checker.explain.explanation.add_explanation_to_verdict", interrupt)
+    monkeypatch.setattr("splitbrain.checker.explain.explain_invalid_history.add_explanation_to_verdict", interrupt)
     monkeypatch.setattr("splitbrain.checker.check_history_file.find_linearization_witness", interrupt)
     path, witness_path = tmp_path / "h", tmp_path / "order"
     path.write_text(STALE)

@@ -56,7 +56,7 @@ SEARCH_LIMIT = 1 << 16
 
 def _run_compiled_algorithms(problem: Problem) -> dict[str, _Result]:
     """Returns the result of each compiled algorithm by name, before and after resolving the info operations."""
-    encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
+    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
     results = _run_searches(encoded, problem, "")
     if encoded.has_assignment_form:
         resolved = resolve_info_ops.resolve_indeterminate_operations(encoded)
@@ -153,7 +153,7 @@ def test_compiled_portfolio_agrees_with_brute_force(monkeypatch: pytest.MonkeyPa
     deciding_algorithms = set()
     for seed in seeds(200):
         operations = simulate.small_history(Random(seed), model)
-        problem = choose_linearizability_algorithm.build_linearizability_problem(model, operations)
+        problem = choose_linearizability_algorithm.encode_operations_for_linearizability_check(model, operations)
         portfolio = [
             *choose_linearizability_algorithm.iter_fast_linearizability_checks(problem, make_meter()),
             *choose_linearizability_algorithm.iter_exhaustive_linearizability_searches(problem, make_meter()),
@@ -187,7 +187,9 @@ def test_too_many_open_operations_fall_back_to_plain_python() -> None:
             Op(process=n, f="read", result=value, type=OK, invoked=n, returned=n + 200)
             for n, value in enumerate([result] + [1] * 139, start=400)
         ]
-        problem = choose_linearizability_algorithm.build_linearizability_problem(Register(), [*writes, *reads])
+        problem = choose_linearizability_algorithm.encode_operations_for_linearizability_check(
+            Register(), [*writes, *reads]
+        )
         assert ObjectSearch(problem, BudgetMeter(Budget()), large=True).has_too_many_open_ops
         assert isinstance(
             choose_linearizability_algorithm.check_object_linearizability(Register(), [*writes, *reads], make_meter()),
@@ -246,9 +248,9 @@ def test_model_without_declarations_agrees_with_brute_force(
             builder.add(op)
         model = _UndeclaredRegister()
         for history in (source_history, builder.finish()):
-            (operations,) = split_history.split_by_object(history, model).values()
+            (operations,) = split_history.split_into_independent_objects(history, model).values()
             inferred_count += ObjectSearch(
-                choose_linearizability_algorithm.build_linearizability_problem(model, operations),
+                choose_linearizability_algorithm.encode_operations_for_linearizability_check(model, operations),
                 BudgetMeter(Budget()),
                 large=True,
             ).arrays.has_assignment_form
@@ -399,7 +401,7 @@ def test_zones_give_the_same_result_in_plain_python_and_compiled() -> None:
     """The evidence and the witness are identical. A refutation by `resolve_info_ops` always names two operations."""
     decided = 0
     for seed in seeds(600):
-        encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(
+        encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(
             Problem(Register(), simulate.small_history(Random(seed), Register()))
         )
         resolved: ProblemArrays | Refuted = encoded
@@ -457,7 +459,7 @@ def test_compiled_searches_give_up_when_they_reach_their_limit() -> None:
         model = (AppendList(), Register(), Register())[seed % 3]
         operations = simulate.small_history(Random(seed), model)
         problem, expected = Problem(model, operations), referee.is_linearizable(model, operations)
-        encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
+        encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
         table = make_table(encoded, problem)
         for outcome in (
             compiled_depth_first.run_compiled_depth_first_search(encoded, table, make_meter(), 2),
@@ -474,7 +476,7 @@ def test_info_write_that_is_read_before_its_invocation_is_refuted() -> None:
     read = Op(process=0, f="read", result=1, type=OK, invoked=0, returned=1)
     write = Op(process=1, f="write", value=1, type="info", invoked=2)
     resolved = resolve_info_ops.resolve_indeterminate_operations(
-        encode_operations_as_arrays.convert_problem_lists_to_arrays(Problem(Register(), [read, write]))
+        encode_operations_as_arrays.convert_search_input_lists_to_numpy(Problem(Register(), [read, write]))
     )
     assert isinstance(resolved, Refuted)
     assert sorted(resolved.evidence) == [0, 1]

@@ -40,7 +40,7 @@ MODELS: list[Model] = [Register(), Register(), AppendList(), KeyValueStrings(), 
 
 def list_encodings(problem: Problem) -> Iterator[tuple[ProblemArrays, TransitionTable | None]]:
     """Yields the problem in assignment form, if it has one, and with a transition table."""
-    encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
+    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
     if encoded.has_assignment_form:
         yield encoded, None
     classes = np.array(problem.classes, np.int64)
@@ -176,7 +176,7 @@ def test_counters_of_used_info_operations_do_not_overflow(*, extra_read: bool, e
             Op(process=3, f="write", value=3, type="ok", invoked=end, returned=end + 1),
             Op(process=3, f="read", result=1, type="ok", invoked=end + 2, returned=end + 3),
         ]
-    encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(Problem(Register(), operations))
+    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(Problem(Register(), operations))
     assert isinstance(CompiledSweep(encoded, None, make_meter(), 1 << 12).decide(), expected)
 
 
@@ -194,7 +194,7 @@ def test_frontier_matches_the_plain_sweep(seed: int) -> None:
         plain = breadth_first_search.Sweep(problem, make_meter(), 1 << 16)
         reductions = ALL_REDUCTIONS._replace(merging=False)
         compiled = CompiledSweep(
-            encode_operations_as_arrays.convert_problem_lists_to_arrays(problem),
+            encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem),
             None,
             make_meter(),
             1 << 16,
@@ -207,7 +207,7 @@ def test_frontier_matches_the_plain_sweep(seed: int) -> None:
 
 def test_resumed_sweep_matches_uninterrupted_sweep() -> None:
     history = simulate.register_history(Random(5), operations=300, clients=5, unanswered=0.02, values=3)
-    encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(Problem(Register(), history.operations))
+    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(Problem(Register(), history.operations))
     uninterrupted = CompiledSweep(encoded, None, make_meter(), 1 << 16)
     assert uninterrupted.run().impossible_op is None
     resumed = CompiledSweep(encoded, None, make_meter(), 1 << 16)
@@ -224,7 +224,9 @@ def test_each_reduction_saves_steps() -> None:
         history = simulate.register_history(
             Random(seed), operations=60, clients=5, unanswered=0.1, values=2 + seed % 30
         )
-        encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(Problem(Register(), history.operations))
+        encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(
+            Problem(Register(), history.operations)
+        )
         for switch in steps_by_switch:
             meter = make_meter()
             reductions = _without(switch)
@@ -235,7 +237,7 @@ def test_each_reduction_saves_steps() -> None:
 
 def test_limits_and_budgets_are_enforced() -> None:
     history = simulate.register_history(Random(3), operations=400, clients=12, unanswered=0.3, values=4)
-    encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(Problem(Register(), history.operations))
+    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(Problem(Register(), history.operations))
     outcome = CompiledSweep(encoded, None, make_meter(), 32).decide()
     assert isinstance(outcome, GaveUp)
     assert "more than 32 configurations at event" in outcome.reason
@@ -248,7 +250,9 @@ def test_limits_and_budgets_are_enforced() -> None:
 def test_sweep_gives_up_with_more_than_62_open_operations() -> None:
     operations = [Op(process=n, f="write", value=n, type="ok", invoked=n, returned=100 + n) for n in range(63)]
     for count, expected in ((62, OrderFound), (63, GaveUp)):
-        encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(Problem(Register(), operations[:count]))
+        encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(
+            Problem(Register(), operations[:count])
+        )
         assert isinstance(CompiledSweep(encoded, None, make_meter(), 1 << 10).decide(), expected)
 
 
@@ -259,7 +263,7 @@ def test_beam_never_refutes_and_relaxed_sweep_never_validates() -> None:
     )
     assert invalid_history is not None
     valid, invalid = (
-        encode_operations_as_arrays.convert_problem_lists_to_arrays(Problem(Register(), history.operations))
+        encode_operations_as_arrays.convert_search_input_lists_to_numpy(Problem(Register(), history.operations))
         for history in (valid_history, invalid_history)
     )
     assert isinstance(CompiledSweep(valid, None, make_meter(), 1 << 20, width=64).decide(), OrderFound)
@@ -270,7 +274,7 @@ def test_beam_never_refutes_and_relaxed_sweep_never_validates() -> None:
 
 def test_kernel_cache_key_includes_the_source_checksum() -> None:
     """Numba only tracks the kernel's own file, but the kernel also contains code from other files."""
-    empty = encode_operations_as_arrays.convert_problem_lists_to_arrays(Problem(Register(), ()))
+    empty = encode_operations_as_arrays.convert_search_input_lists_to_numpy(Problem(Register(), ()))
     CompiledSweep(empty, None, make_meter(), 1).decide()
     signatures = [str(signature) for signature in breadth_first_numba_loops.run_breadth_first_search_loop.signatures]  # type: ignore[attr-defined]
     assert signatures

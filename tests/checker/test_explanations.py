@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from splitbrain.checker import Budget, History, Op, Verdict, check
-from splitbrain.checker.explain import explanation, text_formatting
+from splitbrain.checker.explain import explain_invalid_history, text_formatting
 from splitbrain.checker.explain.first_nonlinearizable_event import truncate_history_at
 from splitbrain.checker.history import OK
 from splitbrain.checker.models.base import NOTHING, Model
@@ -191,9 +191,9 @@ def test_message_names_the_operation_its_response_and_the_possible_states(model:
             texts = [text_formatting.shorten_with_ellipsis(state) for state in verdict.possible_states]
             listed_states = claim[1] or claim[3]
             if "indeterminate updates" in listed_states:
-                assert listed_states.startswith(text_formatting.join_with_commas_and_or(texts[:1]))
+                assert listed_states.startswith(text_formatting.format_list_of_alternatives(texts[:1]))
             else:
-                assert listed_states.removeprefix("the lock ") == text_formatting.join_with_commas_and_or(texts)
+                assert listed_states.removeprefix("the lock ") == text_formatting.format_list_of_alternatives(texts)
         effect = model.effect(op)
         if effect is not None and claim:
             assert model.describe(effect.requires) not in verdict.possible_states
@@ -283,7 +283,7 @@ def test_each_of_300_concurrent_writes_gives_a_possible_state() -> None:
 def test_possible_states_are_found_despite_hundreds_of_indeterminate_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression test: a sweep over the unobserved writes timed out, so the message named no possible states."""
     monkeypatch.setattr(sys.modules["splitbrain.checker.check"], "_EXPLAIN_SECONDS", 300.0)  # for a busy machine
-    monkeypatch.setattr(explanation, "_MIN_SECONDS", 300.0)
+    monkeypatch.setattr(explain_invalid_history, "_MIN_SECONDS", 300.0)
     history = simulate.register_history(Random(4), operations=3000, clients=20, unanswered=0.3)
     last = max(op.returned or op.invoked for op in history) + 1
     write = Op(process=10**6, f="write", key="k0", value=-1, type=OK, invoked=last, returned=last + 1)

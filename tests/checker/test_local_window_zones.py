@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from splitbrain.checker import Budget, History, Op, Verdict, check, split_history
-from splitbrain.checker.explain import explanation, locate_register_violation, text_formatting
+from splitbrain.checker.explain import explain_invalid_history, locate_register_violation, text_formatting
 from splitbrain.checker.history import FAIL, OK, HistoryBuilder
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.sessions import guarantees
@@ -70,16 +70,16 @@ class SwitchableChecker:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.window_count = 0
         self._monkeypatch = monkeypatch
-        explain_from_window = explanation._explain_from_window
+        explain_from_window = explain_invalid_history._explain_from_window
 
         def count_and_explain(*arguments: Any) -> None:
             self.window_count += 1
             explain_from_window(*arguments)
 
-        monkeypatch.setattr(explanation, "_explain_from_window", count_and_explain)
+        monkeypatch.setattr(explain_invalid_history, "_explain_from_window", count_and_explain)
 
     def check(self, history: History, *, arrays: bool) -> Verdict:
-        self._monkeypatch.setattr(explanation, "_should_use_arrays", lambda *_: arrays)
+        self._monkeypatch.setattr(explain_invalid_history, "_should_use_arrays", lambda *_: arrays)
         # With a time limit, the slower variant would find out less on a busy machine.
         return check(history, Register(), Budget(seconds=None))
 

@@ -127,7 +127,7 @@ def test_eight_mostly_indeterminate_transactions_are_decided() -> None:
     """This fuzz case needs more than 4,096 configurations, so a sweep with that limit is right to give up."""
     case = fuzz.generate_case(704_128, "list-append")
     problem = Problem(case.model, case.operations)
-    encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
+    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
     table = encode_operations_as_arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
     outcome = CompiledSweep(encoded, table, BudgetMeter(Budget(seconds=None)), 1 << 12).decide()
     assert isinstance(outcome, GaveUp)

@@ -39,7 +39,7 @@ seed_search.simulate_seeds = print_pid_and_sleep
 seed_search.search_for_failing_seed(Plan(cluster="sim"), [1], None, SilentProgress(), 1)
 """,
     "campaign and compare": """
-from splitbrain.harness.campaigns.jobs import Job
+from splitbrain.harness.campaigns.execute_test_job import Job
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
 LocalProcessPool(job_runner=print_pid_and_sleep).submit_job(Job(0, 0, Plan(), (1,)))
 time.sleep(600)

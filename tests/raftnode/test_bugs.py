@@ -89,6 +89,6 @@ def test_correct_build_replaces_no_function() -> None:
 def test_a_split_transaction_still_has_one_result_for_each_operation() -> None:
     """Otherwise a real node crashes while it builds the response, and a run finds that crash instead of the bug."""
     txn = Txn((), (Put("a", 1), Put("b", 2)), otherwise=(Put("c", 3),))
-    *_, last = BUGS["txn-in-two-entries"].build.rules.entries_for_command(Entry(1, txn))
+    *_, last = BUGS["txn-in-two-entries"].build.rules.log_entries_for_command(Entry(1, txn))
     assert isinstance(last.command, Txn)
     assert (len(last.command.then), len(last.command.otherwise)) == (2, 1)

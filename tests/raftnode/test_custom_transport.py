@@ -22,7 +22,7 @@ from splitbrain.raftnode.messages import (
     Ticked,
 )
 from splitbrain.raftnode.replica import LEADER, Core
-from splitbrain.raftnode.rules import RAFT
+from splitbrain.raftnode.safety_rules import RAFT
 from splitbrain.raftnode.wire import decode_message, encode
 
 IDS = ("n1", "n2", "n3")

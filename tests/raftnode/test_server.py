@@ -19,7 +19,7 @@ import msgspec
 import pytest
 
 from splitbrain.raftnode import wire
-from splitbrain.raftnode.__main__ import parse_limits
+from splitbrain.raftnode.__main__ import parse_raft_settings_option
 from splitbrain.raftnode.bodies import BODY_LIMIT
 from splitbrain.raftnode.client import Attempt, Client, KvError
 from splitbrain.raftnode.http_api import HEADER_LIMIT
@@ -598,7 +598,7 @@ def test_formats_are_printed() -> None:
 
 def test_session_limit_is_capped_to_fit_in_a_log_entry() -> None:
     """The limit is written to the log. If it could not be decoded again, the node could never restart."""
-    max_sessions = parse_limits("sessions=99999999999999999999", Limits()).sessions
+    max_sessions = parse_raft_settings_option("sessions=99999999999999999999", Limits()).sessions
     entry = Entry(1, Register(), Identity("", max_sessions))
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(entry), type=Entry) == entry
 

@@ -11,9 +11,9 @@ from splitbrain.workloads.alternate_load_between_builds import (
     THROUGHPUT_TURN_NS,
     AlternatingLoad,
 )
-from splitbrain.workloads.arrivals import SECOND, GeneratedLoad, TimeoutSampler
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.mix import WorkloadMix
+from splitbrain.workloads.combine_workloads import WorkloadMix
+from splitbrain.workloads.schedule_invocations import SECOND, GeneratedLoad, TimeoutSampler
 
 TURNS_END_NS = Plan(side="a").baseline_ns
 LATENCY_TURN_NS = THROUGHPUT_TURN_NS // 5

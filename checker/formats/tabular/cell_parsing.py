@@ -38,7 +38,7 @@ class CellError(ValueError):
     """Raised for an ambiguous or malformed cell. The message explains how to write the cell unambiguously."""
 
 
-def normalize_cell(cell: Any) -> str:
+def strip_and_lowercase_cell(cell: Any) -> str:
     """Returns a cell as stripped, lowercase text, for comparing it with known words. An empty cell gives ""."""
     if cell is None:
         return ""
@@ -78,7 +78,7 @@ def parse_cell_value(cell: Any) -> Any:
     return text
 
 
-def parse_extra_column_cell(cell: Any) -> Any:
+def parse_cell_of_unknown_column(cell: Any) -> Any:
     """Parses a cell from a non-standard column of a table.
 
     An ambiguous cell is kept as text instead of causing an error, because most models never look at these columns.
@@ -128,24 +128,24 @@ def _parse_literal(text: str) -> Any:
 
 def is_status_word(cell: Any) -> bool:
     """Checks whether a cell could be an event type or a status, such as "call", "ok" or "failed"."""
-    word = normalize_cell(cell).removeprefix(":")
+    word = strip_and_lowercase_cell(cell).removeprefix(":")
     return word in _EVENT_TYPES or word in _AMBIGUOUS_FAILURES
 
 
 def is_failure_word(cell: Any) -> bool:
     """Checks whether a cell suggests that the operation did not succeed, as "error" and "timeout" do."""
-    word = normalize_cell(cell).removeprefix(":")
+    word = strip_and_lowercase_cell(cell).removeprefix(":")
     return word in _AMBIGUOUS_FAILURES or _EVENT_TYPES.get(word) in {FAIL, INFO}
 
 
 def normalize_event_type(word: Any) -> Any:
     """Translates a word such as "call" or "timeout" into an event type. Other values are returned unchanged."""
-    return _EVENT_TYPES.get(normalize_cell(word), word)
+    return _EVENT_TYPES.get(strip_and_lowercase_cell(word), word)
 
 
 def parse_event_type(cell: Any) -> str:
     """Returns invoke, ok, fail or info. Raises `CellError` if the cell is unknown or ambiguous."""
-    word = normalize_cell(cell).removeprefix(":")
+    word = strip_and_lowercase_cell(cell).removeprefix(":")
     if word == "true":
         # The outcome may come from a boolean column, such as one named "success".
         return OK

@@ -12,7 +12,7 @@ from ...report_ignored_input import Ignored, IgnoredKind
 from .. import input_limits
 from ..read_file_pipe_or_gzip import HEAD_BYTES, Source
 from . import workbooks
-from .cell_parsing import normalize_cell
+from .cell_parsing import strip_and_lowercase_cell
 from .rows_to_history import (
     MAX_HEADER_SEARCH_ROWS,
     TableRow,
@@ -105,7 +105,7 @@ def _crop_to_header(rows: list[TableRow], header_index: int) -> tuple[list[Table
     width = count_header_columns(rows[header_index].cells)
     table = rows[header_index:]
     cropped_rows = rows[:header_index] + [TableRow(row.number, row.cells[:width]) for row in table]
-    lines = [row.number for row in table if any(map(normalize_cell, row.cells[width:]))]
+    lines = [row.number for row in table if any(map(strip_and_lowercase_cell, row.cells[width:]))]
     if not lines:
         return cropped_rows, []
     return cropped_rows, [Ignored(IgnoredKind.LINE, "cells to the right of the table", len(lines), lines[0])]

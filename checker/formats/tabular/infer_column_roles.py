@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from ...history import HistoryError
 from ..input_limits import iter_with_budget_checks
 from ..outcomes_from_http_status_column import are_http_statuses, is_http_status_field_name
-from .cell_parsing import is_status_word, normalize_cell
+from .cell_parsing import is_status_word, strip_and_lowercase_cell
 from .timestamps import UNITS
 
 _ALIASES_BY_ROLE: Mapping[str, str] = {
@@ -77,7 +77,7 @@ def parse_column_name(name: Any) -> tuple[str | None, int | None]:
     For example, "Start time (ms)" gives ("start", 1_000_000). The first item is None if the name is not recognized, and
     the second is None if the name has no unit.
     """
-    text = unicodedata.normalize("NFKC", normalize_cell(name))
+    text = unicodedata.normalize("NFKC", strip_and_lowercase_cell(name))
     unit_ns = None
     if suffix := _UNIT_SUFFIX.search(text):
         unit_ns = UNITS[suffix[1]]
@@ -106,12 +106,16 @@ def is_known_column_name(name: str) -> bool:
     An ambiguous name does not count. For example, a column named "table" may or may not hold the key.
     """
     role, _ = parse_column_name(name)
-    return role not in {None, "object"} or normalize_cell(name) in _METADATA_NAMES or is_http_status_field_name(name)
+    return (
+        role not in {None, "object"}
+        or strip_and_lowercase_cell(name) in _METADATA_NAMES
+        or is_http_status_field_name(name)
+    )
 
 
 def is_header_row(cells: Sequence[Any]) -> bool:
     """Returns whether a row looks like a header: it has several known column names, such as process, key and value."""
-    roles = {parse_column_name(str(cell))[0] for cell in cells if normalize_cell(cell)}
+    roles = {parse_column_name(str(cell))[0] for cell in cells if strip_and_lowercase_cell(cell)}
     return len(roles - {None}) >= _MIN_HEADER_ROLES
 
 
@@ -149,7 +153,7 @@ def _group_by_role(
     candidates: dict[str, list[Column]] = {}
     extra_columns = []
     for position, name in enumerate(names):
-        cells = [row[position] for row in iter_with_budget_checks(rows) if normalize_cell(row[position])]
+        cells = [row[position] for row in iter_with_budget_checks(rows) if strip_and_lowercase_cell(row[position])]
         if not cells or (has_positions and _INDEX_OR_TIME_COLUMN.fullmatch(name)):
             continue
         role, unit_ns = parse_column_name(name)
@@ -166,7 +170,7 @@ def _group_by_role(
 
 
 def _column_name(header_cell: Any, number: int) -> str:
-    if normalize_cell(header_cell):
+    if strip_and_lowercase_cell(header_cell):
         return str(header_cell).strip()
     return f"column {number}"
 
@@ -182,7 +186,7 @@ def _correct_role_by_content(role: str | None, name: str, cells: Sequence[Any]) 
         )
     if role in {"f", "result"} and all(map(is_status_word, cells)):
         return "type"
-    if normalize_cell(name) == "type" and not any(map(is_status_word, cells)):
+    if strip_and_lowercase_cell(name) == "type" and not any(map(is_status_word, cells)):
         return "f"
     return role
 

@@ -33,10 +33,10 @@ from .cell_parsing import (
     CellError,
     is_failure_word,
     is_status_word,
-    normalize_cell,
+    parse_cell_of_unknown_column,
     parse_cell_value,
     parse_event_type,
-    parse_extra_column_cell,
+    strip_and_lowercase_cell,
 )
 from .infer_column_roles import (
     Column,
@@ -203,7 +203,7 @@ class TableRow(NamedTuple):
     cells: Sequence[Any]
 
     def is_blank(self) -> bool:
-        return not any(map(normalize_cell, self.cells))
+        return not any(map(strip_and_lowercase_cell, self.cells))
 
 
 def find_header_row(rows: Sequence[TableRow]) -> int | None:
@@ -216,7 +216,7 @@ def find_header_row(rows: Sequence[TableRow]) -> int | None:
 
 def count_header_columns(header: Sequence[Any]) -> int:
     """Returns the number of columns up to the last one that has a name."""
-    return max(number for number, cell in enumerate(header, 1) if normalize_cell(cell))
+    return max(number for number, cell in enumerate(header, 1) if strip_and_lowercase_cell(cell))
 
 
 def read_history_from_table(rows: Sequence[TableRow], header_index: int, *, decimal_comma: bool = False) -> History:
@@ -249,7 +249,7 @@ def read_history_from_row_dicts(numbered_records: Iterable[tuple[int, Mapping[st
 def _trim_row(row: TableRow, width: int) -> TableRow:
     """Removes empty cells beyond the last column. Raises `HistoryError` if the row still has the wrong length."""
     cells = list(row.cells)
-    while len(cells) > width and not normalize_cell(cells[-1]):
+    while len(cells) > width and not strip_and_lowercase_cell(cells[-1]):
         cells.pop()
     if len(cells) == width:
         return TableRow(row.number, cells)
@@ -278,7 +278,7 @@ class _TableReader:
         self._typed_cells = typed_cells
         self._decimal_comma = decimal_comma
         self._columns, self._extra_columns = map_event_fields_to_columns(header, [row.cells for row in rows])
-        self._header_text = ", ".join(str(cell) for cell in header if normalize_cell(cell))
+        self._header_text = ", ".join(str(cell) for cell in header if strip_and_lowercase_cell(cell))
         self._warnings: list[str] = []
         # Find out whether the table has a result column, even an empty one (all results may be nil). `self._columns`
         # omits empty columns, so search the header.
@@ -320,7 +320,7 @@ class _TableReader:
 
     def _has_http_statuses(self, column: Column) -> bool:
         cells = (row.cells[column.position] for row in self._rows)
-        return are_http_statuses(filter(normalize_cell, cells))
+        return are_http_statuses(filter(strip_and_lowercase_cell, cells))
 
     def _are_results_http_statuses(self) -> bool:
         """Returns whether the result column holds HTTP status codes instead of the values that reads returned."""
@@ -338,12 +338,14 @@ class _TableReader:
             codes = {parse_http_status_code(row.cells[result.position]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)
             return has_unknown_column and 200 in codes and codes <= USUAL_STATUSES
-        if any(normalize_cell(row.cells[value.position]) == "200" for row in self._rows):
+        if any(strip_and_lowercase_cell(row.cells[value.position]) == "200" for row in self._rows):
             # Some operation has the value 200, so a result of 200 may be that value instead of an HTTP status.
             return False
-        reads = (row.cells for row in self._rows if normalize_cell(row.cells[f.position]) in {"get", "read"})
+        reads = (row.cells for row in self._rows if strip_and_lowercase_cell(row.cells[f.position]) in {"get", "read"})
         return any(
-            normalize_cell(cells[value.position]) and normalize_cell(cells[result.position]) == "200" for cells in reads
+            strip_and_lowercase_cell(cells[value.position])
+            and strip_and_lowercase_cell(cells[result.position]) == "200"
+            for cells in reads
         )
 
     def _treat_columns_as_extra(self, *roles: str) -> None:
@@ -363,8 +365,12 @@ class _TableReader:
         if INVOKE not in event_types:
             event_types = [None] * len(self._rows)
         all_results_are_nil = self._has_result_column and "result" not in self._columns
-        for row, f, event_type in zip(self._rows, self._parse_column("f", normalize_cell), event_types, strict=True):
-            event = {name: row.cells[index] for index, name in names.items() if normalize_cell(row.cells[index])}
+        for row, f, event_type in zip(
+            self._rows, self._parse_column("f", strip_and_lowercase_cell), event_types, strict=True
+        ):
+            event = {
+                name: row.cells[index] for index, name in names.items() if strip_and_lowercase_cell(row.cells[index])
+            }
             if all_results_are_nil and f in _QUERY_FUNCTIONS:
                 event.setdefault("value", None)
             yield {**event, "f": f, "type": event_type}
@@ -372,7 +378,7 @@ class _TableReader:
     def _read_events(self, event_types: Sequence[str | None]) -> Iterator[tuple[int, dict[str, Any]]]:
         cells_by_role = {role: self._parse_value_column(role) for role in _VALUE_ROLES}
         (times,) = self._parse_time_columns("time")
-        functions = self._parse_column("f", normalize_cell)
+        functions = self._parse_column("f", strip_and_lowercase_cell)
         functions_with_results = _functions_with_results(functions, cells_by_role["result"])
         if self._has_result_column:
             functions_with_results |= set(functions) - _QUERY_FUNCTIONS
@@ -406,7 +412,7 @@ class _TableReader:
                 f"The columns are {self._header_text}"
             )
         processes, keys, values, results, errors = map(self._parse_value_column, _VALUE_ROLES)
-        functions = self._parse_column("f", normalize_cell)
+        functions = self._parse_column("f", strip_and_lowercase_cell)
         starts, ends = self._parse_time_columns("start", "end")
         functions_with_results = _functions_with_results(functions, results)
         operations = []
@@ -455,7 +461,7 @@ class _TableReader:
             return status
         if end is None:
             return INFO
-        if any(normalize_cell(row.cells[column.position]) for column in self._http_columns):
+        if any(strip_and_lowercase_cell(row.cells[column.position]) for column in self._http_columns):
             return OK  # `set_outcomes_from_http_statuses` sets the real outcome later.
         if "type" in self._columns:
             return OK
@@ -486,7 +492,7 @@ class _TableReader:
         for column in self._extra_columns:
             cell = row.cells[column.position]
             if not self._typed_cells:
-                cell = parse_extra_column_cell(cell)
+                cell = parse_cell_of_unknown_column(cell)
             if cell is not None:
                 extra[column.name] = cell
         return extra or None
@@ -516,7 +522,7 @@ class _TableReader:
         values: list[_T | None] = []
         for row in iter_with_budget_checks(self._rows):
             cell = row.cells[column.position]
-            if not normalize_cell(cell):
+            if not strip_and_lowercase_cell(cell):
                 values.append(None)
                 continue
             try:

@@ -28,7 +28,7 @@ from ...history_columns import UNKNOWN
 from ...timestamp_order import can_order_by_time
 from ...value_interning import Integers
 from ..reader_helpers import NumberedEvents, TruncatedInputError
-from .cell_parsing import CellError, normalize_cell, parse_scientific_notation
+from .cell_parsing import CellError, parse_scientific_notation, strip_and_lowercase_cell
 
 _MICROSECOND = 1_000
 _MILLISECOND = 1_000_000
@@ -226,7 +226,9 @@ def find_time_with_possible_thousands_separator(cells: Iterable[Any]) -> str | N
 
     If so, returns the first time, as an example to show to the user. Otherwise returns None.
     """
-    texts = [str(cell).strip() for cell in cells if normalize_cell(cell) and not is_never_returned_sentinel(cell)]
+    texts = [
+        str(cell).strip() for cell in cells if strip_and_lowercase_cell(cell) and not is_never_returned_sentinel(cell)
+    ]
     if texts and all(map(_THOUSANDS_WITH_POINT.fullmatch, texts)):
         return texts[0]
     return None

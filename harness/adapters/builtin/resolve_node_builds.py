@@ -32,7 +32,7 @@ from splitbrain.harness.adapters.select_container_image import (
 )
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
 from splitbrain.harness.util.files import rename_folder_unless_exists
 from splitbrain.harness.util.operating_system import explain_why_real_clusters_cannot_run
 from splitbrain.raftnode.bugs import BUGS, Bug
@@ -95,7 +95,7 @@ def list_planted_bugs() -> Collection[Bug]:
     return BUGS.values()
 
 
-def is_valid_build_name(text: str) -> bool:
+def is_valid_build_option_value(text: str) -> bool:
     """Returns whether `text` is a well-formed build name. It does not check that a revision or an image exists."""
     kind, _, name = text.partition(":")
     if kind == CURRENT.name:
@@ -109,7 +109,7 @@ def validate_build_for_simulator(build: str) -> None:
     """Raises `UsageError` unless the simulator can import the code of this build into its own process."""
     kind, _, name = build.partition(":")
     if kind == "bug":
-        require_known_name("bug", name, BUGS)
+        raise_if_name_is_unknown("bug", name, BUGS)
     elif kind == "git" and name:
         _project_repository().resolve_commit(name)
     elif build != CURRENT.name:
@@ -179,7 +179,7 @@ def resolve_build(text: str, cluster: str) -> NodeBuild:
     if cluster != "sim" and (explanation := explain_why_real_clusters_cannot_run()):
         raise ClusterError(explanation)
     kind, _, name = text.partition(":")
-    require_known_name("build", kind, BUILD_KINDS)
+    raise_if_name_is_unknown("build", kind, BUILD_KINDS)
     if kind == "current" and name:
         raise UsageError(f"the build `current` takes no name, {text!r} has one")
     if kind != "current" and not name:
@@ -194,7 +194,7 @@ def resolve_build(text: str, cluster: str) -> NodeBuild:
 def _resolve_working_tree_build(build_name: str, bug_name: str) -> NodeBuild:
     node_options: tuple[str, ...] = ()
     if bug_name:
-        require_known_name("bug", bug_name, BUGS)
+        raise_if_name_is_unknown("bug", bug_name, BUGS)
         node_options = ("--build", build_name)
     metadata = {**read_git_revision_and_dirty_flag(), "digest": hash_source_files(PROJECT_ROOT)}
     return _build_from_source_folder(build_name, PROJECT_ROOT, node_options, metadata)

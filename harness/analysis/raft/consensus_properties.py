@@ -18,7 +18,7 @@ from splitbrain.harness.adapters.api import LINEARIZABLE
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Edge, Fault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, SIMULTANEOUS_OUTAGE_TYPES
 from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.membership import MEMBERS

@@ -20,7 +20,7 @@ import msgspec
 import pandas as pd
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import BUILTIN, hash_store_code, prepare_adapter
+from splitbrain.harness.adapters.catalog import BUILTIN, find_and_set_up_adapter, hash_store_code
 from splitbrain.harness.campaigns.compare.comparison_result import (
     METRIC_KEYS,
     Comparison,
@@ -31,10 +31,10 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
     render_comparison_page,
 )
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics, compute_run_performance_metrics
-from splitbrain.harness.campaigns.compare.verdict import analyze_comparison
+from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
+from splitbrain.harness.campaigns.execute_test_job import Job, PlanRunner, run_job, run_test_for_build_comparison
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
-from splitbrain.harness.campaigns.jobs import Job, PlanRunner, run_job, run_test_for_build_comparison
-from splitbrain.harness.config.check_open_file_limit import require_file_descriptors
+from splitbrain.harness.config.check_open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import (
     CHAOS,
     COMPARISON_SIDES,
@@ -50,7 +50,7 @@ from splitbrain.harness.runner.simulate_git_revision import (
     is_build_from_other_git_revision,
     require_compatible_revision,
 )
-from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.progress import ProgressReporter
 
@@ -95,7 +95,7 @@ def parse_performance_limits(text: str) -> dict[str, float]:
         match = PERCENT_PATTERN.fullmatch(percent.strip())
         if match is None:
             raise UsageError(f"a limit must be like 20% or p99=20%, not {part!r}")
-        keys = [require_known_name("figure", name.strip(), METRIC_KEYS)] if equals_sign else METRIC_KEYS
+        keys = [raise_if_name_is_unknown("figure", name.strip(), METRIC_KEYS)] if equals_sign else METRIC_KEYS
         limits |= dict.fromkeys(keys, float(match[1]) / 100)
     return limits
 
@@ -113,7 +113,7 @@ def compare_builds(
         ClusterError: A build is not available, or this machine cannot run such a cluster.
         ResultsWriteError: The results cannot be written.
     """
-    plan = prepare_comparison_plan(spec, progress)
+    plan = validate_builds_and_make_run_plan(spec, progress)
     plan = replace(plan, name=f"compare-{dt.datetime.now(dt.UTC):%Y%m%dT%H%M%S.%fZ}")
     runs: list[tuple[str, RunMetrics]] = []
     pairs = PairedRuns(spec.a, spec.b, runs, find_new_signatures)
@@ -129,7 +129,7 @@ def compare_builds(
             progress.print_message("compare: these runs are enough to detect a difference of the requested size")
             break
     folder = Path(plan.out).absolute() / plan.name
-    comparison = analyze_comparison(pairs, folder, spec.limits, plan.rate, spec.target_difference)
+    comparison = decide_build_comparison_verdict(pairs, folder, spec.limits, plan.rate, spec.target_difference)
     _write_comparison_files(comparison, folder)
     return comparison
 
@@ -145,7 +145,7 @@ def _write_comparison_files(comparison: Comparison, folder: Path) -> None:
         raise ResultsWriteError(f"cannot write the comparison to {folder}: {error.strerror or error}") from error
 
 
-def prepare_comparison_plan(spec: ComparisonSpec, progress: ProgressReporter) -> Plan:
+def validate_builds_and_make_run_plan(spec: ComparisonSpec, progress: ProgressReporter) -> Plan:
     """Checks that both builds can be run, and returns the settings for their runs.
 
     If the user gave no duration, one is chosen that suits the store. Raises the same errors as `compare_builds`.
@@ -159,11 +159,11 @@ def prepare_comparison_plan(spec: ComparisonSpec, progress: ProgressReporter) ->
         hash_store_code(plan.system, build, plan.cluster, progress.print_message, plan.options)
         if plan.cluster == "sim" and is_build_from_other_git_revision(build):
             require_compatible_revision(build)
-    require_file_descriptors(plan)
+    ensure_open_file_limit_suffices(plan)
     if spec.plan.seconds or plan.system == BUILTIN or not plan.faults:
         return plan
     settings = {"cluster": plan.cluster, "seed": 1}
-    adapter = prepare_adapter(plan.system, spec.b, settings, progress.print_message, plan.options)
+    adapter = find_and_set_up_adapter(plan.system, spec.b, settings, progress.print_message, plan.options)
     fault_seconds = FAULT_PHASE_SECONDS * max(1.0, adapter.capabilities.time_scale)
     return replace(plan, seconds=MAX_COMPARISON_BASELINE_SECONDS + fault_seconds)
 

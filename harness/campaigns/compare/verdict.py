@@ -36,7 +36,7 @@ from splitbrain.harness.util.text import format_count, join_with_and
 MAX_DIFFERENCES_IN_MESSAGE = 3
 
 
-def analyze_comparison(
+def decide_build_comparison_verdict(
     pairs: PairedRuns, folder: Path, limits: Mapping[str, float], rate: float = 0.0, target_difference: float = math.inf
 ) -> Comparison:
     """Compares the runs of a tested build (B) with those of a baseline (A), and returns the verdict with its figures.

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT
 from splitbrain.harness.adapters.install_dependencies import LogMessage, install_libraries
+from splitbrain.harness.campaigns.execute_test_job import Job, JobResult
 from splitbrain.harness.campaigns.executors import dask_task
 from splitbrain.harness.campaigns.executors.local_process_pool import (
     POLL_TIMEOUT_SECONDS,
@@ -31,7 +32,6 @@ from splitbrain.harness.campaigns.executors.local_process_pool import (
     compute_job_timeout_seconds,
     make_failed_job_result,
 )
-from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.run_dir import create_unique_folder
@@ -159,7 +159,7 @@ class DaskPool(WorkerPool):
         If this fails, a message is printed, and the run's result is not affected.
         """
         try:
-            tried_fault_counts_file.add_remote_run_to_search_history(plan, run_folder)
+            tried_fault_counts_file.add_remote_run_to_tried_fault_counts(plan, run_folder)
         except (OSError, ClusterError, msgspec.DecodeError) as error:
             self._log_message(f"later runs will not know what {run_folder.name} has tried: {error}")
 

@@ -12,7 +12,7 @@ import sys
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.jobs import Job, run_job
+from splitbrain.harness.campaigns.execute_test_job import Job, run_job
 from splitbrain.harness.process.pdeathsig import die_with_parent
 from splitbrain.harness.search import tried_fault_counts_file
 

@@ -22,13 +22,13 @@ from typing import Protocol
 
 import msgspec
 
-from splitbrain.harness.campaigns.jobs import (
+from splitbrain.harness.campaigns.execute_test_job import (
     Job,
     JobResult,
-    convert_run_to_seed_result,
     is_interrupted_without_violation,
     make_result_for_unstarted_run,
     run_job,
+    summarize_run_for_campaign,
 )
 from splitbrain.harness.process.pdeathsig import die_with_parent
 from splitbrain.harness.run_dir import ResultsWriteError
@@ -212,7 +212,7 @@ def make_failed_job_result(job: Job, reason: str) -> JobResult:
 
 
 def _wrap_in_job_result(job: Job, record: RunResult) -> JobResult:
-    return JobResult(job.cell, job.number, record, [convert_run_to_seed_result(record)], is_rerun=job.is_rerun)
+    return JobResult(job.cell, job.number, record, [summarize_run_for_campaign(record)], is_rerun=job.is_rerun)
 
 
 def _describe_process_exit(process: BaseProcess) -> str:

@@ -12,12 +12,12 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
+from splitbrain.harness.campaigns.execute_test_job import JobResult, SeedResult
 from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE, CampaignSummary, GroupSummary
-from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
-from splitbrain.harness.campaigns.journal import read_journal
 from splitbrain.harness.campaigns.output.html import render_campaign_page
 from splitbrain.harness.campaigns.output.junit import render_junit
 from splitbrain.harness.campaigns.output.markdown import render_markdown_summary
+from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import RunIndexRow, format_start_time, write_run_index_page

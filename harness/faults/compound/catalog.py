@@ -25,7 +25,7 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.partition import partition_unsupported_reason
+from splitbrain.harness.faults.partition import explain_why_partitions_are_unsupported
 
 COMPOUND_FAULTS = {
     compound.name: compound
@@ -93,7 +93,7 @@ COMPOUND = FaultType(
     exclusive=True,
     real=RealImplementation(
         lambda lifecycle, ctx, _targets: run_real_compound_fault(COMPOUND_FAULTS[lifecycle.fault.kind], lifecycle, ctx),
-        unsupported_reason=partition_unsupported_reason,
+        unsupported_reason=explain_why_partitions_are_unsupported,
         before_load=try_start_tracking_fsyncs,
     ),
     simulated=SimulatedImplementation(

@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 from functools import partial
 
 from splitbrain.harness.cluster import Edge
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.clock_skew import FROZEN_RATE_PPM, call_on_each_process_clock
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
 from splitbrain.harness.faults.compound.compound_fault_definition import MIN_NODES, CompoundFault

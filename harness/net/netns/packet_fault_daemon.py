@@ -257,7 +257,7 @@ class FrameScheduler:
         return max(0.0, self._departures[0][0] - now)
 
 
-def report_links_with_empty_queues(pairs: list[tuple[str, str]]) -> None:
+def report_links_without_delayed_packets(pairs: list[tuple[str, str]]) -> None:
     os.write(STDOUT_FILENO, json.dumps(pairs).encode() + b"\n")
 
 
@@ -281,7 +281,7 @@ def forward_frames_until_eof(packet_socket: socket.socket) -> None:
                 return
             *lines, partial_line = (partial_line + data).split(b"\n")
             for line in lines:
-                report_links_with_empty_queues(scheduler.update_links(json.loads(line), now))
+                report_links_without_delayed_packets(scheduler.update_links(json.loads(line), now))
         if packet_fd in ready_fds:
             scheduler.receive_frames()
             now = time.monotonic()
@@ -291,7 +291,7 @@ def forward_frames_until_eof(packet_socket: socket.socket) -> None:
 def main(argv: list[str]) -> int:
     packet_socket = socket.socket(fileno=int(argv[0]))
     # The parent process waits for this first line of output as a sign that the daemon has started.
-    report_links_with_empty_queues([])
+    report_links_without_delayed_packets([])
     try:
         forward_frames_until_eof(packet_socket)
     except OSError as error:

@@ -13,7 +13,7 @@ from typing import Any
 
 from splitbrain.harness.cluster import Completion
 from splitbrain.harness.sim.coverage import count_rare_failure_cases, count_rare_message_cases
-from splitbrain.harness.sim.coverage.count_rare_raft_events import PROBES_BY_EVENT_KIND, record_edge_cases_on_new_commit
+from splitbrain.harness.sim.coverage.count_rare_raft_events import PROBES_BY_EVENT_KIND, count_commit_for_coverage
 from splitbrain.harness.sim.coverage.counters import Coverage, CoverageCounter
 from splitbrain.harness.sim.coverage.tracked_cluster_state import TrackedCluster, TrackedNode
 from splitbrain.harness.sim.env.admin_requests import is_leader
@@ -52,7 +52,7 @@ class NodeProbes:
         for message in event.messages:
             if type(message) is AppendEntries:
                 if message.term != node.append_term:
-                    count_rare_message_cases.record_edge_cases_on_stale_append(cluster, node, core, message)
+                    count_rare_message_cases.count_stale_append_entries(cluster, node, core, message)
                 elif message.commit < node.append_commit or 0 < message.round < node.append_round:
                     # This message has a lower commit index or heartbeat number than an earlier one from the same
                     # leader. A leader never lowers either, so the network has reordered the messages.
@@ -62,19 +62,19 @@ class NodeProbes:
                     if message.round:
                         node.append_round = message.round
                 if message.entries:
-                    count_rare_message_cases.record_edge_cases_on_append_entries(cluster, core, message)
+                    count_rare_message_cases.count_unusual_append_entries(cluster, core, message)
             elif type(message) is AppendReply:
                 is_unusual = not message.success or message.term != core.term or core.role != LEADER
                 if is_unusual or core.commit < core.first_of_term:
-                    count_rare_message_cases.record_edge_cases_on_append_reply(cluster, core, message)
+                    count_rare_message_cases.count_unusual_append_reply(cluster, core, message)
             else:
                 if type(message) is RequestVote:
                     # Whether the node rejects this vote request is known only after it has handled the request. Set a
                     # flag so that `on_step` is called then, and can count the rejection.
                     self.wants_next_step = True
-                count_rare_message_cases.record_edge_cases_on_non_append_message(cluster, core, message)
+                count_rare_message_cases.count_unusual_non_append_message(cluster, core, message)
         if event.requests and core.role == LEADER:
-            count_rare_message_cases.record_edge_cases_on_requests_to_leader(cluster, core, event.requests)
+            count_rare_message_cases.count_unusual_requests_to_leader(cluster, core, event.requests)
 
     def on_connection_lost(self, peer: str) -> None:
         core = self.host.core
@@ -92,7 +92,7 @@ class NodeProbes:
         if self.wants_next_step:
             self.wants_next_step = False
             if type(event) is Arrived:
-                count_rare_message_cases.record_edge_cases_on_rejected_votes(self.cluster, core, event, effects)
+                count_rare_message_cases.count_vote_rejections_by_reason(self.cluster, core, event, effects)
         if core.role != self.role or core.term != self.term:
             self.term, self.role = core.term, core.role
             self.node.append_term = 0
@@ -100,13 +100,13 @@ class NodeProbes:
 
     def on_crash(self) -> None:
         self.cluster.running_count -= 1
-        count_rare_failure_cases.record_edge_cases_on_node_crash(self.cluster, self.node)
+        count_rare_failure_cases.count_crash_for_coverage(self.cluster, self.node)
         self.cluster.record_abstract_state()
 
     def on_restart(self, recovered: Recovered) -> None:
         cluster = self.cluster
         if recovered.starts > 1:
-            count_rare_failure_cases.record_edge_cases_on_node_restart(cluster, self.node, recovered)
+            count_rare_failure_cases.count_restart_for_coverage(cluster, self.node, recovered)
         cluster.running_count += 1
         cluster.first_rounds[self.host.id] = recovered.starts * LIFE
         self.term, self.role = self.host.core.term, FOLLOWER
@@ -170,7 +170,7 @@ class ClusterProbes(CoverageListener):
         cluster = self._cluster
         if kind == "committed":
             if fields["index"] > cluster.commit:
-                record_edge_cases_on_new_commit(cluster, host.core, fields["index"])
+                count_commit_for_coverage(cluster, host.core, fields["index"])
         elif kind in PROBES_BY_EVENT_KIND:
             PROBES_BY_EVENT_KIND[kind](cluster, cluster.nodes[host.id], fields)
 
@@ -182,7 +182,7 @@ class ClusterProbes(CoverageListener):
         if fault_type == "pause" and any(is_leader(cluster.hosts[node]) for node in injected.nodes):
             cluster.record_hit("leader-paused")
         if fault_type in {"partition", "clog"}:
-            count_rare_failure_cases.record_edge_cases_on_partition(cluster)
+            count_rare_failure_cases.count_partition_for_coverage(cluster)
         if fault_type in STATE_CHANGING_FAULT_TYPES:
             cluster.record_abstract_state()
 
@@ -197,4 +197,4 @@ class ClusterProbes(CoverageListener):
             cluster.record_abstract_state()
 
     def on_operation_completed(self, completion: Completion) -> None:
-        count_rare_failure_cases.record_edge_cases_on_client_attempts(self._cluster, completion.attempts)
+        count_rare_failure_cases.count_client_errors_and_retries(self._cluster, completion.attempts)

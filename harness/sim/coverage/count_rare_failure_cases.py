@@ -27,7 +27,7 @@ PROBES_BY_CLIENT_ERROR = {
 }
 
 
-def record_edge_cases_on_node_crash(cluster: TrackedCluster, node: TrackedNode) -> None:
+def count_crash_for_coverage(cluster: TrackedCluster, node: TrackedNode) -> None:
     """Updates the coverage counters when a node crashes, for example to note that it was the leader.
 
     Call this before the node's in-memory state is discarded.
@@ -64,7 +64,7 @@ def record_edge_cases_on_node_crash(cluster: TrackedCluster, node: TrackedNode) 
         record_hit("all-down")
 
 
-def record_edge_cases_on_node_restart(cluster: TrackedCluster, node: TrackedNode, recovered: Recovered) -> None:
+def count_restart_for_coverage(cluster: TrackedCluster, node: TrackedNode, recovered: Recovered) -> None:
     record_hit, host = cluster.record_hit, node.host
     record_hit("restart")
     leaders = [other for other in cluster.hosts.values() if other is not host and is_leader(other)]
@@ -86,7 +86,7 @@ def record_edge_cases_on_node_restart(cluster: TrackedCluster, node: TrackedNode
         record_hit("vote-recovered")
 
 
-def record_edge_cases_on_partition(cluster: TrackedCluster) -> None:
+def count_partition_for_coverage(cluster: TrackedCluster) -> None:
     """Updates the coverage counters when a partition starts.
 
     It counts one-way partitions, partitions that leave no majority connected, and those that put a leader in a
@@ -111,7 +111,7 @@ def record_edge_cases_on_partition(cluster: TrackedCluster) -> None:
         cluster.record_hit("leader-in-minority")
 
 
-def record_edge_cases_on_client_attempts(cluster: TrackedCluster, attempts: Sequence[OperationAttempt]) -> None:
+def count_client_errors_and_retries(cluster: TrackedCluster, attempts: Sequence[OperationAttempt]) -> None:
     """Updates the coverage counters with the errors and retries that one client operation went through."""
     is_outcome_unknown = False
     for attempt in attempts:

@@ -31,9 +31,7 @@ from splitbrain.raftnode.messages import (
 from splitbrain.raftnode.replica import CANDIDATE, LEADER, PRE_CANDIDATE, Core
 
 
-def record_edge_cases_on_stale_append(
-    cluster: TrackedCluster, node: TrackedNode, core: Core, message: AppendEntries
-) -> None:
+def count_stale_append_entries(cluster: TrackedCluster, node: TrackedNode, core: Core, message: AppendEntries) -> None:
     """Counts, for test coverage, an AppendEntries that has an old term or was sent before its sender restarted.
 
     If the message is not outdated, its term is saved in `node.append_term`. For speed, the caller then skips this
@@ -47,7 +45,7 @@ def record_edge_cases_on_stale_append(
         node.append_term, node.append_round, node.append_commit = message.term, message.round, message.commit
 
 
-def record_edge_cases_on_append_entries(cluster: TrackedCluster, core: Core, message: AppendEntries) -> None:
+def count_unusual_append_entries(cluster: TrackedCluster, core: Core, message: AppendEntries) -> None:
     entries, log = message.entries, core.log
     if message.prev_index < log.base and message.term >= core.term:
         cluster.record_hit("entries-before-snapshot")
@@ -59,7 +57,7 @@ def record_edge_cases_on_append_entries(cluster: TrackedCluster, core: Core, mes
         cluster.record_hit("full-message")
 
 
-def record_edge_cases_on_non_append_message(cluster: TrackedCluster, core: Core, message: Message) -> None:
+def count_unusual_non_append_message(cluster: TrackedCluster, core: Core, message: Message) -> None:
     """Updates the coverage counters for an arriving Raft message other than AppendEntries and AppendReply."""
     if type(message) is RequestVote:
         if message.term < core.term and not message.pre:
@@ -92,7 +90,7 @@ def record_edge_cases_on_non_append_message(cluster: TrackedCluster, core: Core,
             cluster.record_hit("snapshot-resumed")
 
 
-def record_edge_cases_on_append_reply(cluster: TrackedCluster, core: Core, reply: AppendReply) -> None:
+def count_unusual_append_reply(cluster: TrackedCluster, core: Core, reply: AppendReply) -> None:
     """Updates the coverage counters for an unusual reply to AppendEntries.
 
     A reply is unusual if it is a rejection, is outdated, or arrives before the leader's first commit in its term.
@@ -156,9 +154,7 @@ def _probe_vote_reply(cluster: TrackedCluster, core: Core, reply: VoteReply) -> 
         cluster.record_hit("late-vote")
 
 
-def record_edge_cases_on_rejected_votes(
-    cluster: TrackedCluster, core: Core, event: Arrived, effects: list[Effect]
-) -> None:
+def count_vote_rejections_by_reason(cluster: TrackedCluster, core: Core, event: Arrived, effects: list[Effect]) -> None:
     """Counts, for test coverage, why the node rejected vote requests. Call this after the node has handled them."""
     for effect in effects:
         if type(effect) is not Send or type(effect.message) is not VoteReply or effect.message.granted:
@@ -178,7 +174,7 @@ def record_edge_cases_on_rejected_votes(
                 cluster.record_hit("vote-already-given")
 
 
-def record_edge_cases_on_requests_to_leader(cluster: TrackedCluster, core: Core, requests: Sequence[Request]) -> None:
+def count_unusual_requests_to_leader(cluster: TrackedCluster, core: Core, requests: Sequence[Request]) -> None:
     is_deposed = cluster.newest_leader_term > core.term
     for request in requests:
         if type(request.ask) is not Read:

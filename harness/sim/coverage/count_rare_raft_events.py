@@ -24,7 +24,7 @@ PROBES_BY_STEP_DOWN_REASON = {
 CHANGE_REJECTIONS_WITH_OWN_PROBE = ("not-caught-up", "leader-changed", "term-not-committed")
 
 
-def record_edge_cases_on_new_commit(cluster: TrackedCluster, core: Core, index: int) -> None:
+def count_commit_for_coverage(cluster: TrackedCluster, core: Core, index: int) -> None:
     """Updates the test coverage counters when a node commits entries.
 
     For example, one counter records that a retried request was committed twice. Each entry is examined only once, on

@@ -133,7 +133,7 @@ class InvariantChecker(StepObserver):
         elif type(event) is SnapshotReady:
             log_change_checks.check_durable_snapshot(self.shadow, node, event)
         if node.parked_tokens:
-            client_response_checks.record_indexes_of_deferred_commands(node)
+            client_response_checks.record_log_indexes_of_queued_commands(node)
         # Most inputs change none of the following values. Comparing them as one tuple is a quick way to skip the slower
         # checks in that case.
         digest = node.core_digests[-1]
@@ -204,7 +204,7 @@ class InvariantChecker(StepObserver):
             if type(effect) is Reply:
                 client_response_checks.check_client_response(self.shadow, node, effect)
             elif type(effect.message) is not AppendEntries or effect.message.term != node.highest_sent_term:
-                durability.check_sent_message(self.shadow, node, effect)
+                durability.check_state_was_durable_before_send(self.shadow, node, effect)
 
     def on_crash(self, host: ObservedHost) -> None:
         node = self._nodes.get(host.id)

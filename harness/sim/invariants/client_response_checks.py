@@ -48,7 +48,7 @@ def record_arrived_requests(cluster: ClusterShadow, node: NodeShadow, event: Arr
             node.pending_reads[token] = cluster.commit
 
 
-def record_indexes_of_deferred_commands(node: NodeShadow) -> None:
+def record_log_indexes_of_queued_commands(node: NodeShadow) -> None:
     """Records the log indexes of client commands that had to wait because of a leadership transfer.
 
     Normally, a leader appends a command as soon as it arrives, and the index is recorded then. During a transfer, the

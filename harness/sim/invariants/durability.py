@@ -59,7 +59,7 @@ def record_durable_vote(node: NodeShadow, term: int, vote: str) -> None:
 # --- Outgoing messages ---
 
 
-def check_sent_message(cluster: ClusterShadow, node: NodeShadow, effect: Send) -> None:
+def check_state_was_durable_before_send(cluster: ClusterShadow, node: NodeShadow, effect: Send) -> None:
     """Checks that a node has stored its term, vote or log entries on disk before it reports them in a Raft message."""
     message = effect.message
     term = message.term

@@ -18,7 +18,7 @@ from splitbrain.harness.adapter_check.run_conformance_checks import (
     run_adapter_check,
 )
 from splitbrain.harness.adapter_check.step_catalog import CheckFunction, CheckStep
-from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter
+from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError, NodeEvent
 from splitbrain.harness.topology import make_uniform_topology
 from splitbrain.harness.util.errors import HostError
@@ -62,7 +62,7 @@ class IdleCluster:
 def adapter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> PreparedAdapter:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     (tmp_path / "my_store.py").write_text(ADAPTER)
-    return prepare_adapter(str(tmp_path / "my_store.py"), "", {"cluster": "local"}, print)
+    return find_and_set_up_adapter(str(tmp_path / "my_store.py"), "", {"cluster": "local"}, print)
 
 
 def run_on_idle_cluster(

@@ -7,10 +7,10 @@ import pytest
 
 from splitbrain.harness.adapter_check.run_conformance_checks import run_adapter_check
 from splitbrain.harness.adapter_check.step_catalog import STEPS
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.util.progress import SilentProgress
@@ -80,7 +80,7 @@ def adapter_file(tmp_path):
 def run_maintenance_checks(system):
     steps = [step for step in STEPS if "maintenance" in step.description or "local state" in step.description]
     return run_adapter_check(
-        prepare_adapter(system, "", {"cluster": "local", "seed": 1}, print), open_local_cluster, print, steps, 1
+        find_and_set_up_adapter(system, "", {"cluster": "local", "seed": 1}, print), open_local_cluster, print, steps, 1
     )
 
 
@@ -130,7 +130,7 @@ def test_a_single_node_passes_under_maintenance_and_kills(adapter_file):
 def test_a_replay_repeats_the_settings_that_chaos_chose(adapter_file):
     result = run_plan(make_short_plan(adapter_file, ("chaos",)), SilentProgress(), report="unless-pass")
     threshold = Path(result.run, "nodes/n1/threshold").read_text()
-    scenario = load_replay_source(adapter_file.parent, result.run).scenario
+    scenario = load_run_or_scenario_to_replay(adapter_file.parent, result.run).scenario
     assert scenario.plan.varied_options == (f"threshold={threshold}",)
     adapter_file.write_text(ADAPTER.replace("(1, 2, 3)", "(4, 5)"))
     replay = run_scenario(scenario, SilentProgress(), report=False)

@@ -11,7 +11,7 @@ import pytest
 from splitbrain.harness.adapter_check import result_cache
 from splitbrain.harness.adapter_check.findings import AdapterFinding
 from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult
-from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter
+from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
 
 ADAPTER = """
 from beside import PORT
@@ -38,10 +38,12 @@ class FakeChecks:
         (self.folder / name).write_text(text)
 
     def prepare(self, **settings: Any) -> PreparedAdapter:
-        return prepare_adapter(str(self.folder / "my_store.py"), "", {"cluster": "local", **settings}, print)
+        return find_and_set_up_adapter(str(self.folder / "my_store.py"), "", {"cluster": "local", **settings}, print)
 
     def prepare_with_flush(self, value: int) -> PreparedAdapter:
-        return prepare_adapter(str(self.folder / "my_store.py"), "", {"cluster": "local"}, print, (f"flush={value}",))
+        return find_and_set_up_adapter(
+            str(self.folder / "my_store.py"), "", {"cluster": "local"}, print, (f"flush={value}",)
+        )
 
     def count_after_run(self, adapter: PreparedAdapter | None = None, nodes: int = 3) -> int:
         """Does what a run does before it starts, and returns how often the adapter has been checked so far."""

@@ -16,7 +16,7 @@ from splitbrain.harness.adapter_check import operation_result_checks
 from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
 from splitbrain.harness.adapter_check.run_steps_on_cluster import _find_misspelled_methods
 from splitbrain.harness.adapter_check.step_catalog import STEPS, CheckStep
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.cli import RunCli
@@ -107,7 +107,7 @@ ALL_MISTAKES = DEFINITE_MISTAKES | AMBIGUOUS_MISTAKES | VARIANT_MISTAKES
 
 
 def check_adapter(system: str, steps: Sequence[CheckStep] = STEPS, nodes: int = 3) -> AdapterCheckResult:
-    adapter = prepare_adapter(system, "", {"cluster": "local", "seed": 1}, print)
+    adapter = find_and_set_up_adapter(system, "", {"cluster": "local", "seed": 1}, print)
     return run_adapter_check(adapter, open_local_cluster, print, steps, nodes)
 
 
@@ -264,7 +264,7 @@ def test_a_method_that_resembles_a_missing_operation_gets_a_note() -> None:
 
 def test_a_build_is_refused_if_the_adapter_never_reads_it() -> None:
     with pytest.raises(UsageError, match=r"has no build 'v2': it never reads self\.build"):
-        prepare_adapter(f"{ADAPTERS}/right.py", "v2", {"cluster": "local", "seed": 1}, print)
+        find_and_set_up_adapter(f"{ADAPTERS}/right.py", "v2", {"cluster": "local", "seed": 1}, print)
 
 
 def test_a_revision_is_refused_if_the_adapter_never_reads_its_source_folder(tmp_path: Path) -> None:
@@ -272,7 +272,7 @@ def test_a_revision_is_refused_if_the_adapter_never_reads_its_source_folder(tmp_
     body = '    repository = "."  # with all sources\n\n    def command(self, node, nodes):\n        return ["store"]\n'
     file.write_text(f"from splitbrain.systems import System\n\n\nclass Mine(System):\n{body}")
     with pytest.raises(UsageError, match=r"has no build 'git:HEAD': it never reads self\.source"):
-        prepare_adapter(str(file), "git:HEAD", {"cluster": "local", "seed": 1}, print)
+        find_and_set_up_adapter(str(file), "git:HEAD", {"cluster": "local", "seed": 1}, print)
 
 
 @pytest.mark.slow

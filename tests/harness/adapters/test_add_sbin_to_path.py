@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapters import add_sbin_to_path
-from splitbrain.harness.adapters.catalog import find_missing_programs, hash_store_code, prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter, find_missing_programs, hash_store_code
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 
 SERVER = """#!/bin/sh
@@ -74,7 +74,7 @@ def test_a_campaign_notices_a_changed_server_in_sbin(sbin: Path, adapter_file: s
 
 @pytest.mark.usefixtures("sbin")
 def test_a_node_starts_a_server_in_sbin(adapter_file: str, tmp_path: Path) -> None:
-    adapter = prepare_adapter(adapter_file, "current", {"cluster": "local", "seed": 1}, print)
+    adapter = find_and_set_up_adapter(adapter_file, "current", {"cluster": "local", "seed": 1}, print)
     assert adapter.describe_system()["version"] == "sbin-server 1.0"
     # This raises unless the node accepts connections.
     open_local_cluster(node_ids=("n1",), adapter=adapter, folder=tmp_path, workers=1, say=print).close()

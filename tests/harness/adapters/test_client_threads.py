@@ -33,7 +33,7 @@ from splitbrain.harness.adapters.client_threads import (
     FIRST_BACKOFF_SECONDS,
     AdapterClient,
     ClientGroup,
-    enforce_deadlines,
+    time_out_overdue_operations_and_calls,
 )
 from splitbrain.harness.adapters.message_framing import encode_frame
 from splitbrain.harness.cluster import Completion, OperationRequest
@@ -60,7 +60,7 @@ def start_client(system: System, on_completion: Callable[[Completion], None]) ->
     group = ClientGroup(system, NODES, "n1", on_completion)
     requests: queue.SimpleQueue[OperationRequest] = queue.SimpleQueue()
     clients = {0: AdapterClient(group, iter(requests.get, None))}
-    threading.Thread(target=enforce_deadlines, args=(clients, group), daemon=True).start()
+    threading.Thread(target=time_out_overdue_operations_and_calls, args=(clients, group), daemon=True).start()
     return requests.put
 
 

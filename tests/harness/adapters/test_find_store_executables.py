@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import hash_store_code, prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter, hash_store_code
 from splitbrain.harness.adapters.find_store_executables import find_files_in_start_commands
 
 ADAPTER = """
@@ -27,7 +27,7 @@ def write_adapter(folder: Path, argv: str) -> str:
 
 
 def find_files(system):
-    adapter = prepare_adapter(system, "", {"cluster": "local"}, print)
+    adapter = find_and_set_up_adapter(system, "", {"cluster": "local"}, print)
     return find_files_in_start_commands(adapter.choice, adapter.capabilities)
 
 

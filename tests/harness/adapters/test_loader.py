@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import find_adapter, prepare_adapter
+from splitbrain.harness.adapters.catalog import find_adapter, find_and_set_up_adapter
 from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, find_adapter_line_of_thread, load_adapter
 from splitbrain.harness.util.errors import UsageError
 
@@ -47,7 +47,7 @@ def test_settings_get_the_type_of_their_default_before_prepare_runs(tmp_path: Pa
     file = tmp_path / "my_store.py"
     file.write_text(ADAPTER_WITH_SETTINGS)
     options = ("flush=2", "level=strong", "sync=true", "name=a=b")
-    adapter = prepare_adapter(str(file), "", {"cluster": "local", "seed": 3}, print, options)
+    adapter = find_and_set_up_adapter(str(file), "", {"cluster": "local", "seed": 3}, print, options)
     expected = {"flush": 2, "level": "strong", "sync": True, "pause": 0.5, "name": "a=b"}
     assert adapter.metadata == {"settings": expected}
     assert adapter.choice.settings["seen"] == {**expected, "cluster": "local", "seed": 3}
@@ -67,14 +67,14 @@ def test_a_setting_that_the_adapter_does_not_know_is_refused(tmp_path: Path, opt
     file = tmp_path / "my_store.py"
     file.write_text(ADAPTER_WITH_SETTINGS)
     with pytest.raises(UsageError, match=message):
-        prepare_adapter(str(file), "", {"cluster": "local"}, print, (option,))
+        find_and_set_up_adapter(str(file), "", {"cluster": "local"}, print, (option,))
 
 
 @pytest.mark.parametrize("options, expected", [((), 7), (("node_count=9",), 9)])
 def test_a_declared_setting_is_not_replaced_by_the_number_of_nodes(tmp_path: Path, options, expected) -> None:
     file = tmp_path / "my_store.py"
     file.write_text(ADAPTER_WITH_SETTINGS.replace('"pause"', '"node_count": 7, "pause"'))
-    adapter = prepare_adapter(str(file), "", {"cluster": "local", "seed": 3, "node_count": 3}, print, options)
+    adapter = find_and_set_up_adapter(str(file), "", {"cluster": "local", "seed": 3, "node_count": 3}, print, options)
     assert adapter.choice.settings["node_count"] == expected
 
 
@@ -144,6 +144,6 @@ class Store(System):
         return {"program": self.make("server")}
 """
     )
-    adapter = prepare_adapter(str(file), "", {"cluster": "local", "seed": 1}, print)
+    adapter = find_and_set_up_adapter(str(file), "", {"cluster": "local", "seed": 1}, print)
     assert adapter.choice.settings["program"] == "/srv/store/server"
     assert adapter.capabilities.make == ()

@@ -14,7 +14,7 @@ from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import describe_non_default_fields, format_run_command
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.faults.targets import resolve_targets
-from splitbrain.harness.search.allowed_faults import allowed_fault_kinds
+from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.util.errors import UsageError
 
 ADAPTER = """
@@ -95,8 +95,8 @@ def test_chosen_values_are_stored_but_do_not_change_what_is_tested(load):
 
 
 def test_maintenance_needs_declared_actions(load):
-    assert "maintenance" in allowed_fault_kinds(fit_plan_to_adapter(CHAOS, load("Varied").capabilities))
-    assert "maintenance" not in allowed_fault_kinds(fit_plan_to_adapter(CHAOS, load("Plain").capabilities))
+    assert "maintenance" in allowed_variants_by_fault_type(fit_plan_to_adapter(CHAOS, load("Varied").capabilities))
+    assert "maintenance" not in allowed_variants_by_fault_type(fit_plan_to_adapter(CHAOS, load("Plain").capabilities))
     with pytest.raises(UsageError, match="declares no `maintenance` actions"):
         fit_plan_to_adapter(Plan(system="store.py", faults=("maintenance",)), load("Plain").capabilities)
 
@@ -114,7 +114,7 @@ def test_a_fault_that_needs_more_nodes_is_refused_and_left_out_of_chaos(fault, n
     with pytest.raises(UsageError, match=f"{fault} faults need at least {nodes + 1} nodes"):
         validate_plan(Plan(faults=(fault,), nodes=nodes))
     validate_plan(Plan(faults=(fault,), nodes=nodes + 1))
-    kinds = allowed_fault_kinds(Plan(faults=("chaos",), nodes=nodes))
+    kinds = allowed_variants_by_fault_type(Plan(faults=("chaos",), nodes=nodes))
     assert fault not in {*kinds, *kinds["kill"]}
 
 

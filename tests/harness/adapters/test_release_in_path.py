@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.resolve_store_executable import find_installation_prefix
 
 LOCAL = {"cluster": "local", "seed": 1}
@@ -38,16 +38,16 @@ def test_the_prefix_is_that_of_a_link_s_target_and_only_for_local_nodes(prefix: 
 @pytest.mark.thorough
 def test_zookeeper_uses_the_jars_of_the_release_in_path(prefix: Path) -> None:
     install_file(prefix / "bin/zkServer.sh")
-    assert "class_path" not in prepare_adapter("zookeeper", "", LOCAL, print).choice.settings
+    assert "class_path" not in find_and_set_up_adapter("zookeeper", "", LOCAL, print).choice.settings
     install_file(prefix / "lib/zookeeper-3.9.6.jar")
-    assert f"{prefix}/lib/*" in prepare_adapter("zookeeper", "", LOCAL, print).version_command
+    assert f"{prefix}/lib/*" in find_and_set_up_adapter("zookeeper", "", LOCAL, print).version_command
 
 
 @pytest.mark.thorough
 def test_mariadb_uses_the_galera_of_the_release_in_path_or_else_debian_s(prefix: Path) -> None:
     install_file(prefix / "bin/mariadbd")
-    settings = prepare_adapter("mariadb", "", LOCAL, print).choice.settings
+    settings = find_and_set_up_adapter("mariadb", "", LOCAL, print).choice.settings
     assert (settings["basedir"], settings["provider"]) == (str(prefix), "/usr/lib/galera/libgalera_smm.so")
     provider = prefix / "lib/galera/libgalera_smm.so"
     install_file(provider)
-    assert prepare_adapter("mariadb", "", LOCAL, print).choice.settings["provider"] == str(provider)
+    assert find_and_set_up_adapter("mariadb", "", LOCAL, print).choice.settings["provider"] == str(provider)

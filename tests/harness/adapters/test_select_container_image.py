@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from splitbrain.harness.adapters import select_container_image
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.containers.store_image import ImageRequest
@@ -55,7 +55,7 @@ def test_an_image_build_replaces_the_adapters_image(
 ) -> None:
     file = tmp_path / "store.py"
     file.write_text(ADAPTER)
-    adapter = prepare_adapter(str(file), build, {"cluster": "docker"}, print)
+    adapter = find_and_set_up_adapter(str(file), build, {"cluster": "docker"}, print)
     (request,) = image_requests
     assert (request.image, request.packages) == (image, ("store-server",))
     assert request.dockerfile == str(tmp_path / "image" / "Dockerfile")
@@ -69,11 +69,11 @@ def test_an_image_build_is_refused_without_docker(tmp_path: Path) -> None:
     file = tmp_path / "store.py"
     file.write_text(ADAPTER)
     with pytest.raises(UsageError, match=r"'image:store:7' is a container image; it needs --cluster docker, not local"):
-        prepare_adapter(str(file), "image:store:7", {"cluster": "local"}, print)
+        find_and_set_up_adapter(str(file), "image:store:7", {"cluster": "local"}, print)
 
 
 def test_a_string_for_packages_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "store.py"
     file.write_text(ADAPTER.replace('("store-server",)', '"store-server"'))
     with pytest.raises(ClusterError, match=r"^Store.packages is 'store-server'; it must be a list: \[.etcd-server.\]$"):
-        prepare_adapter(str(file), "current", {"cluster": "local"}, print)
+        find_and_set_up_adapter(str(file), "current", {"cluster": "local"}, print)

@@ -16,11 +16,11 @@ from splitbrain.harness.adapters.api import Node
 from splitbrain.harness.adapters.catalog import (
     SHIPPED_ADAPTERS,
     PreparedAdapter,
-    prepare_adapter,
+    find_and_set_up_adapter,
 )
 from splitbrain.harness.adapters.stores import ovsdb
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.cli import RunCli
@@ -40,7 +40,7 @@ OPTIONS = {"mariadb": ("sync=7",)}
 def prepare_or_skip(name: str) -> PreparedAdapter:
     skip_unless_installed(name)
     try:
-        adapter = prepare_adapter(name, "", {"cluster": "local", "seed": 1}, print, OPTIONS.get(name, ()))
+        adapter = find_and_set_up_adapter(name, "", {"cluster": "local", "seed": 1}, print, OPTIONS.get(name, ()))
     except UsageError as error:
         if "cannot be installed" not in str(error):
             raise

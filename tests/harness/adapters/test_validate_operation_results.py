@@ -17,7 +17,11 @@ from splitbrain.harness.adapters.api import (
     http_request,
     reset_request_tracking,
 )
-from splitbrain.harness.adapters.validate_operation_results import find_result_error, normalize_result, normalize_value
+from splitbrain.harness.adapters.validate_operation_results import (
+    convert_numeric_strings_to_ints,
+    convert_result_to_history_format,
+    explain_invalid_return_value,
+)
 
 TRANSACTION = [["r", "t1", None], ["append", "t2", 6]]
 
@@ -43,7 +47,7 @@ def make_generator() -> Iterator[int]:
     ],
 )
 def test_a_valid_result_is_accepted(f: str, result: Any) -> None:
-    assert find_result_error(f, result, TRANSACTION) is None
+    assert explain_invalid_return_value(f, result, TRANSACTION) is None
 
 
 @pytest.mark.parametrize(
@@ -74,7 +78,7 @@ def test_a_valid_result_is_accepted(f: str, result: Any) -> None:
     ],
 )
 def test_an_invalid_result_gets_a_message_with_advice(f: str, result: Any, expected: str) -> None:
-    assert expected in find_result_error(f, result, TRANSACTION)
+    assert expected in explain_invalid_return_value(f, result, TRANSACTION)
 
 
 @pytest.mark.parametrize(
@@ -90,7 +94,7 @@ def test_an_invalid_result_gets_a_message_with_advice(f: str, result: Any, expec
     ],
 )
 def test_a_result_is_normalized_according_to_its_operation(f: str, result: Any, expected: Any) -> None:
-    assert normalize_result(f, result, TRANSACTION) == expected
+    assert convert_result_to_history_format(f, result, TRANSACTION) == expected
 
 
 class StatusFromPathHandler(BaseHTTPRequestHandler):
@@ -133,4 +137,6 @@ def test_an_error_response_counts_as_ignored_until_the_adapter_reads_it(node: No
     "elements", [[], ["1", "-20", "0"], ["1,2"], ["1", ""], ["007"], [" 1"], ["1", b"2", 3], ["9" * 19], ["1", "x"]]
 )
 def test_a_list_is_converted_like_each_of_its_elements(elements):
-    assert normalize_value(elements) == [normalize_value(element) for element in elements]
+    assert convert_numeric_strings_to_ints(elements) == [
+        convert_numeric_strings_to_ints(element) for element in elements
+    ]

@@ -5,7 +5,7 @@ import textwrap
 import pytest
 
 from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load_adapter_and_call_prepare
 
 HEAD = """
@@ -38,7 +38,7 @@ def load_capabilities(folder, body):
 
 
 def test_declarations_are_copied_into_the_capabilities(tmp_path):
-    capabilities = prepare_adapter(
+    capabilities = find_and_set_up_adapter(
         write_adapter(tmp_path, COMPLETE), "", {"cluster": "local"}, pytest.fail
     ).capabilities
     assert capabilities.varied == {"count": (1, 10), "mode": ("safe",), "pause": (0, 0.1)}
@@ -81,7 +81,9 @@ def maintenance(self, client, key): ...
 def local_state(self, client, key): ...
 """
     notes = []
-    capabilities = prepare_adapter(write_adapter(tmp_path, body), "", {"cluster": "local"}, notes.append).capabilities
+    capabilities = find_and_set_up_adapter(
+        write_adapter(tmp_path, body), "", {"cluster": "local"}, notes.append
+    ).capabilities
     assert not any(
         [
             capabilities.varied,

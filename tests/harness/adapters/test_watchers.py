@@ -18,7 +18,7 @@ from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
 from splitbrain.harness.adapter_check.step_catalog import STEPS
 from splitbrain.harness.adapter_check.watch_checks import check_watches
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.client_threads import ClientGroup
 from splitbrain.harness.adapters.stores.etcd import parse_watch_responses
 from splitbrain.harness.adapters.watch_stream_readers import WatchContractError, WatcherGroup, WatchRequest
@@ -157,7 +157,7 @@ def check_subclass(folder: Path, body: str) -> AdapterCheckResult:
     (folder / "feed_store.py").write_text(FEED_STORE.read_text())
     (folder / "wrong.py").write_text(f"from feed_store import *\nclass Wrong(FeedStore):\n    {body}\n")
     steps = [step for step in STEPS if step.description == "watching changes"]
-    adapter = prepare_adapter(str(folder / "wrong.py"), "", {"cluster": "local", "seed": 1}, print)
+    adapter = find_and_set_up_adapter(str(folder / "wrong.py"), "", {"cluster": "local", "seed": 1}, print)
     return run_adapter_check(adapter, open_local_cluster, print, steps, node_count=1)
 
 

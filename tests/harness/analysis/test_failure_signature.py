@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures, signature_matches
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures, matches_known_failure_entry
 from splitbrain.harness.analysis.findings import Finding
 
 STALE = Finding(
@@ -46,7 +46,7 @@ def test_anomalies_get_one_signature_each_with_the_most_severe_first() -> None:
 
 
 def test_entry_with_only_a_rule_matches_all_its_parts() -> None:
-    assert signature_matches("stale-read", "stale-read/leader")
-    assert signature_matches("stale-read/leader", "stale-read/leader")
-    assert not signature_matches("stale-read/leader", "stale-read/follower")
-    assert not signature_matches("stale-read", "stale-reads")
+    assert matches_known_failure_entry("stale-read", "stale-read/leader")
+    assert matches_known_failure_entry("stale-read/leader", "stale-read/leader")
+    assert not matches_known_failure_entry("stale-read/leader", "stale-read/follower")
+    assert not matches_known_failure_entry("stale-read", "stale-reads")

@@ -9,8 +9,8 @@ from itertools import combinations
 import pytest
 
 from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures, signature_matches
-from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures, matches_known_failure_entry
+from splitbrain.harness.analysis.findings import Failure, Finding, convert_violations_to_failure_records
 from splitbrain.harness.analysis.legacy_results import (
     load_stored_findings,
     migrate_legacy_failure_signature,
@@ -163,7 +163,7 @@ def test_old_reason_and_old_signature_convert_to_the_same_signature(
     assert compute_violation_signatures(parse_legacy_failure_messages([reason])) == (signature,)
     assert migrate_legacy_failure_signature(old_signature) == signature
     assert migrate_legacy_failure_signature(signature) == signature
-    assert signature_matches(migrate_legacy_failure_signature(old_signature), signature)
+    assert matches_known_failure_entry(migrate_legacy_failure_signature(old_signature), signature)
 
 
 def test_upgraded_signature_keeps_the_name_of_its_store() -> None:
@@ -284,7 +284,7 @@ def test_assertion_signature_does_not_depend_on_the_values_in_its_message(messag
     ],
 )
 def test_old_reason_converts_to_a_failure_with_check_and_kind(reason: str, failure: Failure | None) -> None:
-    assert next(iter(extract_failures(parse_legacy_failure_messages([reason]))), None) == failure
+    assert next(iter(convert_violations_to_failure_records(parse_legacy_failure_messages([reason]))), None) == failure
 
 
 def test_old_interrupted_run_gets_an_interrupted_finding() -> None:

@@ -8,8 +8,8 @@ import pytest
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
-from splitbrain.harness.analysis.node_exits import record_exit
-from splitbrain.harness.analysis.run_log import create_run_log
+from splitbrain.harness.analysis.node_exits import record_node_exit
+from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.analysis.scan_node_logs import record_node_log_positions
 from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_failure_triage_status
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
@@ -31,7 +31,7 @@ class ScriptedRun:
 
     def __init__(self, folder):
         self.folder = folder
-        self.log = create_run_log(Plan(nodes=3, system="store.py", workloads=("register",)), ())
+        self.log = create_empty_run_log(Plan(nodes=3, system="store.py", workloads=("register",)), ())
         self.log.start_ns, self.log.completed = START_NS, True
         self.log.completions.append((0, "register", "read", "ok"))
         self.outputs = {}
@@ -57,7 +57,7 @@ class ScriptedRun:
     def exit_node(self, node, seconds, text, *, crashed, code=2):
         self.write_output(node, seconds, text)
         fields = {"code": code, "crashed": crashed, "starts_again": True, **self.outputs[node].exit_details()}
-        record_exit(self.log, NodeEvent(node, "process-exited", 0, fields), seconds * SECOND)
+        record_node_exit(self.log, NodeEvent(node, "process-exited", 0, fields), seconds * SECOND)
         self.outputs[node].mark_start()
 
     def analyze_findings(self, **declared):
@@ -309,6 +309,6 @@ def test_flipped_bit_on_one_node_does_not_excuse_keys_that_no_node_can_read(run)
     ],
 )
 def test_exit_is_classified_by_the_hooks_of_its_store(system, code, last_line, check):
-    log = create_run_log(Plan(system=system), ())
-    record_exit(log, NodeEvent("n1", "process-exited", 0, {"code": code, "last_lines": [last_line]}), 0)
+    log = create_empty_run_log(Plan(system=system), ())
+    record_node_exit(log, NodeEvent("n1", "process-exited", 0, {"code": code, "last_lines": [last_line]}), 0)
     assert [finding.check for finding in log.findings] == [check]

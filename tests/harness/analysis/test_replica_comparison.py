@@ -9,7 +9,7 @@ import pytest
 from splitbrain.harness.adapters import skeleton
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, select_nodes_to_compare
-from splitbrain.harness.analysis.run_log import create_run_log
+from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.runner.run import run_plan
@@ -72,7 +72,7 @@ def test_long_values_are_shown_where_they_differ(monkeypatch):
 
 
 def test_excused_nodes_are_not_compared():
-    log = create_run_log(Plan(nodes=5), (Fault("rot-1", "rot", "rot", ("n1",), {}, 0, 1),))
+    log = create_empty_run_log(Plan(nodes=5), (Fault("rot-1", "rot", "rot", ("n1",), {}, 0, 1),))
     log.fault_steps.append(FaultProgress("rot-1", "installed", 0, {"nodes": ["n1"]}))
     log.refused_starts, log.unresponsive_nodes = ["n2"], [("register", "n3")]
     assert select_nodes_to_compare(log, unhealed=()) == ["n4", "n5"]

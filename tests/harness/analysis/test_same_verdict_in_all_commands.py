@@ -22,8 +22,8 @@ from splitbrain.harness.sim import run as sim_run
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.combine_workloads import WorkloadMix
 from splitbrain.workloads.generator import is_read
-from splitbrain.workloads.mix import WorkloadMix
 from tests.support.harness.cli import RunCli
 
 Events = list[dict[str, Any]]

@@ -11,7 +11,7 @@ from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.consistency import check_workload_history
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.findings import sort_root_causes_first
-from splitbrain.harness.analysis.run_log import create_run_log
+from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.reports.correctness_rule_descriptions import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.util.units import SECOND
@@ -49,7 +49,7 @@ def make_history(text: str, workload: str = "register") -> list[dict[str, Any]]:
     ],
 )
 def test_each_independent_cause_gets_its_own_finding(workload: str, notation: str, signatures: set[str]) -> None:
-    log = create_run_log(Plan(workloads=(workload,), system="my_store.py", nodes=3, faults=()), ())
+    log = create_empty_run_log(Plan(workloads=(workload,), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.elections, log.completed = make_history(notation, workload), [(-SECOND, "n1", 1)], True
     analysis = analyze_run(log)
     assert set(compute_violation_signatures(analysis.findings)) == signatures
@@ -63,14 +63,14 @@ def test_each_independent_cause_gets_its_own_finding(workload: str, notation: st
 )
 def test_stale_read_near_an_election_is_attributed_to_a_new_leader(elected_at_seconds: float, role: str) -> None:
     """The stale read lasts from 3 s to 3.5 s."""
-    log = create_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
+    log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.completed = make_history("w1@1 w2@1 r1@2 R2@1 R2@2"), True
     log.elections = [(-SECOND, "n1", 1), (round(elected_at_seconds * SECOND), "n2", 2)]
     assert compute_violation_signatures(analyze_run(log).findings) == (f"stale-read/{role}",)
 
 
 def test_corrected_responder_changes_the_message_but_not_the_signature() -> None:
-    log = create_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
+    log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     history = make_history("w1@1 w2@1 r1@2 w3@1 r2@2 w4@1 r3@1 R4@1 R4@2")
     log.history = [{**event, "op": f"op-{index // 2}"} for index, event in enumerate(history)]
     log.elections, log.completed = [(-SECOND, "n1", 1)], True
@@ -100,7 +100,7 @@ def test_model_that_allows_stale_reads_does_not_hide_an_invented_value(promise: 
 def test_allowed_stale_read_is_not_reported_next_to_another_anomaly(notation: str, signatures: set[str]) -> None:
     """The promise "stale reads" allows stale reads until the faults have healed, but not among the final reads."""
     plan = Plan(workloads=("register",), system="my_store.py", nodes=3, faults=(), promises="stale reads")
-    log = create_run_log(plan, ())
+    log = create_empty_run_log(plan, ())
     log.history, log.elections, log.completed = make_history(notation), [(-SECOND, "n1", 1)], True
     assert set(compute_violation_signatures(analyze_run(log).findings)) == signatures
 
@@ -110,7 +110,7 @@ def test_most_severe_anomaly_comes_first_in_any_order_of_workloads() -> None:
     stale, lost = make_history("w1@1 w2@1 r1@2 R2@1 R2@2"), make_history("w1@1/l w2@1/l r1@2/l R1@1/l R1@2/l", "append")
     events = [*stale, *({**event, "process": event["process"] + 100, "i": event["i"] + 1000} for event in lost)]
     for workloads in (("register", "append"), ("append", "register")):
-        log = create_run_log(Plan(workloads=workloads, system="my_store.py", nodes=3, faults=()), ())
+        log = create_empty_run_log(Plan(workloads=workloads, system="my_store.py", nodes=3, faults=()), ())
         log.history, log.elections, log.completed = events, [(-SECOND, "n1", 1)], True
         findings = analyze_run(log).findings
         first, second, *_ = sort_root_causes_first(findings)
@@ -135,7 +135,7 @@ def test_transactions_that_replace_the_same_version_are_a_missed_update() -> Non
         {**last, "type": "invoke", "value": [["r", "x", None]]},
         {**last, "type": "ok", "t": 3 * SECOND, "node": "n2", "value": [["r", "x", [5, 6]]]},
     ]
-    log = create_run_log(Plan(workloads=("txn-list-append",), system="my_store.py", nodes=3, faults=()), ())
+    log = create_empty_run_log(Plan(workloads=("txn-list-append",), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.completed = [{**event, "i": index} for index, event in enumerate(events)], True
     findings = analyze_run(log).findings
     assert compute_violation_signatures(findings) == ("missed-update",)
@@ -145,7 +145,7 @@ def test_transactions_that_replace_the_same_version_are_a_missed_update() -> Non
 def test_workload_that_fails_first_is_reported_first() -> None:
     early, late = make_history("w1@1 w2@1 r1@2 r1@3 R2@1 R2@2", "append"), make_history("w1@1 w2@1 r1@2 R2@1 R2@2")
     events = [*early, *({**event, "t": event["t"] + 60 * SECOND, "process": event["process"] + 50} for event in late)]
-    log = create_run_log(Plan(workloads=("register", "append"), system="my_store.py", nodes=3, faults=()), ())
+    log = create_empty_run_log(Plan(workloads=("register", "append"), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.completed = [{**event, "i": index} for index, event in enumerate(events)], True
     assert [finding.subject for finding in sort_root_causes_first(analyze_run(log).findings)][:2] == [
         "append",

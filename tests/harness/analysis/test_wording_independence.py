@@ -12,7 +12,7 @@ import pytest
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis import analyze, consistency
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
-from splitbrain.harness.analysis.findings import Finding, extract_failures, label_broken_guarantees
+from splitbrain.harness.analysis.findings import Finding, convert_violations_to_failure_records, label_broken_guarantees
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.reports import format_findings
@@ -66,7 +66,11 @@ def reverse_all_messages(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
 
 
 def identify_failures(findings: list[Finding]) -> tuple[Any, ...]:
-    return compute_violation_signatures(findings), extract_failures(findings), label_broken_guarantees(findings)
+    return (
+        compute_violation_signatures(findings),
+        convert_violations_to_failure_records(findings),
+        label_broken_guarantees(findings),
+    )
 
 
 @pytest.mark.parametrize("bug", ["quorum-half", "no-dedup", "read-without-quorum", "follower-read-no-wait"])

@@ -17,9 +17,9 @@ from splitbrain.harness.campaigns.compare import run_both_builds as compare_modu
 from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
 from splitbrain.harness.campaigns.compare.run_both_builds import compare_builds
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.jobs import run_job
-from splitbrain.harness.campaigns.journal import read_journal
+from splitbrain.harness.campaigns.execute_test_job import run_job
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
+from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner import real_cluster_session

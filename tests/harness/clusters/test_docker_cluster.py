@@ -17,13 +17,13 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters import cluster_backend, docker_cluster
 from splitbrain.harness.clusters.reap_orphans import reap_all_orphans, reap_docker_orphans
 from splitbrain.harness.containers.docker_engine import LABEL_RUN
 from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -175,7 +175,7 @@ def test_failed_start_leaves_nothing_behind_and_quotes_the_nodes_output(engine, 
 
 def test_image_build_uses_the_named_image_unchanged(engine):
     tag = ensure_node_image(PROJECT_ROOT, print, engine)
-    adapter = prepare_adapter("splitbrain", f"image:{tag}", DOCKER_SETTINGS, print)
+    adapter = find_and_set_up_adapter("splitbrain", f"image:{tag}", DOCKER_SETTINGS, print)
     assert adapter.image.id == engine.images.get(tag).id
     assert adapter.image.id.startswith(f"sha256:{adapter.metadata['digest']}")
 
@@ -288,7 +288,7 @@ def read_child_states(pid):
 def test_adapter_without_an_image_runs_host_programs_that_faults_reach(tmp_path):
     """A pause must stop all processes of a node, and a partition must also block the programs that clients start."""
     (tmp_path / "own_store.py").write_text(ADAPTER_THAT_IS_ALSO_THE_STORE)
-    adapter = prepare_adapter(str(tmp_path / "own_store.py"), "current", DOCKER_SETTINGS, print)
+    adapter = find_and_set_up_adapter(str(tmp_path / "own_store.py"), "current", DOCKER_SETTINGS, print)
     with closing(open_docker_cluster_in(tmp_path, adapter)) as cluster:
         observer = ClusterObserver(cluster)
         assert observer.run_request(make_read_request("n2", 2.0)).attempts[0].body == {"value": 7}
@@ -306,7 +306,7 @@ def test_adapter_without_an_image_runs_host_programs_that_faults_reach(tmp_path)
 @pytest.mark.skipif(shutil.which("apt-get") is None, reason="this machine has no apt-get, which is needed to get etcd")
 @pytest.mark.thorough
 def test_store_from_debian_packages_keeps_its_data_across_a_kill(tmp_path):
-    adapter = prepare_adapter("etcd", "current", DOCKER_SETTINGS, print)
+    adapter = find_and_set_up_adapter("etcd", "current", DOCKER_SETTINGS, print)
     with closing(open_docker_cluster_in(tmp_path, adapter)) as cluster:
         observer = ClusterObserver(cluster)
         observer.await_event("leader-elected")

@@ -14,7 +14,7 @@ import pytest
 
 from splitbrain.harness.cluster import SERVES_AGAIN, ClusterError
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.process.clean_up_orphan_processes import kill_orphaned_processes
 from splitbrain.harness.util.units import MILLISECOND

@@ -14,7 +14,7 @@ from splitbrain.harness.adapters.cluster_admin_actions import ClusterOperator
 from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError
 from splitbrain.harness.cluster import Fault, LeaderHistory
 from splitbrain.harness.clusters.nemesis import Nemesis
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults import leadership_transfer
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import SECOND

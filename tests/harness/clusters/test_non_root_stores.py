@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
 
@@ -32,7 +32,7 @@ def cluster_type(request):
 
 
 def open_cluster_of(system, cluster_type, folder, node_ids=("n1",)):
-    adapter = prepare_adapter(system, "current", {"cluster": cluster_type, "seed": 1, "limits": {}}, print)
+    adapter = find_and_set_up_adapter(system, "current", {"cluster": cluster_type, "seed": 1, "limits": {}}, print)
     return CLUSTER_OPENERS[cluster_type](node_ids=node_ids, adapter=adapter, folder=folder, workers=1, say=print)
 
 

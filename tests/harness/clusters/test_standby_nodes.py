@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.clusters import node_startup, real_cluster
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from tests.support.harness.local_clusters import eventually
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.usefixtures("cache")
 
 def open_and_close_cluster(folder, adapter_class):
     system = f"{Path(__file__).with_name('standby_adapters.py')}:{adapter_class}"
-    adapter = prepare_adapter(system, "current", {"cluster": "local", "seed": 1, "limits": {}}, print)
+    adapter = find_and_set_up_adapter(system, "current", {"cluster": "local", "seed": 1, "limits": {}}, print)
     open_local_cluster(node_ids=("n1", "n2"), adapter=adapter, folder=folder, workers=1, say=print).close()
 
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
@@ -25,7 +25,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.containers.docker_engine import NAME_PREFIX
 from splitbrain.harness.containers.images import ensure_image_from_debian_packages
 from splitbrain.harness.containers.store_image import PACKAGES_REPOSITORY
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
@@ -68,7 +68,7 @@ def ensure_debian_image(engine: Any, packages: tuple[str, ...]) -> str:
 
 
 def open_project(adapter_file: Path, run_folder: Path) -> RealCluster:
-    adapter = prepare_adapter(str(adapter_file), "current", {"cluster": "local", "seed": 1}, print)
+    adapter = find_and_set_up_adapter(str(adapter_file), "current", {"cluster": "local", "seed": 1}, print)
     run_folder.mkdir(parents=True)
     node_ids = Topology(adapter.capabilities.roles).node_ids
     return open_compose_cluster(node_ids=node_ids, adapter=adapter, folder=run_folder, workers=2, say=print)
@@ -221,7 +221,7 @@ class Mixed(System):
     def command(self, node, nodes):
         return ["python3" if node.role == "a" else sys.executable, "-m", "http.server", node.port]
 {TIME_SCALE}""")
-    adapter = prepare_adapter(str(tmp_path / "mixed.py"), "current", {"cluster": "docker", "seed": 1}, print)
+    adapter = find_and_set_up_adapter(str(tmp_path / "mixed.py"), "current", {"cluster": "docker", "seed": 1}, print)
     with closing(
         open_docker_cluster(node_ids=("a", "b"), adapter=adapter, folder=tmp_path, workers=2, say=print)
     ) as run:

@@ -11,7 +11,7 @@ import pytest
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose import create_mounts
 from splitbrain.harness.compose.create_mounts import RunMounts
-from splitbrain.harness.compose.plan_mounts import plan_mounts
+from splitbrain.harness.compose.plan_mounts import choose_host_paths_for_volumes
 from splitbrain.harness.compose.project_containers import Deployment
 from splitbrain.harness.compose.service_images import ImageDefaults
 from splitbrain.harness.run_dir import RunFolder
@@ -50,7 +50,9 @@ def test_replicas_share_named_volumes_but_not_those_of_their_image(tmp_path: Pat
         "app1": {"/var/db": "runs/run/nodes/app1/data/var-db", "/uploads": "temporary/volumes/uploads"},
         "app2": {"/var/db": "runs/run/nodes/app2/data/var-db", "/uploads": "temporary/volumes/uploads"},
     }
-    assert plan_mounts(deployment).notes == ["app1 and app2 share uploads, so disk faults do not reach it"]
+    assert choose_host_paths_for_volumes(deployment).notes == [
+        "app1 and app2 share uploads, so disk faults do not reach it"
+    ]
 
 
 def test_volumes_from_gives_the_other_services_volumes(tmp_path: Path) -> None:

@@ -8,17 +8,17 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.adapters.adapter_compose_config import ComposeDeclaration
+from splitbrain.harness.adapters.declare_node_roles import Role, RoleDefaults, RoleError
+from splitbrain.harness.adapters.load_compose_services import assign_compose_services_to_roles
 from splitbrain.harness.adapters.loader import (
     AdapterCapabilities,
     AdapterChoice,
     AdapterError,
     load_adapter_and_call_prepare,
 )
-from splitbrain.harness.adapters.prepare_compose_adapter import assign_compose_services_to_roles
-from splitbrain.harness.adapters.roles import Role, RoleDefaults, RoleError
-from splitbrain.harness.compose.guess_roles import (
+from splitbrain.harness.compose.guess_service_purposes import (
+    group_services_by_guessed_purpose,
     guess_monitoring_and_admin_services,
-    guess_roles,
     guess_run_once_services,
 )
 from splitbrain.harness.topology import Topology
@@ -43,7 +43,7 @@ SHOP = make_project(
 
 def test_guesses_for_a_web_shop() -> None:
     assert (guess_monitoring_and_admin_services(SHOP), guess_run_once_services(SHOP)) == (["ui"], ["seed-data"])
-    roles = guess_roles(SHOP, ["schema", "seed-data", "ui"], {})
+    roles = group_services_by_guessed_purpose(SHOP, ["schema", "seed-data", "ui"], {})
     assert {role.name: role.ports for role in roles} == {
         "web": (3000, 3000),
         "worker": (0,),
@@ -57,7 +57,7 @@ def test_guesses_for_a_web_shop() -> None:
 
 def test_guessed_role_names_are_free() -> None:
     project = make_project({name: {"image": "store"} for name in ("leader", "node", "node2")})
-    assert [role.name for role in guess_roles(project, [], {})] == ["leader-nodes", "node-nodes"]
+    assert [role.name for role in group_services_by_guessed_purpose(project, [], {})] == ["leader-nodes", "node-nodes"]
 
 
 def assign(roles: dict[str, Role], **counts: int) -> tuple[Topology, dict[str, tuple[str, int, bool]]]:

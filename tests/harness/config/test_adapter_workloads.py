@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.analysis.consistency import check_history_with_step_budget, check_workload_history
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
@@ -83,7 +83,7 @@ def write_adapter(folder: Path, header: str = WALLET, entry: str = "WALLET", wal
 
 
 def fit_default_plan(system: str) -> Plan:
-    adapter = prepare_adapter(system, "current", {"cluster": "local", "seed": 1}, lambda _: None)
+    adapter = find_and_set_up_adapter(system, "current", {"cluster": "local", "seed": 1}, lambda _: None)
     return fit_plan_to_adapter(validate_plan(Plan(system=system)), adapter.capabilities)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.config.check_open_file_limit import require_file_descriptors
+from splitbrain.harness.config.check_open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import Plan
 from tests.support.source_tree import ROOT
 
@@ -37,4 +37,4 @@ def test_command_with_low_descriptor_limit_fails_before_it_creates_files(
 @pytest.mark.parametrize("cluster", ["local", "docker"])
 def test_default_run_fits_common_descriptor_limits(monkeypatch: pytest.MonkeyPatch, cluster: str, limit: int) -> None:
     fake_descriptor_limit(monkeypatch, limit)
-    require_file_descriptors(Plan(cluster=cluster))
+    ensure_open_file_limit_suffices(Plan(cluster=cluster))

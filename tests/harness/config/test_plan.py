@@ -17,7 +17,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
-from splitbrain.harness.search.allowed_faults import allowed_fault_kinds
+from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.append import APPEND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -199,7 +199,7 @@ def test_chaos_omits_power_cuts_for_a_store_that_does_not_survive_them() -> None
     messages: list[str] = []
     capabilities = make_capabilities(survives_power_cuts=False)
     plan = fit_plan_to_adapter(Plan(system="store.py", faults=("chaos",)), capabilities, messages.append)
-    kinds = allowed_fault_kinds(plan)
+    kinds = allowed_variants_by_fault_type(plan)
     assert {"kill", "power", "disk"} & kinds.keys() == {"kill"}
     assert set(kinds["crash"]) == {"crash:kill", "crash:stall"}
     assert any("leaves out power cuts" in message for message in messages)
@@ -208,7 +208,7 @@ def test_chaos_omits_power_cuts_for_a_store_that_does_not_survive_them() -> None
 @pytest.mark.parametrize("faults", [("power",), ("chaos", "power:unsynced-names")])
 def test_named_power_cuts_are_kept_for_a_store_that_does_not_survive_them(faults: tuple[str, ...]) -> None:
     plan = fit_plan_to_adapter(Plan(system="store.py", faults=faults), make_capabilities(survives_power_cuts=False))
-    assert {"power", "disk"} & allowed_fault_kinds(plan).keys() == {"power"}
+    assert {"power", "disk"} & allowed_variants_by_fault_type(plan).keys() == {"power"}
 
 
 @pytest.mark.parametrize("cluster", ["sim", "local"])
@@ -224,3 +224,9 @@ def test_the_built_in_adapter_leaves_a_plan_unchanged(cluster: str, faults: tupl
 def test_a_subclass_of_the_built_in_adapter_gets_all_workloads_that_fit() -> None:
     capabilities = read_capabilities(type("Derived", (Splitbrain,), {})())
     assert {"register", "append", "bank"} <= set(fit_plan_to_adapter(USER_STORE_PLAN, capabilities).workloads)
+
+
+def test_a_subclass_of_the_built_in_adapter_can_assign_its_workloads() -> None:
+    adapter = type("Derived", (Splitbrain,), {})()
+    adapter.workloads = ["bank"]
+    assert fit_plan_to_adapter(USER_STORE_PLAN, read_capabilities(adapter)).workloads == ("bank",)

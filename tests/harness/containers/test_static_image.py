@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.containers.container_launch import build_container_launch_settings, read_image_environment
@@ -33,7 +33,7 @@ from splitbrain.harness.containers.images import import_rootfs_as_image
 from splitbrain.harness.disk import syscall_interceptor_client
 from splitbrain.harness.disk.disk_fault_interface import SyncFault, TrapMode, TrapSpec
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.clock_skew import call_on_each_process_clock
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.faketime import CLOCK_REALTIME
@@ -248,7 +248,7 @@ def test_power_cuts_are_refused_if_the_containers_user_cannot_be_inspected(store
 @pytest.mark.thorough
 def test_run_as_pause_clock_skew_sigterm_and_kill_work(image, tmp_path):
     settings = {"cluster": "docker", "seed": 1, "limits": {}}
-    adapter = prepare_adapter(f"{ADAPTERS_FILE}:Syncs", f"image:{image}", settings, print)
+    adapter = find_and_set_up_adapter(f"{ADAPTERS_FILE}:Syncs", f"image:{image}", settings, print)
     cluster = open_docker_cluster(node_ids=("n1",), adapter=adapter, folder=tmp_path, workers=1, say=print)
     with closing(cluster):
         node = cluster.nodes["n1"]

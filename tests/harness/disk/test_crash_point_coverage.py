@@ -5,7 +5,7 @@ from splitbrain.harness.disk.crash_point_coverage import (
     CrashAttempt,
     CrashCoverage,
     NodePhase,
-    summarize_crash_points,
+    count_crashes_per_crash_point,
 )
 
 KILLS = ["kill before", "kill after"]
@@ -122,7 +122,7 @@ def test_summary_counts_the_tries_of_each_method():
     attempts = [CrashAttempt(NodePhase.LEADER, method, "sync log", ("sync log",)) for method in (*KILLS, KILLS[0])]
     for attempt in attempts:
         record.add_attempt(attempt)
-    (point,) = summarize_crash_points(record, attempts[-1:])
+    (point,) = count_crashes_per_crash_point(record, attempts[-1:])
     assert (point.tries, point.total_tries, point.methods) == (1, 3, {"kill before": 2, "kill after": 1})
 
 

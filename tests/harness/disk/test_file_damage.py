@@ -11,13 +11,13 @@ from splitbrain.harness.disk.choose_file_to_damage import (
     ANY_FILE,
     DamageChooser,
     DamageRequest,
-    group_matching_files_by_kind,
+    group_damageable_files_by_name_pattern,
 )
 from splitbrain.harness.disk.data_folder_backup import DataFolderCopy, list_regular_files
 from splitbrain.harness.disk.file_damage import (
     DamageKind,
     file_size_without_trailing_zeros,
-    find_nonzero_byte_at_fraction,
+    find_nonzero_byte_at_relative_position,
     iter_changed_block_offsets,
     plan_bit_flip,
     plan_reverting_block_to_old_data,
@@ -47,7 +47,9 @@ def write_sparse_file(path: Path, pieces: dict[int, bytes]) -> None:
 
 
 def make_chooser(folder: Path, pattern: str = ANY_FILE, tries: dict[str, int] | None = None) -> DamageChooser:
-    return DamageChooser(group_matching_files_by_kind(list_regular_files(folder), folder, pattern), tries or {}, None)
+    return DamageChooser(
+        group_damageable_files_by_name_pattern(list_regular_files(folder), folder, pattern), tries or {}, None
+    )
 
 
 @pytest.mark.parametrize(
@@ -61,7 +63,7 @@ def test_only_trailing_zeros_and_holes_count_as_padding(tmp_path, pieces):
 
 def test_every_place_is_a_byte_with_data(tmp_path):
     write_sparse_file(tmp_path / "db", {5: b"a\0b", 40 * BLOCK_BYTES: bytes(BLOCK_BYTES) + b"cd"})
-    offsets = [find_nonzero_byte_at_fraction(tmp_path / "db", place) for place in (0, 0.25, 0.5, 0.75, 1)]
+    offsets = [find_nonzero_byte_at_relative_position(tmp_path / "db", place) for place in (0, 0.25, 0.5, 0.75, 1)]
     assert offsets == [5, 7, 41 * BLOCK_BYTES, 41 * BLOCK_BYTES + 1, 41 * BLOCK_BYTES + 1]
 
 

@@ -14,7 +14,7 @@ from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay import replay_on_real_cluster
-from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.runner import real_cluster_session, write_results
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
@@ -98,7 +98,7 @@ def test_replay_of_extended_run_has_all_its_faults_and_operations(
     result = make_run(first)
     monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: second)
     (replayed,) = replay_on_real_cluster(
-        load_replay_source(tmp_path, result.run), "local", 1, tmp_path, "", progress, []
+        load_run_or_scenario_to_replay(tmp_path, result.run), "local", 1, tmp_path, "", progress, []
     ).runs
     assert (replayed.outcome, replayed.extended_seconds) == ("pass", 0)
     assert [(at, fault.id) for at, fault in second.injected] == [(at, fault.id) for at, fault in first.injected]
@@ -184,6 +184,6 @@ def test_replay_uses_the_extended_baseline_of_the_original_run(
     result = make_run(FakeCluster(), rate=12.0)
     monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: FakeCluster())
     (replayed,) = replay_on_real_cluster(
-        load_replay_source(tmp_path, result.run), "local", 1, tmp_path, "", progress, []
+        load_run_or_scenario_to_replay(tmp_path, result.run), "local", 1, tmp_path, "", progress, []
     ).runs
     assert (result.outcome, replayed.outcome) == ("pass", "pass"), replayed.reasons

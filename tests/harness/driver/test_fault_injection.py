@@ -1,6 +1,6 @@
 """Tests that delayed faults stay delayed even if the run loop is late, as it is on a busy machine."""
 
-from splitbrain.harness.analysis.run_log import create_run_log
+from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
@@ -26,7 +26,7 @@ def test_no_fault_starts_during_an_exclusive_one_even_if_the_loop_is_late():
     pauses = [
         Fault(f"pause-{n}", "pause", "pause", ("one",), parameters, n * SECOND + 1, (n + 1) * SECOND) for n in (2, 4)
     ]
-    log = create_run_log(plan, (crash, *pauses))
+    log = create_empty_run_log(plan, (crash, *pauses))
     run_loop(create_run_loop_state(plan, LateCluster(plan.node_ids), MemoryRecording(), log, SilentProgress()))
     times = {(step.fault, step.phase): step.at for step in log.fault_steps}
     assert times["pause-2", "requested"] >= times["crash-1", "heal-shown"]

@@ -40,7 +40,7 @@ from splitbrain.harness.sim.invariants.check_after_each_event import InvariantCh
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import CURRENT
-from splitbrain.workloads.scripted import PlannedOp, extract_operations_to_replay
+from splitbrain.workloads.replay_recorded_operations import PlannedOp, extract_operations_to_replay
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
 PLAN = Plan(nodes=5, seconds=12.0, rate=60.0, concurrency=7)

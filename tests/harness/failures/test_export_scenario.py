@@ -18,12 +18,12 @@ from splitbrain.harness.failures.export_scenario import (
     EXTRA_RUN_SECONDS,
     MEASUREMENT_SALTS,
     NODE_START_NS,
-    export_scenario,
+    convert_scenario_for_real_cluster,
 )
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events
 from splitbrain.harness.failures.shrink_metrics import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.sim.run import simulate
@@ -74,7 +74,7 @@ def test_fixed_time_becomes_a_trigger_on_the_preceding_event_with_the_same_offse
     second_election: tuple[int, str],
 ) -> None:
     at, node = second_election
-    result = export_scenario(
+    result = convert_scenario_for_real_cluster(
         make_scenario(make_leader_partition(), make_kill(at + 30 * MILLISECOND, node)), "local", SilentProgress()
     )
     partition, killed = result.scenario.faults
@@ -91,7 +91,7 @@ def test_trigger_on_a_count_of_commits_is_replaced(second_election: tuple[int, s
     """Real clusters batch entries differently and open sessions earlier, so such a count may never be reached."""
     third_commit = Trigger(on="committed", nth=3, after=2 * MILLISECOND)
     fault = msgspec.structs.replace(make_kill(0, "actor"), at=third_commit, until=Trigger(on="appended", nth=9))
-    result = export_scenario(make_scenario(fault), "local", SilentProgress())
+    result = convert_scenario_for_real_cluster(make_scenario(fault), "local", SilentProgress())
     (killed,) = result.scenario.faults
     assert isinstance(killed.at, int) or killed.at.on not in {"committed", "appended"}
     assert isinstance(killed.until, Trigger)
@@ -104,7 +104,7 @@ def test_exported_scenario_fails_under_the_conditions_of_a_real_cluster(second_e
     original = make_scenario(
         make_leader_partition(), make_kill(second_election[0] + 30 * MILLISECOND, second_election[1])
     )
-    result = export_scenario(original, "docker", SilentProgress())
+    result = convert_scenario_for_real_cluster(original, "docker", SilentProgress())
     exported = result.scenario
     assert result.is_reproduced
     assert exported.black_box
@@ -155,7 +155,9 @@ def test_triggered_kill_hits_the_new_leader_with_every_salt_but_a_timed_kill_doe
 
 def test_scenario_that_does_not_fail_is_refused() -> None:
     with pytest.raises(UsageError, match="the run ended as pass and did not fail"):
-        export_scenario(make_scenario(make_leader_partition(), build="current"), "local", SilentProgress())
+        convert_scenario_for_real_cluster(
+            make_scenario(make_leader_partition(), build="current"), "local", SilentProgress()
+        )
 
 
 def test_black_box_run_misses_a_violation_that_only_the_simulator_can_see() -> None:
@@ -219,7 +221,7 @@ def test_exported_failure_is_reproduced_on_local_processes(
     second_election: tuple[int, str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Clients do not notice this bug, so the nodes' events must reveal it."""
-    result = export_scenario(
+    result = convert_scenario_for_real_cluster(
         make_scenario(make_leader_partition(), make_kill(second_election[0] + 30 * MILLISECOND, second_election[1])),
         "local",
         SilentProgress(),

@@ -21,7 +21,7 @@ from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.messages import Limits
-from splitbrain.workloads.scripted import PlannedOp
+from splitbrain.workloads.replay_recorded_operations import PlannedOp
 
 NODE_IDS = ("n1", "n2", "n3")
 PLAN = Plan(cluster="sim", nodes=3, faults=("chaos",), workloads=("append",), seconds=3.0, concurrency=3)

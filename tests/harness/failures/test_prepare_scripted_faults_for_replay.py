@@ -14,8 +14,8 @@ from splitbrain.harness.analysis.failure_signature import compute_finding_signat
 from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.campaigns.aggregate_results import CampaignResults
 from splitbrain.harness.campaigns.config import read_campaign
+from splitbrain.harness.campaigns.execute_test_job import JobResult, summarize_run_for_campaign
 from splitbrain.harness.campaigns.expand_test_matrix import Cell
-from splitbrain.harness.campaigns.jobs import JobResult, convert_run_to_seed_result
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
     lookup_failure_triage_status,
@@ -28,11 +28,14 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
 from splitbrain.harness.failures import replay, shrink_real_cluster_failure
 from splitbrain.harness.failures.bug_report import write_bug_report
-from splitbrain.harness.failures.find_faults_that_caused_violation import LOAD_BEFORE_FAULTS_NS, build_short_scenario
+from splitbrain.harness.failures.find_faults_that_caused_violation import (
+    LOAD_BEFORE_FAULTS_NS,
+    shorten_scenario_around_faults,
+)
 from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.failures.prepare_scripted_faults_for_replay import split_maintenance_fault_by_action
-from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.describe_crash import parse_crashes_from_fault_parameters
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_loader import read_run
@@ -106,7 +109,7 @@ def shrink_with_fake_store(failed_run, tmp_path, monkeypatch):
 
         monkeypatch.setattr(shrink_real_cluster_failure, "run_scenario", run_scenario)
         monkeypatch.setattr(shrink_real_cluster_failure, "read_run", lambda _: files)
-        scenario = load_replay_source(tmp_path, str(failed_run)).scenario
+        scenario = load_run_or_scenario_to_replay(tmp_path, str(failed_run)).scenario
         result, _ = shrink_real_cluster_failure.shrink_real_cluster_run(
             scenario, failed_run, tmp_path / "scratch", 3600.0, SilentProgress()
         )
@@ -120,7 +123,7 @@ def crash_points_of(scenario):
 
 
 def test_replay_keeps_the_reached_faults_and_adds_time_for_slower_ones(failed_run):
-    scenario = load_replay_source(failed_run, str(failed_run)).scenario
+    scenario = load_run_or_scenario_to_replay(failed_run, str(failed_run)).scenario
     assert scenario.faults == REACHED_FAULTS
     assert scenario.operations is None
     _, faults_end_ns, planned_end_ns = scenario.periods
@@ -132,7 +135,7 @@ def test_replay_restores_the_node_limits_that_the_faults_need(tmp_path):
     plan = Plan(faults=("snapshot",))
     (tmp_path / "run.json").write_bytes(msgspec.json.encode({"plan": plan, "cluster": "local"}))
     (tmp_path / "schedule.json").write_text("[]")
-    limits = load_replay_source(tmp_path, str(tmp_path)).scenario.conditions.limits
+    limits = load_run_or_scenario_to_replay(tmp_path, str(tmp_path)).scenario.conditions.limits
     assert limits == generate_scenario(plan).conditions.limits != generate_scenario(Plan()).conditions.limits
 
 
@@ -151,14 +154,14 @@ def test_builtin_store_with_crash_points_is_replayed_on_real_nodes(failed_run, t
 
 def test_search_run_becomes_a_regression_with_its_schedule_instead_of_its_seed(failed_run, tmp_path):
     assert save_failure_as_regression_test(failed_run, tmp_path / "regressions.toml").startswith("[[scenario]]")
-    assert load_replay_source(tmp_path, str(tmp_path / "run.json")).scenario.faults == REACHED_FAULTS
+    assert load_run_or_scenario_to_replay(tmp_path, str(tmp_path / "run.json")).scenario.faults == REACHED_FAULTS
 
 
 def test_campaign_prints_a_replay_command_for_a_failed_search_run(failed_run):
     run_result = make_run_result(PLAN, Outcome.VIOLATION, ["stale"], "splitbrain run --faults chaos --seed 7")
     run_result = replace(run_result, run=str(failed_run), findings=read_run(failed_run).findings)
     findings = CampaignResults((Cell(PLAN, 1),), failed_run.parent)
-    findings.add_job_result(JobResult(0, 0, run_result, [convert_run_to_seed_result(run_result)]))
+    findings.add_job_result(JobResult(0, 0, run_result, [summarize_run_for_campaign(run_result)]))
     (group,) = findings.group_failures()
     assert group.best_bucket.example.command.endswith(f" replay {failed_run} --cluster local")
 
@@ -254,7 +257,7 @@ def test_a_replay_counts_an_exit_with_the_logged_error_as_the_same_failure(faile
         return replace(run_result, findings=[next(findings)], failure=Failure(Check.EXIT))
 
     monkeypatch.setattr(replay, "run_scenario", run_scenario)
-    source = load_replay_source(failed_run, str(failed_run))
+    source = load_run_or_scenario_to_replay(failed_run, str(failed_run))
     source = replace(source, scenario=replace(source.scenario, failure=Failure(Check.LOG, ERROR)))
     recurrence = replay.replay_on_real_cluster(source, "local", 2, tmp_path, "", SilentProgress(), [])
     assert (recurrence.same, recurrence.another) == (1, 1)
@@ -271,7 +274,7 @@ def test_long_error_with_control_characters_works_in_reports_regressions_and_kno
         "failure": Failure(Check.LOG, ERROR),
     }
     (run / "run.json").write_bytes(msgspec.json.encode(metadata))
-    folder = write_bug_report(load_replay_source(run, str(run)).scenario, run, None)
+    folder = write_bug_report(load_run_or_scenario_to_replay(run, str(run)).scenario, run, None)
     ast.parse(next(folder.glob("test_*.py")).read_text())
     save_failure_as_regression_test(folder, Path("regressions.toml"))
     assert read_campaign(Path("regressions.toml")).scenario
@@ -290,8 +293,8 @@ def test_fault_that_needs_a_store_with_more_history_keeps_its_start_time(shrink_
 
 
 def test_gap_between_exclusive_faults_is_closed_in_a_short_scenario(failed_run):
-    scenario = load_replay_source(failed_run, str(failed_run)).scenario
-    short = build_short_scenario(scenario, [make_crash(1, 3, 5), make_crash(2, 20, 22)], 21 * SECOND)
+    scenario = load_run_or_scenario_to_replay(failed_run, str(failed_run)).scenario
+    short = shorten_scenario_around_faults(scenario, [make_crash(1, 3, 5), make_crash(2, 20, 22)], 21 * SECOND)
     assert [(fault.at / SECOND, fault.until / SECOND) for fault in short.faults] == [(1.5, 3.5), (5.0, 7.0)]
     assert short.plan.seconds < 10
 
@@ -314,7 +317,9 @@ def test_replay_fixture_reports_a_crash_point_that_was_never_reached(
     monkeypatch.setattr(replay, "run_scenario", run_scenario)
     file = tmp_path / "scenario.json"
     file.write_bytes(
-        encode_scenario(replace(load_replay_source(failed_run, str(failed_run)).scenario, faults=REACHED_FAULTS[:1]))
+        encode_scenario(
+            replace(load_run_or_scenario_to_replay(failed_run, str(failed_run)).scenario, faults=REACHED_FAULTS[:1])
+        )
     )
     message = "no node reached `sync db`"
     with pytest.warns(UserWarning, match=message) if has_taken_effect else pytest.raises(AssertionError, match=message):

@@ -15,7 +15,7 @@ from splitbrain.harness.adapters.builtin.resolve_node_builds import (
     hash_simulator_sources,
     resolve_build,
 )
-from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
+from splitbrain.harness.analysis.findings import Failure, Finding, convert_violations_to_failure_records
 from splitbrain.harness.campaigns.seed_search import simulate_seed
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
 from splitbrain.harness.commands.print_run_results import print_run_result
@@ -27,14 +27,14 @@ from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import (
     is_failure_reproduced,
 )
 from splitbrain.harness.failures.replay import _compute_replay_statistics, replay_in_simulator
-from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.run_timeline import format_run_timeline
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
-from splitbrain.raftnode.__main__ import parse_limits
+from splitbrain.raftnode.__main__ import parse_raft_settings_option
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.messages import Limits
 from tests.support.sampling import scaled_count
@@ -123,7 +123,7 @@ def test_scenario_file_fails_with_its_own_build_but_not_with_the_correct_build(
 ) -> None:
     file = tmp_path / "standalone.json"
     file.write_bytes((Path(original_run.run) / "scenario.json").read_bytes())
-    source = load_replay_source(tmp_path, str(file))
+    source = load_run_or_scenario_to_replay(tmp_path, str(file))
     replayed_run = replay_in_simulator(source, tmp_path, "", SilentProgress(), [])
     assert (replayed_run.outcome, replayed_run.same_failure, replayed_run.same_trace) == (Outcome.VIOLATION, True, None)
     correct_replay = replay_in_simulator(source, tmp_path, "current", SilentProgress(), [])
@@ -140,7 +140,7 @@ def test_printed_replay_command_names_the_run_by_its_path(
     command = next(line for line in capsys.readouterr().out.splitlines() if line.startswith("replay "))
     relative_path = Path(original_run.run).relative_to(Path.cwd())
     assert command.split() == ["replay", "./splitbrain", "replay", str(relative_path)]
-    source = load_replay_source(Path.cwd(), "latest-violation")
+    source = load_run_or_scenario_to_replay(Path.cwd(), "latest-violation")
     other_results = tmp_path / "else where"
     replayed_run = replay_in_simulator(source, other_results, "", SilentProgress(), []).run
     arguments = shlex.split(replayed_run.command)
@@ -172,7 +172,9 @@ def test_different_trace_is_expected_if_python_or_the_simulator_has_changed(
         "machine": json.loads((Path(original_run.run) / "run.json").read_text())["host"]["machine"],
     }
     copy = copy_run_with_metadata(Path(original_run.run), tmp_path, host=host, simulator="other", trace_hash="0" * 16)
-    replay = replay_in_simulator(load_replay_source(tmp_path, str(copy)), tmp_path, "", SilentProgress(), [])
+    replay = replay_in_simulator(
+        load_run_or_scenario_to_replay(tmp_path, str(copy)), tmp_path, "", SilentProgress(), []
+    )
     assert replay.same_trace is False
     assert not replay.nondeterministic
     assert [message.split()[0] for message in replay.differences] == ["Python", "simulator"]
@@ -283,10 +285,10 @@ def test_limits_are_passed_to_the_node_without_overriding_those_of_a_bug() -> No
     limits = Limits(election_min=150_000_000, pre_vote=False, check_quorum=1)
     build = add_raft_settings_to_command_line(resolve_build("current", "local"), limits)
     assert build.argv[-2:] == build.node_options[-2:]
-    assert parse_limits(build.argv[-1], Limits()) == limits
+    assert parse_raft_settings_option(build.argv[-1], Limits()) == limits
     bug = add_raft_settings_to_command_line(resolve_build("bug:read-without-quorum", "local"), limits)
     bug_limits = BUGS["read-without-quorum"].build.limits
-    assert parse_limits(bug.argv[-1], bug_limits) == msgspec.structs.replace(
+    assert parse_raft_settings_option(bug.argv[-1], bug_limits) == msgspec.structs.replace(
         limits, check_quorum=bug_limits.check_quorum
     )
     assert add_raft_settings_to_command_line(build, Limits()) == build
@@ -338,7 +340,7 @@ def test_statistics_count_same_other_passed_and_broken_runs_separately(original_
     expected = Failure(Check.INVARIANT, "log-matching")
 
     def make_result(outcome: Outcome, reason: str, *findings: Finding) -> RunResult:
-        failure = next(iter(extract_failures(findings)), None)
+        failure = next(iter(convert_violations_to_failure_records(findings)), None)
         return msgspec.structs.replace(
             original_run, outcome=outcome, reasons=[reason], failure=failure, findings=[*findings]
         )

@@ -29,17 +29,17 @@ from splitbrain.harness.failures import replay, shrink_real_cluster_failure
 from splitbrain.harness.failures.bug_report import write_bug_report
 from splitbrain.harness.failures.find_faults_that_caused_violation import (
     LOAD_BEFORE_FAULTS_NS,
-    build_short_scenario,
     rank_suspect_faults,
+    shorten_scenario_around_faults,
     violation_interval_ns,
 )
-from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_run_or_scenario_to_replay
 from splitbrain.harness.failures.shrink_real_cluster_failure import (
     find_or_reproduce_failed_run,
     shrink_real_cluster_run,
 )
 from splitbrain.harness.failures.shrink_simulated_failure import ShrinkEnd, ShrinkResult
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
@@ -47,7 +47,7 @@ from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
-from splitbrain.workloads.scripted import PlannedOp
+from splitbrain.workloads.replay_recorded_operations import PlannedOp
 from tests.support.harness.sample_run_folder import FAULTS, write_run_folder
 from tests.support.source_tree import ROOT
 
@@ -93,7 +93,7 @@ def test_fault_that_was_active_during_the_violation_is_tried_first_and_alone(fai
     assert [fault.id for fault in rank_suspect_faults(SCENARIO, run)] == ["partition-1"], (
         "the other faults started after the violation"
     )
-    short = build_short_scenario(SCENARIO, rank_suspect_faults(SCENARIO, run), violation_interval_ns(run)[1])
+    short = shorten_scenario_around_faults(SCENARIO, rank_suspect_faults(SCENARIO, run), violation_interval_ns(run)[1])
     (fault,) = short.faults
     assert isinstance(fault.at, int)
     assert isinstance(fault.until, int)
@@ -279,7 +279,7 @@ def test_bug_report_still_works_after_the_project_is_moved(
     moved_project = tmp_path / "other"
     clone.rename(moved_project)
     monkeypatch.chdir(tmp_path)
-    moved_scenario = load_replay_source(tmp_path, "other/tests/my_store-stale-read/scenario.json").scenario
+    moved_scenario = load_run_or_scenario_to_replay(tmp_path, "other/tests/my_store-stale-read/scenario.json").scenario
     assert Path(moved_scenario.plan.system).samefile(moved_project / "tests" / "my_store.py")
 
 
@@ -304,7 +304,7 @@ def test_run_that_its_seed_does_not_determine_becomes_a_scenario_regression(fail
     metadata = json.loads((run / "run.json").read_text())
     (run / "run.json").write_text(json.dumps({**metadata, "command": "splitbrain replay x"}))
     assert 'file = "run.json"' in save_failure_as_regression_test(run, tmp_path / "regressions.toml")
-    operations = load_replay_source(tmp_path, str(tmp_path / "run.json")).scenario.operations
+    operations = load_run_or_scenario_to_replay(tmp_path, str(tmp_path / "run.json")).scenario.operations
     assert operations
     assert isinstance(operations[0], PlannedOp)
 
@@ -316,7 +316,7 @@ def test_bug_report_for_a_git_revision_tests_the_current_checkout(
     monkeypatch.chdir(tmp_path)
     folder = write_bug_report(make_example_store_scenario(tmp_path, build="git:v1.2"), failed_run, None)
     assert folder.name == "my_store-stale-read"
-    assert load_replay_source(tmp_path, str(folder / "scenario.json")).scenario.plan.build == "current"
+    assert load_run_or_scenario_to_replay(tmp_path, str(folder / "scenario.json")).scenario.plan.build == "current"
     assert " --build git:" in (folder / "issue.md").read_text()
 
 
@@ -404,9 +404,9 @@ def test_failed_run_of_the_example_store_shrinks_to_a_small_scenario(
     make_every_fifth_read_stale(tmp_path / "store.py")
     arguments = ["--system", "my_store.py", "--nodes", "3", "--faults", "partition", "--time", "12", "--rate", "100"]
     assert run_command_line(["run", *arguments, "--stop-at-violation"]) == 1
-    assert load_replay_source(tmp_path, "latest-violation").scenario.faults
+    assert load_run_or_scenario_to_replay(tmp_path, "latest-violation").scenario.faults
     assert run_command_line(["shrink", "latest-violation", "--out", "small", "--budget", "3000"]) == 0
-    shrunk_scenario = load_replay_source(tmp_path, "small/scenario.json").scenario
+    shrunk_scenario = load_run_or_scenario_to_replay(tmp_path, "small/scenario.json").scenario
     assert not shrunk_scenario.faults
     assert shrunk_scenario.plan.concurrency <= shrink_real_cluster_failure.SMALL_CLIENT_COUNT
     assert (

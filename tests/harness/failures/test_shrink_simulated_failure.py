@@ -14,8 +14,8 @@ from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures import shrink_passes
+from splitbrain.harness.failures.accept_or_reject_shrunk_scenario import AcceptanceRule
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events
-from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
 from splitbrain.harness.failures.shrink_metrics import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.shrink_simulated_failure import (
@@ -24,12 +24,12 @@ from splitbrain.harness.failures.shrink_simulated_failure import (
     reproduces_failure,
     shrink_simulated_run,
 )
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
-from splitbrain.workloads.scripted import PlannedOp
+from splitbrain.workloads.replay_recorded_operations import PlannedOp
 from tests.support.harness.shrink_minimality import find_removable_parts, salt_if_accepted, single_removal_candidates
 
 CHAOS_PLAN = Plan(cluster="sim", faults=("chaos",))

@@ -5,7 +5,10 @@ from msgspec.structs import replace
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.find_faults_that_caused_violation import build_short_scenario, rank_suspect_faults
+from splitbrain.harness.failures.find_faults_that_caused_violation import (
+    rank_suspect_faults,
+    shorten_scenario_around_faults,
+)
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.units import SECOND
@@ -25,5 +28,5 @@ def test_backend_that_went_down_after_the_lost_write_is_the_first_suspect(tmp_pa
 
 
 def test_short_scenario_keeps_the_nodes_and_the_aims_of_its_faults():
-    plan = build_short_scenario(SCENARIO, SCENARIO.faults, 6 * SECOND).plan
+    plan = shorten_scenario_around_faults(SCENARIO, SCENARIO.faults, 6 * SECOND).plan
     assert plan == replace(PLAN, faults=("kill:db:one", "pause"), seconds=plan.seconds)

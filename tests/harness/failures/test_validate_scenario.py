@@ -24,7 +24,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.raftnode.messages import Limits
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.scripted import PlannedOp
+from splitbrain.workloads.replay_recorded_operations import PlannedOp
 
 ORDER = ("n1", "n2", "n3")
 PLAN = Plan(cluster="sim", nodes=3, seconds=3.0, concurrency=3, faults=("chaos",))

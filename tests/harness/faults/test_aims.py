@@ -6,12 +6,12 @@ from itertools import combinations
 
 import pytest
 
-from splitbrain.harness.adapters.roles import Role
+from splitbrain.harness.adapters.declare_node_roles import Role
 from splitbrain.harness.analysis.adaptive_fault_timing import FaultTiming
 from splitbrain.harness.analysis.classify_stale_reads_by_node_role import LEADER, NodeRoles
 from splitbrain.harness.analysis.fault_counts_per_node_role import count_faults_by_role, describe_roles_missed_by_faults
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
-from splitbrain.harness.analysis.run_log import create_run_log, has_live_leader
+from splitbrain.harness.analysis.run_log import create_empty_run_log, has_live_leader
 from splitbrain.harness.cluster import FaultProgress
 from splitbrain.harness.config.parse_fault_from_name import build_fault_from_name
 from splitbrain.harness.config.plan import Plan
@@ -21,16 +21,16 @@ from splitbrain.harness.disk.crash_point_coverage import (
     CrashAttempt,
     CrashCoverage,
     NodePhase,
-    summarize_crash_points,
+    count_crashes_per_crash_point,
 )
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.validate_scenario import find_scenario_problems
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import OUTAGE_TYPES, describe_fault, list_links_affected_by_fault
 from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.faults.triggers import FaultScheduler
-from splitbrain.harness.search.allowed_faults import allowed_fault_kinds
+from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.topologies import FILE_STORE, SHARDS, SHOP, lay_out, make_plan_with_roles
@@ -120,7 +120,7 @@ def test_a_second_outage_of_a_limited_role_waits_for_the_first():
         build("pause:volume", FILE_STORE, 2),
         build("kill:filer", FILE_STORE, 3),
     )
-    timing = FaultTiming(create_run_log(make_plan_with_roles(FILE_STORE), faults), 60 * SECOND, is_replay=True)
+    timing = FaultTiming(create_empty_run_log(make_plan_with_roles(FILE_STORE), faults), 60 * SECOND, is_replay=True)
     assert timing.must_hold(FaultScheduler(faults[1:2], 60 * SECOND), {"kill-1"}, 4 * SECOND)
     assert not timing.must_hold(FaultScheduler(faults[1:2], 60 * SECOND), set(), 4 * SECOND)
     assert not timing.must_hold(FaultScheduler(faults[2:], 60 * SECOND), {"kill-1"}, 4 * SECOND)
@@ -169,7 +169,7 @@ def record_fault(log, fault, nodes):
 def test_an_aimed_fault_that_never_happened_extends_the_run_and_is_reported():
     plan = make_plan_with_roles(SHOP, faults=("kill:db", "kill:cache", "pause:db"), workloads=("register",))
     faults = (build("kill:db", SHOP), build("pause:db", SHOP, 2))
-    log = create_run_log(plan, faults)
+    log = create_empty_run_log(plan, faults)
     log.completions = [(at * SECOND // 10, *kind, "ok") for at in range(1, 280) for kind in log.operation_kinds]
     for fault in faults:
         record_fault(log, fault, ["db"])
@@ -183,7 +183,7 @@ def test_an_aimed_fault_that_never_happened_extends_the_run_and_is_reported():
 
 def test_a_short_run_that_kills_the_only_database_can_pass():
     plan = make_plan_with_roles(SHOP, faults=("kill:db",), workloads=("register",), seconds=4)
-    log = create_run_log(plan, (build("kill:db", SHOP),))
+    log = create_empty_run_log(plan, (build("kill:db", SHOP),))
     times_ns = [*range(1, 10), *range(log.faults_end_ns + 1, log.faults_end_ns + 10)]
     log.completions = [(at_ns, *kind, "ok") for at_ns in times_ns for kind in log.operation_kinds]
     criteria = [criterion for criterion in evaluate_pass_criteria(log) if "under faults" in criterion.name]
@@ -192,7 +192,7 @@ def test_a_short_run_that_kills_the_only_database_can_pass():
 
 def test_successes_before_the_first_fault_do_not_count_as_under_faults():
     plan = make_plan_with_roles(SHOP, faults=("kill:db",), workloads=("register",))
-    log = create_run_log(plan, (build("kill:db", SHOP),))
+    log = create_empty_run_log(plan, (build("kill:db", SHOP),))
     kill_ns = (log.baseline_end_ns + log.faults_end_ns) // 2
     log.fault_steps.append(FaultProgress(log.schedule[0].id, FaultPhase.INSTALLED, kill_ns, {"nodes": ["db"]}))
     times_ns = range(1, kill_ns, SECOND // 10)
@@ -204,7 +204,7 @@ def test_successes_before_the_first_fault_do_not_count_as_under_faults():
 def test_skipped_file_damage_is_explained_by_its_reason():
     plan = make_plan_with_roles(SHARDS, faults=("rot",), workloads=("register",))
     fault = build("rot:west1", SHARDS)
-    log = create_run_log(plan, (fault,))
+    log = create_empty_run_log(plan, (fault,))
     log.fault_steps.append(FaultProgress(fault.id, FaultPhase.REQUESTED, fault.at, {}))
     log.fault_steps.append(FaultProgress(fault.id, FaultPhase.NOT_REACHED, fault.at, {}, {"reason": "no update"}))
     advice_by_name = {criterion.name: criterion.advice for criterion in evaluate_pass_criteria(log)}
@@ -213,7 +213,7 @@ def test_skipped_file_damage_is_explained_by_its_reason():
 
 def test_each_shard_has_its_own_leader():
     kill = build("kill:east:leader", SHARDS)
-    log = create_run_log(make_plan_with_roles(SHARDS), (kill,))
+    log = create_empty_run_log(make_plan_with_roles(SHARDS), (kill,))
     log.elections = [(-2, "east1", 1), (-1, "west2", 7)]
     assert log.leader_before(0, log.role_of_fault(kill)) == (1, "east1")
     assert NodeRoles(log).role_during("east1", 0, 1) == LEADER
@@ -230,7 +230,7 @@ def test_crash_points_are_counted_for_each_role():
     coverage.for_role("db").add_attempt(attempt)
     assert coverage.for_role("db").typical_points(NodePhase.SERVING) == {"sync log"}
     assert coverage.for_role("cache").typical_points(NodePhase.SERVING) == set()
-    (summary,) = summarize_crash_points(record, coverage.attempts)
+    (summary,) = count_crashes_per_crash_point(record, coverage.attempts)
     assert (summary.role, summary.point, summary.tries) == ("db", "sync log", 1)
 
 
@@ -268,7 +268,7 @@ def test_every_chaos_run_has_the_aimed_faults(seed):
 
 def test_chaos_does_not_pass_without_its_aimed_fault():
     faults = (build("kill:db", SHOP), build("kill:cache", SHOP, 2))
-    log = create_run_log(make_plan_with_roles(SHOP, faults=("chaos", "kill:cache")), faults)
+    log = create_empty_run_log(make_plan_with_roles(SHOP, faults=("chaos", "kill:cache")), faults)
     for fault, is_met in zip(faults, (False, True), strict=True):
         record_fault(log, fault, list(fault.targets))
         results = {criterion.name: criterion.met for criterion in evaluate_pass_criteria(log)}
@@ -277,5 +277,10 @@ def test_chaos_does_not_pass_without_its_aimed_fault():
 
 def test_chaos_partitions_two_roles_with_one_node_each():
     plan = make_plan_with_roles(lay_out({"db": Role(), "app": Role(clients=True)}), faults=NO_OPERATOR_FAULTS)
-    assert allowed_fault_kinds(plan)["partition"] == ["partition:db:isolate-one", "partition:app:isolate-one"]
-    assert "partition" not in allowed_fault_kinds(make_plan_with_roles(lay_out({"db": Role()}), faults=("chaos",)))
+    assert allowed_variants_by_fault_type(plan)["partition"] == [
+        "partition:db:isolate-one",
+        "partition:app:isolate-one",
+    ]
+    assert "partition" not in allowed_variants_by_fault_type(
+        make_plan_with_roles(lay_out({"db": Role()}), faults=("chaos",))
+    )

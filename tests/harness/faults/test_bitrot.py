@@ -18,7 +18,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.validate_scenario import find_scenario_problems
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults import damage_node_files
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.faults.limit_data_loss_to_one_node import select_node_to_lose_data

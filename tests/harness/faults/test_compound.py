@@ -10,7 +10,7 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.clusters import local_cluster
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.faults.compound.catalog import (
     COMPOUND_FAULTS,

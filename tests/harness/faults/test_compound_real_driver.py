@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock, create_autospec
 import pytest
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound import blocked_fsync_scenarios, run_on_real_nodes
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
 from splitbrain.harness.faults.compound.scenario_scripting_api import NoLeaderError, Script, ScriptAbortedError

@@ -10,7 +10,7 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults import prepare_node_for_crash
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.outcome import Outcome

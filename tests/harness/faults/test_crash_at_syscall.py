@@ -15,12 +15,12 @@ from splitbrain.harness.clusters.crash_during_first_boot import FirstStartCrash,
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import CrashChoice, NodePhase
 from splitbrain.harness.disk.disk_fault_interface import TrapState
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults import crash
 from splitbrain.harness.faults.cluster_access_for_faults import FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
+from splitbrain.harness.faults.kill_and_restart_repeatedly import RESTART
 from splitbrain.harness.faults.prepare_node_for_crash import CrashScript
-from splitbrain.harness.faults.restarts import RESTART
 from splitbrain.harness.nodes.cluster_node import NodeProgram
 from splitbrain.harness.nodes.extract_node_errors import STDERR, NodeOutput
 from splitbrain.harness.util.errors import HostError

@@ -22,14 +22,14 @@ from splitbrain.harness.adapters.loader import (
     read_capabilities,
 )
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
-from splitbrain.harness.analysis.run_log import create_run_log
+from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults import custom_fault
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.cluster_access_for_faults import FaultTargets
@@ -306,7 +306,7 @@ def list_unmet_fault_criteria(*faults: tuple[str, int, FaultPhase]) -> list[str]
         Fault(f"{name}-{start}", name, name, ("one",), {}, start * SECOND, (start + 2) * SECOND)
         for name, start, _ in faults
     )
-    log = create_run_log(Plan(faults=tuple({name for name, _, _ in faults})), schedule)
+    log = create_empty_run_log(Plan(faults=tuple({name for name, _, _ in faults})), schedule)
     for fault, (_, start, effect) in zip(schedule, faults, strict=True):
         for offset, phase in enumerate((FaultPhase.INSTALLED, effect, FaultPhase.HEAL_CONFIRMED)):
             log.fault_steps.append(FaultProgress(fault.id, phase, (start + offset) * SECOND))

@@ -6,13 +6,13 @@ import msgspec
 import pytest
 
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
-from splitbrain.harness.analysis.run_log import create_run_log, describe_fault_with_actual_target
+from splitbrain.harness.analysis.run_log import create_empty_run_log, describe_fault_with_actual_target
 from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import build_replay_scenario, generate_scenario
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner import real_cluster_session
@@ -51,7 +51,7 @@ class SlowElectionCluster(FakeCluster):
 
 
 def run_loop_with_schedule(plan, cluster):
-    log = create_run_log(
+    log = create_empty_run_log(
         plan, generate_schedule(plan.seed, plan.faults, plan.topology, plan.baseline_ns, plan.faults_end_ns)
     )
     run_loop(create_run_loop_state(plan, cluster, MemoryRecording(), log, SilentProgress()))
@@ -71,13 +71,13 @@ def test_replay_injects_faults_at_their_actual_original_times():
     original, replay, recording = SlowElectionCluster(), SlowElectionCluster(), MemoryRecording()
     plan = msgspec.structs.replace(TUTORIAL_PLAN, seconds=30.0, rate=15.0)
     scenario = generate_scenario(plan)
-    log = create_run_log(plan, scenario.faults)
+    log = create_empty_run_log(plan, scenario.faults)
     run_loop(create_run_loop_state(plan, original, recording, log, SilentProgress()))
     log.history = recording.events
     assert log.faults_delayed
     assert log.extended_ns
     saved = build_replay_scenario(scenario, log, None)
-    replay_log = create_run_log(saved.plan, saved.faults, saved.periods)
+    replay_log = create_empty_run_log(saved.plan, saved.faults, saved.periods)
     run_loop(
         create_run_loop_state(saved.plan, replay, MemoryRecording(), replay_log, SilentProgress(), saved.operations)
     )
@@ -114,7 +114,7 @@ def test_available_cluster_gets_its_faults_as_planned():
 @pytest.mark.parametrize("has_leader", [True, False])
 def test_fault_label_names_node_that_replaced_the_leader_as_target(has_leader):
     pause = Fault("pause-1", "pause", "pause", ("leader",), {"order": ("n4", "n1")}, 0, 1)
-    log = create_run_log(Plan(has_leader=has_leader), (pause,))
+    log = create_empty_run_log(Plan(has_leader=has_leader), (pause,))
     log.fault_steps.append(
         FaultProgress("pause-1", FaultPhase.REQUESTED, 0, {"stands_in_for_leader": "n1", "nodes": ["n1"]})
     )

@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults import fault_lifecycle as lifecycle_module
 from splitbrain.harness.faults.fault_lifecycle import Evidence, EvidenceProbe, FaultAbandonedError, FaultLifecycle
 

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.faults.triggers import NO_TIME_LEFT
 from splitbrain.harness.outcome import Check, Outcome

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from tests.support.harness.fault_fixture import FakeMachine, FaultFixture
 
 COMPLETE_LIFECYCLE = [FaultPhase.INSTALLED, FaultPhase.TOOK_EFFECT, FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED]

@@ -7,7 +7,7 @@ from collections.abc import Collection
 
 import pytest
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.network_delay import BASELINE_PROBE_COUNT
 from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.util.errors import HostError

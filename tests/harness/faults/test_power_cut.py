@@ -15,7 +15,7 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.disk_fault_interface import SyncCounts, SyncFault
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults import power_cut
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.outcome import Outcome

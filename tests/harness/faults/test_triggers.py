@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from splitbrain.harness.cluster import Fault, FaultProgress, FaultTime, Trigger
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import describe_fault, list_links_affected_by_fault
 from splitbrain.harness.faults.targets import affected_nodes, resolve_event_dependent_targets
 from splitbrain.harness.faults.triggers import (

@@ -6,7 +6,10 @@ import json
 import shutil
 from pathlib import Path
 
-from splitbrain.harness.reports.counterexample import build_counterexample_table_rows, describe_violation_context
+from splitbrain.harness.reports.counterexample import (
+    build_counterexample_table_rows,
+    describe_faults_and_leader_at_violation,
+)
 from splitbrain.harness.reports.porcupine_export import build_porcupine_visualization
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import render_report, write_counterexample
@@ -22,7 +25,7 @@ def write_and_read_explanation(folder: Path) -> str:
 
 
 def map_context_by_name(folder: Path) -> dict[str, str]:
-    return {fact.name: fact.description for fact in describe_violation_context(read_run(folder))}
+    return {fact.name: fact.description for fact in describe_faults_and_leader_at_violation(read_run(folder))}
 
 
 def test_rows_list_the_core_operations_and_the_possible_states(violation_run: Path) -> None:

@@ -10,16 +10,16 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.fault_counts_per_node_role import count_faults_by_role
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.run_log import create_run_log
+from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.execute_test_job import run_job
 from splitbrain.harness.campaigns.fault_coverage import combine_run_coverage
-from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.commands.print_run_results import print_results_of_runs
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, NodePhase, PointSummary
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.fault_coverage_text import format_fault_coverage_lines, summarize_faults_tried_so_far
 from splitbrain.harness.reports.run_report import write_report
@@ -55,7 +55,7 @@ EXPECTED_LINES = {
 
 
 def create_log_with_fault(fault, resolved):
-    log = create_run_log(PLAN, (fault,))
+    log = create_empty_run_log(PLAN, (fault,))
     log.completed = True
     log.fault_steps = [
         FaultProgress(fault.id, FaultPhase.REQUESTED, fault.at),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.describe_crash import describe_crashes
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_loader import read_run

@@ -1,6 +1,6 @@
 """Tests that a violation during a compound fault is explained by the steps of that fault."""
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.reports.explain_compound_faults import explain_compound_fault
 from splitbrain.harness.reports.run_loader import read_run
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run

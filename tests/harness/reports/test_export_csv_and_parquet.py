@@ -12,7 +12,7 @@ import pytest
 from splitbrain.checker import HistoryError
 from splitbrain.checker.check_history_file import check_file
 from splitbrain.checker.formats.history_loader import load
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.reports.export_csv_and_parquet import (
     OPERATION_COLUMNS,
     build_unavailability_table,

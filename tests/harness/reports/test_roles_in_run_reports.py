@@ -8,17 +8,17 @@ import msgspec
 import pytest
 
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.commands import show
+from splitbrain.harness.commands import show_run_summary
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.counterexample import describe_violation_context
+from splitbrain.harness.reports.counterexample import describe_faults_and_leader_at_violation
 from splitbrain.harness.reports.export_csv_and_parquet import build_unavailability_table
 from splitbrain.harness.reports.log_excerpts import select_violation_log_lines
 from splitbrain.harness.reports.outcome_explanation import explain_outcome
+from splitbrain.harness.reports.run_animation_chapters import build_step_by_step_animation
+from splitbrain.harness.reports.run_animation_page import write_run_animation_page
 from splitbrain.harness.reports.run_loader import list_elections, read_run
 from splitbrain.harness.reports.run_report import render_report, write_report
 from splitbrain.harness.reports.violation_causes import describe_node_that_gave_wrong_response, explain_violation_causes
-from splitbrain.harness.reports.visualiser import write_visualiser
-from splitbrain.harness.reports.visualiser_chapters import build_step_by_step_animation
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
@@ -60,7 +60,7 @@ def test_leader_is_not_deposed_by_an_election_in_another_shard(tmp_path):
 def test_successor_is_found_although_another_shard_has_a_higher_term(tmp_path):
     run = read_sharded_run(tmp_path, FAILOVERS_IN_BOTH)
     assert explain_violation_causes(run) == ["west1 had been deposed at least 0.61 s before: west2 led at 2.500 s."]
-    assert [(fact.name, fact.description) for fact in describe_violation_context(run)[1:]] == [
+    assert [(fact.name, fact.description) for fact in describe_faults_and_leader_at_violation(run)[1:]] == [
         ("Leader of west", "west2, elected at 2.500 s"),
         ("Leader of east", "east3, elected at 2.000 s"),
     ]
@@ -159,7 +159,7 @@ def test_pass_lists_the_roles_and_names_those_never_hit(tmp_path):
 
 
 def test_show_names_the_roles_that_a_pass_never_hit(tmp_path, capsys):
-    show.print_saved_run_summary(str(write_passing_web_service_run(tmp_path)))
+    show_run_summary.print_saved_run_summary(str(write_passing_web_service_run(tmp_path)))
     assert "never hit cache, by kill faults worker, by any fault" in " ".join(capsys.readouterr().out.split())
 
 
@@ -208,7 +208,7 @@ def test_pages_stay_readable_with_long_names(browser, tmp_path, width):
     elections = [(0, old_leader, 1), (0, roles[1].nodes[0], 1), (2.5, new_leader, 2)]
     operations = make_stale_read(new_leader, old_leader)
     folder = write_run_with_roles(tmp_path, roles, operations, elections, faults=[partition], logs={})
-    for name, path in ("visualiser", write_visualiser(folder)), ("report", write_report(folder)):
+    for name, path in ("visualiser", write_run_animation_page(folder)), ("report", write_report(folder)):
         opened = BrowserPage(browser, path, width=width)
         opened.save_screenshots(f"{name}-long-names-{width}")
         assert opened.measure_content_width() <= width

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.reports import timeline
+from splitbrain.harness.reports.read_events_to_animate import estimate_clock_offset_ns
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import render_report, write_counterexample, write_report
-from splitbrain.harness.reports.visualiser_events import estimate_clock_offset_ns
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, isolation_of, write_black_box_run
 from tests.support.harness.report_html import (
@@ -166,7 +166,7 @@ def test_error_while_rendering_leaves_the_old_report_intact(tmp_path: Path, monk
 
     folder = write_run_folder(tmp_path, seconds=1)
     old_report = write_report(folder).read_bytes()
-    monkeypatch.setattr(timeline, "build_completion_histogram", raise_key_error)
+    monkeypatch.setattr(timeline, "count_completed_operations_over_time", raise_key_error)
     with pytest.raises(KeyError, match="histogram"):
         write_report(folder)
     assert (folder / "report.html").read_bytes() == old_report

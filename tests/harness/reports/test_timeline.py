@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SIMULTANEOUS_OUTAGE_TYPES
 from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
 from splitbrain.harness.reports.leader_history import list_claimed_leaderships

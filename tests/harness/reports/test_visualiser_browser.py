@@ -8,10 +8,10 @@ import msgspec
 import pytest
 from playwright.sync_api import Browser
 
-from splitbrain.harness.commands.lessons import PAGE_NAME, write_raft_lessons_page
+from splitbrain.harness.commands.raft_lessons import PAGE_NAME, write_raft_lessons_page
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.reports.run_animation_page import write_run_animation_page
 from splitbrain.harness.reports.run_report import write_report
-from splitbrain.harness.reports.visualiser import write_visualiser
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, isolation_of, write_black_box_run
@@ -30,7 +30,7 @@ def passing_run_page(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Returns the visualiser of a simulated run of the correct build, in which the leader was isolated."""
     out = tmp_path_factory.mktemp("passing_run_page")
     plan = Plan(cluster="sim", faults=("partition:isolate-leader",), seconds=12.0, rate=60.0, seed=3, out=str(out))
-    return write_visualiser(Path(run_plan(plan, SilentProgress()).run))
+    return write_run_animation_page(Path(run_plan(plan, SilentProgress()).run))
 
 
 @pytest.fixture(scope="module")
@@ -121,7 +121,7 @@ def test_lessons_start_automatically_and_continue_with_the_next_chapter(browser:
 
 
 def test_violation_opens_at_the_step_that_broke_the_rule(browser: Browser, tmp_path: Path) -> None:
-    opened = BrowserPage(browser, write_visualiser(write_broken_invariant_run(tmp_path / "broken")))
+    opened = BrowserPage(browser, write_run_animation_page(write_broken_invariant_run(tmp_path / "broken")))
     assert opened.page.inner_text("#chapters button[aria-current=true]") == "Where it broke"
     assert BROKEN_INVARIANT.partition(": ")[2] in opened.page.inner_text("#step-text")
     assert "The broken rule:" in opened.page.inner_text(".banner")
@@ -136,7 +136,7 @@ def test_black_box_store_shows_leaders_partitions_and_log_lines(browser: Browser
     folder = write_black_box_run(
         tmp_path / "run", STALE_READ_AT_N1, faults=[partition], leaders=[(0, "n1"), (2.5, "n2")], logs=logs
     )
-    opened = BrowserPage(browser, write_visualiser(folder), width=width)
+    opened = BrowserPage(browser, write_run_animation_page(folder), width=width)
     assert opened.page.inner_text("#step-text").startswith("This response is impossible")
     assert read_inner_texts(opened, ".actor .node-heading span") == [
         "deposed leader, cut off from n2 n3",
@@ -163,7 +163,7 @@ def test_html_in_reasons_and_values_is_escaped(browser: Browser, tmp_path: Path)
     update_json_file(folder / "run.json", reasons=[HOSTILE_HTML], explanation=HOSTILE_HTML, findings=[])
     history = folder / "history.jsonl"
     history.write_text(history.read_text().replace("9001", msgspec.json.encode(HOSTILE_HTML).decode()))
-    opened = BrowserPage(browser, write_visualiser(folder))
+    opened = BrowserPage(browser, write_run_animation_page(folder))
     assert HOSTILE_HTML in opened.page.inner_text(".banner")
     assert opened.page.locator("img").count() == 0
     assert has_no_errors_or_network_requests(opened)

@@ -18,7 +18,7 @@ import pytest
 from splitbrain.checker import Budget, History, Model, Verdict
 from splitbrain.harness import run_dir
 from splitbrain.harness.analysis import analyze
-from splitbrain.harness.analysis.run_log import create_run_log
+from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import (
     ClusterError,
     Completion,
@@ -835,7 +835,7 @@ def test_outcome_is_returned_even_if_it_cannot_be_written(
 
 
 def test_analyzing_a_run_twice_gives_the_same_findings_and_leaves_the_log_unchanged() -> None:
-    log = create_run_log(Plan(faults=()), ())
+    log = create_empty_run_log(Plan(faults=()), ())
     log.stopped_at_violation = True
     log.node_events = dict.fromkeys(("n2", "n5"), b'{"kind":"leader-elected","term":13}\n')
     findings = analyze.analyze_run(log).findings

@@ -11,7 +11,7 @@ from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.failures.replay import replay_with_varied_timing
-from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.runner import simulate_git_revision
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress
@@ -67,7 +67,7 @@ def test_replay_distinguishes_buggy_correct_and_incompatible_revisions(tmp_path:
         SilentProgress(),
     )
     assert failed_run.outcome == "violation"
-    original = load_replay_source(tmp_path, failed_run.run)
+    original = load_run_or_scenario_to_replay(tmp_path, failed_run.run)
     vote_for_everybody = (
         "\nfrom dataclasses import replace\nCURRENT = replace(CURRENT, rules=replace(RAFT, may_vote=lambda *_: True))\n"
     )

@@ -3,7 +3,7 @@
 import pytest
 
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.search.allowed_faults import allowed_fault_kinds
+from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, summarize_fault_coverage
 from splitbrain.harness.search.tried_fault_counts import FaultKindStats, SearchHistory, SearchRunRecord, SearchTotals
 
@@ -32,10 +32,10 @@ def test_coverage_lists_opt_in_kinds_that_apply_and_were_not_requested(nodes, fa
 
 
 def test_single_node_has_one_kind_for_all_targets():
-    kinds = allowed_fault_kinds(Plan(nodes=1, faults=("chaos",)))
+    kinds = allowed_variants_by_fault_type(Plan(nodes=1, faults=("chaos",)))
     assert (kinds["kill"], kinds["snapshot"]) == (["kill:one"], ["snapshot:all"])
     assert kinds["clock"] == [f"clock:{kind}-one" for kind in ("rate", "jump", "freeze", "strobe")]
-    assert len(allowed_fault_kinds(Plan(nodes=3, faults=("chaos",)))["kill"]) == 6
+    assert len(allowed_variants_by_fault_type(Plan(nodes=3, faults=("chaos",)))["kill"]) == 6
 
 
 def test_tries_on_single_node_count_under_any_equivalent_name():

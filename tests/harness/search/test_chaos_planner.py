@@ -11,7 +11,7 @@ from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, NodePhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
-from splitbrain.harness.search.allowed_faults import allowed_fault_kinds, fault_kind_name
+from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, format_fault_type_and_variant
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.tried_fault_counts import FaultAttempt, SearchHistory, SearchRunRecord, SearchTotals
 from splitbrain.harness.util.units import SECOND
@@ -26,7 +26,7 @@ def record_faults_as_tried(memory, faults, script_seconds=3.0):
     attempts = []
     for fault in faults:
         seconds = script_seconds if FAULT_TYPES[fault.family].exclusive else (fault.until - fault.at) / SECOND
-        attempts.append(FaultAttempt(fault_kind_name(fault), seconds, took_effect=True))
+        attempts.append(FaultAttempt(format_fault_type_and_variant(fault), seconds, took_effect=True))
     memory.add_run(SearchRunRecord(SearchTotals(runs=1), attempts))
 
 
@@ -58,7 +58,7 @@ def test_schedule_depends_only_on_seed_and_memory():
 
 def test_kinds_of_a_fault_type_take_turns_across_runs():
     attempts = simulate_search(7).attempts_by_kind()
-    for fault_type, kinds in allowed_fault_kinds(make_chaos_plan()).items():
+    for fault_type, kinds in allowed_variants_by_fault_type(make_chaos_plan()).items():
         rounds = [attempts[kind] / weight for kind, weight in Counter(kinds).items()]
         assert max(rounds) - min(rounds) <= 1, fault_type
         assert max(rounds) > 0, fault_type
@@ -67,7 +67,10 @@ def test_kinds_of_a_fault_type_take_turns_across_runs():
 def test_long_search_tries_every_kind():
     attempts = simulate_search(60).attempts_by_kind()
     assert [
-        kind for kinds in allowed_fault_kinds(make_chaos_plan()).values() for kind in kinds if not attempts[kind]
+        kind
+        for kinds in allowed_variants_by_fault_type(make_chaos_plan()).values()
+        for kind in kinds
+        if not attempts[kind]
     ] == []
 
 
@@ -124,7 +127,7 @@ def test_opt_in_kind_runs_only_if_named_and_then_in_every_run():
     assert "power:unsynced-names" not in simulate_search(60).kinds
     for seed in range(10):
         plan = validate_plan(Plan(nodes=3, faults=("chaos", "power:unsynced-names"), seed=seed))
-        assert "power:unsynced-names" in map(fault_kind_name, plan_chaos_schedule(plan, SearchHistory()))
+        assert "power:unsynced-names" in map(format_fault_type_and_variant, plan_chaos_schedule(plan, SearchHistory()))
 
 
 def test_scripts_that_end_at_once_do_not_fill_the_schedule():

@@ -2,11 +2,11 @@
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.run_log import create_run_log
+from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, CrashCoverage, NodePhase
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.extract_tried_faults import summarize_faults_tried_in_run
 from splitbrain.harness.search.tried_fault_counts import SearchHistory
@@ -20,7 +20,7 @@ def record_sample_run(outcome, findings=(), *, completed=True, fault_ns=SECOND /
         Fault("pause-1", "pause", "pause", ("leader",), {"order": ("n1",)}, SECOND, 2 * SECOND),
         Fault("crash-1", "crash", "kill", ("one",), point, 20 * SECOND, 21 * SECOND),
     )
-    log = create_run_log(Plan(faults=("chaos",)), faults)
+    log = create_empty_run_log(Plan(faults=("chaos",)), faults)
     log.completed = completed
     log.crash_visits = [
         CrashAttempt(NodePhase.RESTART, "kill before", name, ()) for name in ("sync log", "sync log", None)
@@ -90,7 +90,7 @@ def test_crash_point_after_which_cluster_never_formed_is_not_chosen_again():
         return next(point for point in points if choice.method_at(point))
 
     fatal_point = choose_next_point()
-    log = create_run_log(Plan(faults=("chaos",)), ())
+    log = create_empty_run_log(Plan(faults=("chaos",)), ())
     log.crash_visits = [CrashAttempt(NodePhase.FIRST_START, "kill after", fatal_point, points)]
     analysis = RunAnalysis(Outcome.INFRASTRUCTURE, [], {}, [], None)
     memory.add_run(summarize_faults_tried_in_run(log, analysis, ""))

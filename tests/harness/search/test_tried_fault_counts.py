@@ -27,15 +27,15 @@ def plan(tmp_path):
 
 def test_concurrent_runs_are_all_added_to_the_memory(plan):
     with ProcessPoolExecutor(2) as pool:
-        list(pool.map(tried_fault_counts_file.add_run_to_search_history, [plan] * 8, [RUN_RECORD] * 8))
+        list(pool.map(tried_fault_counts_file.add_run_to_tried_fault_counts, [plan] * 8, [RUN_RECORD] * 8))
     memory = tried_fault_counts_file.load_tried_fault_counts(plan)
     assert memory.totals == SearchTotals(runs=8, seconds=240, faults=8, elections=16, restarts=24)
     assert memory.crash_points.phases[NodePhase.RESTART].points["create lock"].tries == {"kill before": 8}
 
 
 def test_each_build_and_cluster_size_has_its_own_memory_in_the_results_folder(plan, tmp_path):
-    tried_fault_counts_file.add_run_to_search_history(plan, RUN_RECORD)
-    assert tried_fault_counts_file.search_history_path(plan).parent.parent == tmp_path
+    tried_fault_counts_file.add_run_to_tried_fault_counts(plan, RUN_RECORD)
+    assert tried_fault_counts_file.tried_fault_counts_path(plan).parent.parent == tmp_path
     for change in ({"build": "other"}, {"nodes": 3}, {"system": "other/my store.py"}, {"options": ("a=/c",)}):
         assert tried_fault_counts_file.load_tried_fault_counts(msgspec.structs.replace(plan, **change)).totals.runs == 0
     assert (
@@ -47,10 +47,10 @@ def test_each_build_and_cluster_size_has_its_own_memory_in_the_results_folder(pl
 
 
 def test_fault_without_effect_does_not_count_as_covered(plan):
-    tried_fault_counts_file.add_run_to_search_history(plan, RUN_RECORD)
+    tried_fault_counts_file.add_run_to_tried_fault_counts(plan, RUN_RECORD)
     coverage = summarize_fault_coverage(
         plan,
-        tried_fault_counts_file.add_run_to_search_history(plan, RUN_RECORD),
+        tried_fault_counts_file.add_run_to_tried_fault_counts(plan, RUN_RECORD),
         RUN_RECORD,
         unavailable_types=("memory",),
     )
@@ -61,11 +61,11 @@ def test_fault_without_effect_does_not_count_as_covered(plan):
 
 
 def test_damaged_memory_file_is_reported_and_left_unchanged(plan):
-    tried_fault_counts_file.add_run_to_search_history(plan, RUN_RECORD)
-    path = tried_fault_counts_file.search_history_path(plan)
+    tried_fault_counts_file.add_run_to_tried_fault_counts(plan, RUN_RECORD)
+    path = tried_fault_counts_file.tried_fault_counts_path(plan)
     path.write_text("{")
     with pytest.raises(ClusterError, match=r"\.json is damaged.*delete it"):
-        tried_fault_counts_file.add_run_to_search_history(plan, RUN_RECORD)
+        tried_fault_counts_file.add_run_to_tried_fault_counts(plan, RUN_RECORD)
     assert path.read_text() == "{"
 
 
@@ -74,10 +74,12 @@ def test_changed_store_continues_search_without_inheriting_time_or_failures(plan
         RUN_RECORD, fingerprint="1.0", failed_point=FailedCrashPoint(NodePhase.RESTART, "create lock")
     )
     coverage = summarize_fault_coverage(
-        plan, tried_fault_counts_file.add_run_to_search_history(plan, failed), failed, ()
+        plan, tried_fault_counts_file.add_run_to_tried_fault_counts(plan, failed), failed, ()
     )
     assert (coverage.since_change, len(coverage.failed_points)) == (None, 1)
     fixed = msgspec.structs.replace(RUN_RECORD, fingerprint="1.1")
-    coverage = summarize_fault_coverage(plan, tried_fault_counts_file.add_run_to_search_history(plan, fixed), fixed, ())
+    coverage = summarize_fault_coverage(
+        plan, tried_fault_counts_file.add_run_to_tried_fault_counts(plan, fixed), fixed, ()
+    )
     assert (coverage.so_far.runs, coverage.since_change.runs, coverage.failed_points) == (2, 1, [])
     assert "60 s under load in 2 runs, but only 30 s since" in format_fault_coverage_lines(coverage, [])[0]

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.cluster import FaultProgress
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.util.units import MILLISECOND, SECOND

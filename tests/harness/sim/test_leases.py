@@ -17,7 +17,7 @@ from splitbrain.harness.sim.env.environment_parameters import Conditions, HostCo
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.messages import Limits
-from splitbrain.workloads.scripted import PlannedOp
+from splitbrain.workloads.replay_recorded_operations import PlannedOp
 
 NODES = ("n1", "n2", "n3")
 SLOW_CLOCK_PPM = -700_000

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 import pytest
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.findings import Failure, extract_failures
-from splitbrain.harness.analysis.run_log import RunLog, create_run_log
+from splitbrain.harness.analysis.findings import Failure, convert_violations_to_failure_records
+from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
@@ -23,7 +23,7 @@ from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import CURRENT
-from splitbrain.workloads.scripted import extract_operations_to_replay
+from splitbrain.workloads.replay_recorded_operations import extract_operations_to_replay
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 from tests.support.harness.manual_simulation import (
     advance_time,
@@ -58,7 +58,7 @@ class FakeIntrospection:
 def run_on_fake_cluster(
     cluster: FakeCluster, introspection: FakeIntrospection | None, refused_starts: tuple[str, ...] = ()
 ) -> tuple[RunLog, MemoryRecording]:
-    log, recording = create_run_log(PLAN, ()), MemoryRecording()
+    log, recording = create_empty_run_log(PLAN, ()), MemoryRecording()
     log.refused_starts = list(refused_starts)
     loop = create_run_loop_state(PLAN, cluster, recording, log, SilentProgress())
     loop.introspection = introspection
@@ -67,7 +67,7 @@ def run_on_fake_cluster(
 
 
 def find_first_failure(log: RunLog) -> Failure | None:
-    return next(iter(extract_failures(analyze_run(log).findings)), None)
+    return next(iter(convert_violations_to_failure_records(analyze_run(log).findings)), None)
 
 
 def time_out_recovery_writes(request: OperationRequest, state: dict[str, object]) -> OperationAttempt:
@@ -124,7 +124,7 @@ def test_liveness_is_not_required_if_a_majority_refuses_to_start_after_bit_rot()
 
 def test_simulated_cluster_that_never_elects_a_leader_fails_liveness(monkeypatch: pytest.MonkeyPatch) -> None:
     """On real nodes this would be an infrastructure error, but in a simulation only the nodes can be at fault."""
-    build = replace(CURRENT, rules=replace(CURRENT.rules, same_attempt=lambda _reply, _own: False))
+    build = replace(CURRENT, rules=replace(CURRENT.rules, is_vote_for_current_election=lambda _reply, _own: False))
     monkeypatch.setattr(cluster_factory, "look_up_node_build_by_name", lambda _name: build)
     run = simulate(Scenario(PLAN, Conditions(), ()), observer=StepObserver())
     assert run.outcome == Outcome.VIOLATION

@@ -49,7 +49,7 @@ def simulate_build(monkeypatch: pytest.MonkeyPatch, build: Build = CURRENT) -> S
         pytest.param("answers", "timed_out", id="timing out a request"),
         pytest.param("storage", "after_recovery", id="starting"),
         pytest.param("storage", "split_into_records", id="writing the log"),
-        pytest.param("rules", "last_contact", id="handling a tick"),
+        pytest.param("rules", "last_time_quorum_and_disk_replied", id="handling a tick"),
     ],
 )
 def test_exception_anywhere_in_node_code_is_an_assertion_failure(

@@ -9,7 +9,7 @@ from splitbrain.checker import Budget, History, Op, Verdict, check, choose_linea
 from splitbrain.checker.history import HistoryBuilder
 from splitbrain.checker.models import history_warnings
 from splitbrain.checker.models.base import Model
-from splitbrain.checker.models.operation_name_aliases import normalize_history_functions
+from splitbrain.checker.models.operation_name_aliases import translate_operation_names_for_model
 from tests.support.checker import brute_force as referee
 
 _IS_VALID = {"valid": True, "invalid": False}
@@ -62,7 +62,7 @@ def find_contradictions(model: Model, operations: Sequence[Op], *, expected: boo
                 problems.append(f"check of {representation}: {verdict.verdict} by {verdict.way} {verdict.reason}")
             if witness and operations and expected and not verdict.witness:
                 problems.append(f"check of {representation}: no order is given")
-            normalized = normalize_history_functions(history, model)
+            normalized = translate_operation_names_for_model(history, model)
             expected_warnings = history_warnings.collect_history_warnings(normalized, model)
             for text in verdict.warnings:
                 if text not in expected_warnings:

@@ -41,7 +41,7 @@ def _compare_array_algorithms(model: Model, operations: list[Op]) -> Iterator[st
     """Runs the array-based algorithms as plain Python. These are the checks of `test_compiled.py` that stay fast."""
     problem = Problem(model, operations)
     expected = referee.is_linearizable(model, operations)
-    columns = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
+    columns = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
     outcomes: dict[str, OrderFound | Refuted | GaveUp] = {}
     if columns.has_assignment_form:
         resolved = resolve_info_ops.resolve_indeterminate_operations(columns)
@@ -180,7 +180,7 @@ def check_search_limits() -> Iterator[str]:
         expected = referee.is_linearizable(model, operations)
         problem = Problem(model, operations)
         meter = BudgetMeter(Budget(seconds=None))
-        columns = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
+        columns = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
         table = _build_transition_table(problem, is_needed=not columns.has_assignment_form)
         for outcome in (
             depth_first.run_depth_first_search(problem, meter, 2),

@@ -12,7 +12,7 @@ from typing import Any
 
 from splitbrain.checker import Budget, History, check
 from splitbrain.checker.models.catalog import make_model
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_FILE, LOG_TIMES_START_EVENT
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.run_file_edits import write_jsonl

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison, PairedRuns
 from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
-from splitbrain.harness.campaigns.compare.verdict import analyze_comparison
+from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
 from splitbrain.harness.config.plan import Plan
 from tests.support.harness.fake_campaign import make_result_with_findings
 
@@ -43,4 +43,4 @@ def compare_measured_runs(
     runs_a: Sequence[RunMetrics], runs_b: Sequence[RunMetrics], target_difference: float = math.inf, **limits: float
 ) -> Comparison:
     pairs = pair_up_runs(runs_a, runs_b)
-    return analyze_comparison(pairs, Path("/nowhere"), limits, target_difference=target_difference)
+    return decide_build_comparison_verdict(pairs, Path("/nowhere"), limits, target_difference=target_difference)

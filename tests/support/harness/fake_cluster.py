@@ -19,7 +19,7 @@ from splitbrain.harness.cluster import (
     OperationRequest,
     UnsupportedFault,
 )
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.util.units import MILLISECOND
 
 LATENCY_NS = 2 * MILLISECOND

@@ -11,7 +11,7 @@ from splitbrain.harness.sim.invariants.check_after_each_event import InvariantCh
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
 from splitbrain.raftnode.messages import Effect, Event, Limits, Put, Ticked
 from splitbrain.raftnode.replica import Core
-from splitbrain.raftnode.rules import RAFT, Rules
+from splitbrain.raftnode.safety_rules import RAFT, Rules
 from tests.support.raftnode import memory_cluster
 from tests.support.raftnode.lazy_invariant_checker import LazyInvariantWatch
 from tests.support.raftnode.memory_cluster import MemoryCluster

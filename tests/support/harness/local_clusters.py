@@ -17,7 +17,7 @@ from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load
 from splitbrain.harness.cluster import ClusterReport, Completion, Fault, FaultProgress, NodeEvent, OperationRequest
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.util.units import SECOND
 
 NODES = ("n1", "n2", "n3")

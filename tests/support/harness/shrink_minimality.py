@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures import shrink_passes
-from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
+from splitbrain.harness.failures.accept_or_reject_shrunk_scenario import AcceptanceRule
 from splitbrain.harness.failures.shrink_metrics import FailureRate
 from splitbrain.harness.failures.shrink_simulated_failure import check_reproduction_per_timing_seed, reproduces_failure
 

@@ -8,13 +8,13 @@ from typing import Any
 
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.build import CURRENT, Build
-from splitbrain.raftnode.rules import RAFT
+from splitbrain.raftnode.safety_rules import RAFT
 
 RECORD_NAMES = ("rules", "machine", "storage", "answers")
 
 # These rules violate no safety property, so they are not planted bugs.
 SLOW_RULES: dict[str, dict[str, Callable[..., Any]]] = {
-    "votes-while-a-leader-is-heard": {"hears_leader": lambda *_: False},
+    "votes-while-a-leader-is-heard": {"has_heard_from_leader_recently": lambda *_: False},
     "ignores-the-hint": {"next_index_after_rejection": lambda match, rejected, _hint: max(match + 1, rejected)},
 }
 

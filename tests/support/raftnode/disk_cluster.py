@@ -16,7 +16,7 @@ from splitbrain.raftnode.messages import (
     SnapshotReady,
     SnapshotSpoilt,
 )
-from splitbrain.raftnode.rules import RAFT
+from splitbrain.raftnode.safety_rules import RAFT
 from splitbrain.raftnode.storage import FIRST_SEGMENT_NAME, Recovered, Storage, WriteAheadLog, open_log
 from tests.support.raftnode.memory_cluster import MemoryCluster, Node, Watcher
 

@@ -48,7 +48,7 @@ from splitbrain.raftnode.messages import (
     Transfer,
 )
 from splitbrain.raftnode.replica import LEADER, Core
-from splitbrain.raftnode.rules import RAFT, Rules
+from splitbrain.raftnode.safety_rules import RAFT, Rules
 from splitbrain.raftnode.snapshot_encoding import decode_snapshot_parts, encode_snapshot_parts, start_snapshot_digest
 from splitbrain.raftnode.storage import Recovered
 

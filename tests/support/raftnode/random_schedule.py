@@ -36,7 +36,7 @@ from splitbrain.raftnode.messages import (
     Transfer,
 )
 from splitbrain.raftnode.replica import LEADER
-from splitbrain.raftnode.rules import RAFT, Rules
+from splitbrain.raftnode.safety_rules import RAFT, Rules
 from tests.support.raftnode.lazy_invariant_checker import LazyInvariantWatch
 from tests.support.raftnode.memory_cluster import MILLISECOND, MemoryCluster
 

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter
+from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
 
 
 def prepare(folder: Path, client: str) -> PreparedAdapter:
     adapter = folder / "store.py"
     adapter.write_text(f"from splitbrain.systems import *\nclass Store(System):\n    client = {client}\n")
-    return prepare_adapter(str(adapter), "", {"cluster": "local", "seed": 1}, print)
+    return find_and_set_up_adapter(str(adapter), "", {"cluster": "local", "seed": 1}, print)
 
 
 def test_program_is_built_and_is_part_of_the_digest(tmp_path: Path) -> None:

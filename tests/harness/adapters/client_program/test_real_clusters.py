@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.clusters import local_cluster
 from splitbrain.harness.commands.client_templates import CLIENT_TEMPLATES
 from splitbrain.harness.net.network_fault_interface import AddressPair
@@ -67,7 +67,7 @@ def test_static_go_program_is_on_its_nodes_side_of_a_partition(
     if network == "proxy":
         monkeypatch.setattr(local_cluster, "NamespaceNetwork", forbid_namespaces)
     settings = {"cluster": "docker" if network == "docker" else "local", "seed": 1}
-    adapter = prepare_adapter(create_starter(splitbrain, tmp_path, "go"), "", settings, print)
+    adapter = find_and_set_up_adapter(create_starter(splitbrain, tmp_path, "go"), "", settings, print)
     assert b"/ld-linux" not in (tmp_path / "store_client/client").read_bytes()[:8192], "it has no dynamic loader"
     open_cluster = open_docker_cluster_in if network == "docker" else open_cluster_in
     (tmp_path / "run").mkdir()

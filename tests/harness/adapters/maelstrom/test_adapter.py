@@ -17,11 +17,14 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.adapters.api import Node, NotDone, Unreachable
-from splitbrain.harness.adapters.catalog import find_adapter, hash_store_code, prepare_adapter
+from splitbrain.harness.adapters.catalog import find_adapter, find_and_set_up_adapter, hash_store_code
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.adapters.maelstrom.adapter import Maelstrom, build_grid_topology, encode_json_as_int_or_string
 from splitbrain.harness.adapters.maelstrom.node import MessageLog
-from splitbrain.harness.adapters.validate_operation_results import find_result_error, normalize_result
+from splitbrain.harness.adapters.validate_operation_results import (
+    convert_result_to_history_format,
+    explain_invalid_return_value,
+)
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
@@ -245,10 +248,10 @@ def test_different_json_values_stay_different(start_cluster: StartCluster) -> No
     cluster = start_cluster("register", "answering", 1).await_listening()
     for identifier in (["n1", 5], 5.5, {"a": 1}):
         cluster.adapter.call(cluster.nodes[0], "write", value={"type": "generate_ok", "id": identifier})
-        assert not find_result_error("generate", cluster.adapter.generate(cluster.nodes[0], "ids"), None)
+        assert not explain_invalid_return_value("generate", cluster.adapter.generate(cluster.nodes[0], "ids"), None)
     for response, read in ((5, 5), ("5", "'5'"), (None, None), ([5], "[5]")):
         cluster.adapter.call(cluster.nodes[0], "write", value={"type": "read_ok", "value": response})
-        assert normalize_result("read", cluster.adapter.read(cluster.nodes[0], "r1"), None) == read
+        assert convert_result_to_history_format("read", cluster.adapter.read(cluster.nodes[0], "r1"), None) == read
 
 
 @pytest.mark.parametrize(
@@ -355,14 +358,14 @@ def test_relative_paths_in_the_command_are_resolved_and_bad_commands_are_refused
 ) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "node.py").write_text("")
-    ready = prepare_adapter("maelstrom:python3 node.py --fast", "current", {"cluster": "local"}, print)
+    ready = find_and_set_up_adapter("maelstrom:python3 node.py --fast", "current", {"cluster": "local"}, print)
     assert ready.choice.settings["words"] == ["python3", str(tmp_path / "node.py"), "--fast"]
     assert (ready.capabilities.durable, ready.capabilities.has_leader) == (False, False)
     for command, message in (("./node.py", "is not executable"), ("./nod", "does not exist")):
         with pytest.raises(ClusterError, match=message):
-            prepare_adapter(f"maelstrom:{command}", "current", {"cluster": "local"}, print)
+            find_and_set_up_adapter(f"maelstrom:{command}", "current", {"cluster": "local"}, print)
     with pytest.raises(ClusterError, match="0 or more milliseconds, not -5"):
-        prepare_adapter("maelstrom:python3 node.py", "current", {"cluster": "local", "latency": -5}, print)
+        find_and_set_up_adapter("maelstrom:python3 node.py", "current", {"cluster": "local", "latency": -5}, print)
     for text, message in (
         ("maelstrom", "starts a node: maelstrom:COMMAND"),
         ("maelstrom:'node", "No closing quotation"),

@@ -17,7 +17,7 @@ from splitbrain.harness.campaigns.compare.run_both_builds import (
     choose_load_time_slice_ms,
     compare_builds,
     parse_performance_limits,
-    prepare_comparison_plan,
+    validate_builds_and_make_run_plan,
 )
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
@@ -134,7 +134,7 @@ def test_slow_store_gets_more_time_for_its_faults(
     (tmp_path / "slow.py").write_text(SLOW_STORE_ADAPTER)
     plan = Plan(system=str(tmp_path / "slow.py"), seconds=requested_seconds, faults=faults)
     spec = ComparisonSpec(plan, "current", "current")
-    assert prepare_comparison_plan(spec, SilentProgress()).seconds == expected_seconds
+    assert validate_builds_and_make_run_plan(spec, SilentProgress()).seconds == expected_seconds
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns.compare.comparison_result import format_comparison_table
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics
-from splitbrain.harness.campaigns.compare.verdict import analyze_comparison
+from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_finding_as_line
 from tests.support.harness.comparison_samples import (
@@ -153,7 +153,9 @@ class TestMetrics:
 
     def test_long_build_names_appear_in_the_table_but_not_in_the_message(self, tmp_path: Path) -> None:
         build = f"git:{'e6' * 20}"
-        comparison = analyze_comparison(replace(pair_up_runs(*make_runs_with_slowdown(1.2)), b=build), tmp_path, {})
+        comparison = decide_build_comparison_verdict(
+            replace(pair_up_runs(*make_runs_with_slowdown(1.2)), b=build), tmp_path, {}
+        )
         assert comparison.message.startswith("B is worse: neither A nor B")
         assert format_comparison_table(comparison)[0][2] == f"B: {build}"
 

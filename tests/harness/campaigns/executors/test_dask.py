@@ -20,9 +20,14 @@ from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.execute_test_job import (
+    Job,
+    JobResult,
+    make_result_for_unstarted_run,
+    summarize_run_for_campaign,
+)
 from splitbrain.harness.campaigns.executors import dask_task
 from splitbrain.harness.campaigns.executors.dask import DaskPool, install_and_import, zip_source_tree
-from splitbrain.harness.campaigns.jobs import Job, JobResult, convert_run_to_seed_result, make_result_for_unstarted_run
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
@@ -127,7 +132,7 @@ def run_fake_job_on_worker(_source_zip: bytes, _digest: str, job_json: bytes, _t
     with zipfile.ZipFile(buffer, "w") as archive:
         archive.writestr(f"{job.plan.name}/same-name/run.json", str(job.plan.seed))
     return msgspec.json.encode(
-        JobResult(0, job.number, record, [convert_run_to_seed_result(record)])
+        JobResult(0, job.number, record, [summarize_run_for_campaign(record)])
     ), buffer.getvalue()
 
 
@@ -164,7 +169,7 @@ def test_zip_of_the_source_tree_is_reproducible() -> None:
 @pytest.mark.thorough
 def test_run_on_a_worker_reads_and_extends_the_search_memory_of_the_results_folder(tmp_path: Path) -> None:
     plan = Plan(nodes=3, faults=("chaos",), seconds=10, rate=50, concurrency=6, out=str(tmp_path), name="nightly")
-    tried_fault_counts_file.add_run_to_search_history(plan, SearchRunRecord(SearchTotals(runs=41), []))
+    tried_fault_counts_file.add_run_to_tried_fault_counts(plan, SearchRunRecord(SearchTotals(runs=41), []))
     with (
         start_in_process_dask_cluster(1, {"local": 1}) as cluster,
         closing(DaskPool(cluster.scheduler_address, tmp_path, ignore_message)) as pool,

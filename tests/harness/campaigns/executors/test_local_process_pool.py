@@ -9,8 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.harness.campaigns.execute_test_job import (
+    Job,
+    JobResult,
+    make_result_for_unstarted_run,
+    summarize_run_for_campaign,
+)
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
-from splitbrain.harness.campaigns.jobs import Job, JobResult, convert_run_to_seed_result, make_result_for_unstarted_run
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError
@@ -22,7 +27,7 @@ def make_job(number: int, cluster: str = "sim") -> Job:
 
 def make_job_result(job: Job, outcome: Outcome = Outcome.PASS) -> JobResult:
     record = make_result_for_unstarted_run(job.plan, "fine", outcome)
-    return JobResult(job.cell, job.number, record, [convert_run_to_seed_result(record)])
+    return JobResult(job.cell, job.number, record, [summarize_run_for_campaign(record)])
 
 
 def wait_for_all_results(pool: LocalProcessPool) -> list[JobResult]:

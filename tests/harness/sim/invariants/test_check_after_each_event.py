@@ -36,7 +36,7 @@ from splitbrain.raftnode.messages import (
     RequestVote,
 )
 from splitbrain.raftnode.replica import CANDIDATE, Core, truncate_log
-from splitbrain.raftnode.rules import RAFT, Rules
+from splitbrain.raftnode.safety_rules import RAFT, Rules
 from tests.support.harness.invariant_fixtures import (
     create_checked_cluster,
     find_random_violations,
@@ -78,7 +78,7 @@ def buggy_rules(bug: str) -> Rules:
         (
             "commit-on-quorum",
             "no leader has committed it",
-            replace(RAFT, follower_commit=lambda _commit, matched_index, _last: matched_index),
+            replace(RAFT, compute_follower_commit_index=lambda _commit, matched_index, _last: matched_index),
         ),
         ("commit-not-late", "has committed 0 only", replace(RAFT, may_commit=lambda *_: False)),
         ("match-is-true", "whose log differs up to there", buggy_rules("ack-past-check")),
@@ -103,14 +103,18 @@ def buggy_rules(bug: str) -> Rules:
         pytest.param(
             "vote-withheld",
             "its vote, and heard from",
-            replace(RAFT, hears_leader=lambda *arguments: arguments[-1]),
+            replace(RAFT, has_heard_from_leader_recently=lambda *arguments: arguments[-1]),
             marks=pytest.mark.thorough,
         ),
         ("vote-quorum", "votes reached it", buggy_rules("quorum-half")),
         ("read-safety", "was committed when the read arrived", buggy_rules("follower-read-no-wait")),
         ("read-safety", "was committed when the read arrived", buggy_rules("read-before-noop")),
         ("exactly-once", "the result of a different entry", buggy_rules("reply-by-index")),
-        ("exactly-once", "was overwritten; it is committed", replace(RAFT, same_entry=lambda *_: False)),
+        (
+            "exactly-once",
+            "was overwritten; it is committed",
+            replace(RAFT, is_entry_that_client_proposed=lambda *_: False),
+        ),
     ],
 )
 def test_buggy_rule_violates_the_matching_invariant(rule: str, message_part: str, rules: Rules) -> None:
@@ -276,7 +280,7 @@ def test_leader_that_truncates_its_log_violates_leader_append_only() -> None:
         truncate_log(core, core.log.last_index)
         return command
 
-    cluster = create_checked_cluster(3, rules=replace(RAFT, admit=truncate_log_and_admit))
+    cluster = create_checked_cluster(3, rules=replace(RAFT, prepare_command_for_log=truncate_log_and_admit))
     cluster.elect("n1")
     with pytest.raises(InvariantViolation, match=r"^leader-append-only: n1 leads term 1 and truncates .* index 1 on"):
         cluster.submit("n1", Put("x", 1))

@@ -21,7 +21,14 @@ from splitbrain.raftnode.messages import (
     Send,
     Ticked,
 )
-from splitbrain.raftnode.rules import ACKNOWLEDGEMENT, QUESTION, RAFT, REFUSAL, VOTE, disk_write_required_before_send
+from splitbrain.raftnode.safety_rules import (
+    ACKNOWLEDGEMENT,
+    QUESTION,
+    RAFT,
+    REFUSAL,
+    VOTE,
+    disk_write_required_before_send,
+)
 from splitbrain.raftnode.storage import Recovered
 from tests.support.harness.invariant_fixtures import (
     create_checked_cluster,

@@ -1,0 +1,106 @@
+"""Stores a campaign's progress on disk, so that a killed campaign can resume without losing or repeating jobs.
+
+`campaign.json` describes what to run, and with which code. `runs.jsonl` gets one line for each finished job. Format
+version 1 kept both in `campaign.json`. A campaign in that format can still be read, but it cannot be resumed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.harness.analysis.legacy_results import load_stored_findings
+from splitbrain.harness.campaigns.execute_test_job import JobResult, format_one_message_per_violation_type
+from splitbrain.harness.campaigns.expand_test_matrix import Cell
+from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.util.files import write_atomically
+
+METADATA_VERSION = 2
+
+
+class CampaignMetadata(msgspec.Struct, frozen=True):
+    """The contents of campaign.json."""
+
+    version: int
+    campaign: str
+    file: str
+    digest: str
+    began: str  # The campaign's start time in UTC, which the folder's name uses too.
+    cells: tuple[Cell, ...]
+    # The number of planned jobs. It leaves out tests that have no fixed number of seeds and run until the time is up.
+    planned_jobs: int = msgspec.field(name="asked")
+    revision: str = ""  # This is the git revision of Splitbrain.
+    dirty: bool = False  # Whether Splitbrain's git working tree had uncommitted changes.
+    known_failures_file: str = msgspec.field(default="", name="known")
+    budget_seconds: float = msgspec.field(default=0.0, name="seconds")  # 0 means that there is no time budget.
+    ended: bool = False
+
+
+def read_campaign_metadata(folder: Path) -> CampaignMetadata | None:
+    """Returns the metadata in a campaign's folder, or None if it is missing, damaged, or from another version."""
+    try:
+        metadata = msgspec.json.decode((folder / METADATA_FILE).read_bytes(), type=CampaignMetadata)
+    except (OSError, msgspec.DecodeError, RecursionError):
+        return None
+    return metadata if metadata.version == METADATA_VERSION else None
+
+
+def write_campaign_metadata(folder: Path, metadata: CampaignMetadata) -> None:
+    content = msgspec.json.format(msgspec.json.encode(metadata), indent=1).decode()
+    write_atomically(folder / METADATA_FILE, f"{content}\n")
+
+
+def read_journal(folder: Path) -> Iterator[JobResult]:
+    """Yields the results of a campaign's finished jobs, in the order in which they finished."""
+    with contextlib.suppress(FileNotFoundError), (folder / JOURNAL_FILE).open("rb") as file:
+        for line in file:
+            try:
+                result = msgspec.json.decode(line, type=JobResult)
+            except msgspec.DecodeError:
+                # A kill or a power cut can leave a line half written. The line is skipped, so its job runs again.
+                continue
+            if result.record.run:
+                # The journal has absolute paths, but the campaign's folder may have been moved since.
+                result.record.run = str(folder / Path(result.record.run).name)
+            _upgrade_legacy_job_result(result)
+            yield result
+
+
+def _upgrade_legacy_job_result(result: JobResult) -> None:
+    """Converts a result from an earlier release, which described each failure only by a message.
+
+    The structured details and the short label of each failure are derived from that message.
+    """
+    if result.record.outcome != Outcome.PASS:
+        result.record.findings = load_stored_findings(result.record)
+    for row in result.rows:
+        if row.outcome == Outcome.VIOLATION and not row.signatures:
+            reasons = format_one_message_per_violation_type(load_stored_findings(row))
+            row.signatures = tuple(reasons)
+            row.reasons = tuple(dict.fromkeys([*reasons.values(), *row.reasons]))
+
+
+class Journal:
+    """Appends job results to the runs.jsonl of a campaign."""
+
+    def __init__(self, folder: Path) -> None:
+        path = folder / JOURNAL_FILE
+        if path.exists():
+            # A killed campaign may have left a partial last line. Remove it, or the next result would be appended to it
+            # and be unreadable too.
+            complete_length = path.read_bytes().rfind(b"\n") + 1
+            with path.open("r+b") as file:
+                file.truncate(complete_length)
+        self._file = path.open("ab")
+
+    def append_result(self, result: JobResult) -> None:
+        """Writes and flushes a result, so that it survives if this process is killed."""
+        self._file.write(msgspec.json.encode(result) + b"\n")
+        self._file.flush()
+
+    def close(self) -> None:
+        self._file.close()
