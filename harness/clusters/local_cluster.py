@@ -6,7 +6,7 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
 from typing import IO
@@ -175,9 +175,16 @@ def open_local_cluster(
         reports,
         say,
         needs_sync_tracking=any_fault_needs_fsync_interception(families),
-        # A third-party store may switch from root to another user, who then needs access to the data folder. The
-        # built-in store never does that. It is recognized here by the `events` capability, which no other bundled
-        # adapter sets.
-        nodes_may_drop_root=not adapter.capabilities.events,
+        nodes_may_drop_root=_may_drop_root(adapter, node_ids),
     )
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)
+
+
+def _may_drop_root(adapter: PreparedAdapter, node_ids: Sequence[str]) -> bool:
+    """Returns whether a node may switch from root to another user, who then needs access to the data folder."""
+    topology = adapter.capabilities.describe_topology(node_ids)
+    if any(topology.role_of(node).run_as for node in node_ids):
+        return True
+    # An off-the-shelf store may switch users by itself. A store that prints Raft events was written for Splitbrain, and
+    # is expected to declare its user in `run_as`.
+    return not adapter.capabilities.events

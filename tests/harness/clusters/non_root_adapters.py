@@ -46,3 +46,7 @@ class DropsRootWithRunAs(System):
         start_kind = "first" if node.first_start else "again"
         log_start = f"import os; print('{start_kind}', os.environ['NUMBER'], file=open('starts', 'a'), flush=True)"
         return ["/usr/bin/python3", "-c", f"{log_start}\n{STORE_SOURCE}", node.data, node.host, node.port]
+
+
+class DropsRootAndPrintsEvents(DropsRootWithRunAs):
+    events = True
