@@ -218,8 +218,8 @@ class ClusterUnderTest:
             client_node = raise_if_name_is_unknown("node", node, self.client_nodes)
         else:
             client_node = self.client_nodes[next(self._sequence_numbers) % len(self.client_nodes)]
-        # If the cluster has failed, the background thread that collects responses has exited, so this operation would
-        # never complete.
+        # Fail now if the cluster has already failed. The background thread that collects responses has then exited, so
+        # this operation would wait forever.
         self._raise_if_cluster_failed()
         value = self._restore_original_value(value)
         worker = self._idle_workers[client_node].get()

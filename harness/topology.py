@@ -1,6 +1,7 @@
-"""Describes which nodes a cluster has, and the role of each node, such as `db` or `cache`.
+"""Describes which nodes a cluster has, and what kind of node each one is, such as `db` or `cache`.
 
-A store whose adapter declares no roles has the nodes n1, n2, ..., which form a single role without a name.
+A kind of node is called a role. This is unrelated to Raft's roles, such as leader. If a store's adapter declares no
+roles, the nodes are named n1, n2 and so on, and all share one unnamed role.
 """
 
 from __future__ import annotations

@@ -164,10 +164,10 @@ class RpcServer:
 
 
 class ReapingRpcServer(RpcServer):
-    """An RPC server for daemons that start programs. It reaps their processes and reports each exit to the harness.
+    """An RPC server for daemons that start programs. It reaps their processes and reports each exit.
 
-    The exit status is sent as an extra RPC reply. The harness chooses the id of that reply in advance, in its request
-    to start the program.
+    A request to start a program gets two replies: one at once, and one with the exit status when the program exits. The
+    request includes the id to use for the second reply.
     """
 
     def __init__(self, control_socket: socket.socket) -> None:

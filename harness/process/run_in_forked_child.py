@@ -1,6 +1,7 @@
-"""Runs Splitbrain's Python programs in a fork of this process, which has imported them already.
+"""Starts Splitbrain's own Python programs quickly, by forking instead of executing a new interpreter.
 
-A fork costs a few milliseconds of CPU time. A new interpreter costs much more:
+The parent has already imported these programs, so the child only has to call their `main`. A fork costs a few
+milliseconds of CPU time. A new interpreter costs much more:
 
 - 20 ms each for `node_init_process.py` and `seccomp_launcher.py`, which start a node.
 - 100 ms for a client process or a daemon (see `fork_server.py`).
@@ -97,9 +98,9 @@ def start_forked_child(main: MainFunction, stdio_fds: Sequence[int], prepare: Ca
     read_fd, write_fd = os.pipe()
     with open(read_fd, "rb", buffering=0) as error_reader:
         with open(write_fd, "wb", buffering=0) as error_writer:
-            # Fork only from the main thread. A child process keeps only the thread that forked it. If the main thread
-            # were missing in the child, Python would free the main thread's sockets, and so close their file
-            # descriptors. By then, the child may be using the same descriptor numbers for other files.
+            # Fork only from the main thread, or the child may close the wrong files. After a fork from another thread,
+            # the main thread does not exist in the child. Python then frees that thread's socket objects, which closes
+            # their file descriptors. By then, the child may have reused those descriptor numbers for other files.
             pid = os.fork()
             if not pid:
                 try:

@@ -85,9 +85,9 @@ SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
 FILE_CHANGE_SYSCALLS: dict[str, FlagCondition | None] = {
     **dict.fromkeys(("creat", "mkdir", "mkdirat", "link", "linkat", "rename", "renameat", "renameat2")),
     **dict.fromkeys(("unlink", "unlinkat", "rmdir", "truncate", "ftruncate", "fallocate")),
-    # The entries for open and openat must repeat the flag O_DSYNC from `SYNC_SYSCALLS`. When the two dicts are merged,
-    # these entries replace the ones there. Without the flag, opening a file with O_DSYNC would no longer be
-    # intercepted.
+    # O_CREAT and O_TRUNC are the flags that change a file. O_DSYNC is listed for another reason: `SYNC_SYSCALLS`
+    # intercepts opens with that flag. Merging this dict into `SYNC_SYSCALLS` overwrites the entries for open and
+    # openat, so the new entries must include O_DSYNC too.
     "open": FlagCondition(1, os.O_CREAT | os.O_TRUNC | O_DSYNC),
     "openat": FlagCondition(2, os.O_CREAT | os.O_TRUNC | O_DSYNC),
 }

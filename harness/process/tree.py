@@ -1,8 +1,8 @@
 """Signals and inspects a process together with all of its descendants.
 
-A signal to the process group would miss many descendants. For example, each server process of PostgreSQL has its own
-session. Daemons also lose their parent, but they stay in the tree because the node's init (`node_init_process.py`)
-adopts them.
+A signal to the process group would miss descendants that have left the group, as PostgreSQL's server processes do. So
+this module follows the links from parents to children instead. That also finds processes whose parent has exited,
+because the node's init process (`node_init_process.py`) adopts them.
 """
 
 from __future__ import annotations

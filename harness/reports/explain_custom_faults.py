@@ -16,9 +16,9 @@ MAX_DESCRIBED_FAULTS = 3
 def explain_custom_fault(run: RunFiles, missing_updates: Sequence[RecordedOperation], violation_ns: int) -> list[str]:
     """Returns sentences about the user-defined faults that may have caused a violation.
 
-    A write can be lost long before a read reveals the loss. So the suspects are all user-defined faults that were
-    active between the last lost write and the violation, and the first few of them are described. If there are no
-    suspects, the last user-defined fault before the violation is described.
+    `missing_updates` are the writes that a client should have seen but did not. A fault may have destroyed them long
+    before the client noticed. So this describes the first few faults that were active between the newest of these
+    writes and the violation. If no fault was active then, it describes the last fault before the violation.
     """
     earlier_faults = [
         fault

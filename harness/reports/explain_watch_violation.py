@@ -1,7 +1,7 @@
-"""Explains a violation in a watch (a stream of changes, as in etcd) by listing the faults during that watch.
+"""Explains a violation in a watch (a stream of changes, as in etcd) by listing the faults during the watch.
 
-Watches need a different explanation than stale reads. For a stale read, a report blames the node that responded while
-it was partitioned. But a watch is allowed to lag behind, so a partitioned node may keep serving it.
+Reports usually explain a stale read by saying that a node responded although it was partitioned. That explanation would
+be wrong for a watch. Watches may lag behind, so serving one during a partition is not a bug.
 """
 
 from __future__ import annotations

@@ -210,7 +210,10 @@ def _build_availability_table(operations: pd.DataFrame) -> pd.DataFrame:
 
 
 def build_unavailability_table(run: RunFiles) -> pd.DataFrame:
-    """Returns a table of periods without a successful write: the longest one, and one after each leader kill."""
+    """Returns a table of write outages, which are periods in which no write succeeded.
+
+    The table lists the run's longest outage, and the outage that followed each kill of a leader.
+    """
     updates = [operation for operation in run.operations if operation.invocation.f in UPDATES]
     rows = []
     for gap in (*_find_longest_write_gap(updates), *_find_gaps_after_leader_kills(run, updates)):

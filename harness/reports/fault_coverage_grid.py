@@ -36,8 +36,8 @@ class TileState(StrEnum):
 class SearchDepth(StrEnum):
     """A rough rating of how many of the possible faults have been tried on a store."""
 
-    # Less than half of the fault variants have been tried, or crashes have been tried at less than half of the file
-    # system calls.
+    # Testing has covered less than half of the fault variants (such as `kill:leader`), or less than half of the file
+    # system calls at which the harness can crash a node.
     BEGUN = "begun"
     PARTIAL = "partial"
     COMPLETE = "complete"
@@ -65,7 +65,9 @@ class TileRow(msgspec.Struct, frozen=True):
 
     name: str
     tiles: list[Tile]
-    role: str = ""  # In a row of file system calls, the kind of node that makes these calls, such as "db".
+    # The kind of node that this row is about, such as "db". It is set only for rows that list crashes at file system
+    # calls.
+    role: str = ""
 
     @property
     def tried_count(self) -> int:
@@ -93,8 +95,8 @@ class TileRow(msgspec.Struct, frozen=True):
 class CoverageMap(msgspec.Struct, frozen=True):
     """The faults that have been tried on a store, and those that have not.
 
-    `recent` holds totals, such as the number of faults and elections, for the runs that the report is about. `so_far`
-    holds the same totals with all earlier runs included.
+    `recent` and `so_far` hold totals, such as the number of faults and elections. `recent` covers only the runs in this
+    report. `so_far` also covers the store's earlier runs.
     """
 
     recent: SearchTotals

@@ -1,11 +1,13 @@
-"""Finds faults on other nodes that may explain a node's wrong response, such as a crash of the node's database.
+"""Finds faults on other nodes that may explain a node's wrong response, such as a crash of its database.
 
-A fault can explain a response only if it hit a node that the responding node depends on. In a store with several groups
-of nodes, the dependencies are:
+A store can consist of several groups of nodes. Some groups serve clients. Others, called backends, serve only other
+nodes, as a database or a cache does.
 
-- Every node depends on all backends. A backend is a group that serves only other nodes, such as a database or a cache.
-- Nodes of the same group normally depend on each other. The exception is a leaderless group in a store with a backend,
-  such as web servers that keep their state in a database.
+A fault can explain a node's response only if it hit something that the node depends on:
+
+- A node depends on all backends.
+- A node normally depends on its own group. But if the group has no leader and the store has a backend, the group's
+  nodes count as independent. An example is web servers that keep their state in a database.
 - A node does not depend on other groups that serve clients, such as other shards.
 """
 

@@ -86,7 +86,8 @@ Their checkers test specific rules, such as "no element is lost", and do not sea
 def describe_failure_signature(signature: str) -> str:
     """Translates a failure signature (a short label such as `stale-read/follower`) into plain words.
 
-    A signature starts with the store's name and a colon, unless the store is the built-in one. That prefix is kept.
+    For any store but Splitbrain's built-in one, the signature has a prefix such as `etcd: `. The result keeps that
+    prefix.
     """
     store, colon, failure = signature.partition(": ")
     if colon and "/" not in store:

@@ -136,7 +136,7 @@ class RecordedFault(msgspec.Struct):
     def phase_time_ns(self, *phases: str) -> int | None:
         """Returns the time at which the fault reached a stage, such as healed, or None if it never did.
 
-        If several stages are given, the later arguments are fallbacks for a fault that never reached the earlier ones.
+        If several stages are given, they are tried in order, and the first one that the fault reached is used.
         """
         return next((record.at_ns for phase in phases for record in self.phases if record.phase == phase), None)
 

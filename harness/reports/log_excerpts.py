@@ -41,9 +41,9 @@ STATE_CHANGE_WEIGHT = 6.0
 ERROR_WEIGHT = 3.0
 ORDINARY_WEIGHT = 1.0
 MAX_ORDINARY_LINE_DISTANCE_NS = 300 * MILLISECOND
-# A small offset that is added to each log line's distance in time from the violation. Lines are ranked by that distance
-# divided by their weight, which is higher for informative lines. Without the offset, any line at distance zero would
-# rank first, however low its weight.
+# Keeps an uninformative log line from ranking first merely because it was logged at the instant of the violation. A
+# line's score is its distance in time from the violation, divided by a weight for how informative it is. The lowest
+# score wins. At distance zero the weight would have no effect, so this offset is added to every distance.
 BASE_DISTANCE_NS = 20 * MILLISECOND
 
 STATE_CHANGE_KEYWORDS = re.compile(

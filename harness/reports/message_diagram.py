@@ -32,11 +32,11 @@ NODE_MESSAGE_LOG = "stdout.log"
 CLIENTS_LANE = "clients"
 MAX_DIAGRAM_MESSAGES = 100
 MAX_DIAGRAM_LANES = 9
-# How much time after an operation's response the sequence diagram still covers. This lets the diagram show asynchronous
+# The sequence diagram continues for this long after an operation's response, so that it can show asynchronous
 # replication.
 REPLICATION_WINDOW_NS = 500 * MILLISECOND
-# How many operations may write the same value before that value is too common to identify a write. The sequence diagram
-# finds a write's messages by searching them for the written value, and a common value would match unrelated messages.
+# To find the messages that belong to a write, the report searches all messages for the written value. It skips a value
+# that more than this many operations wrote, because such a common value would match unrelated messages.
 MAX_USES_OF_DISTINCTIVE_VALUE = 10
 # These fields of a message body belong to the protocol, and never contain a value that a client wrote.
 PROTOCOL_FIELDS = frozenset({"type", "msg_id", "in_reply_to", "key"})
@@ -117,9 +117,9 @@ def _pair_sends_with_arrivals(logs: Iterable[Path]) -> Iterator[tuple[_MessageLo
 def _estimate_run_start_ns(run: RunFiles, client_logs: Iterable[Path]) -> int:
     """Estimates when the run started, on the clock that the message logs use.
 
-    Each request has two timestamps. The one in the history counts from the start of the run. The one in the message log
-    uses the log's clock, and is taken slightly later. Subtracting the first from the second gives the run's start time
-    plus that small delay, so the smallest result is the best estimate.
+    The history counts time from the start of the run. So if a request has the time 2 s in the history and 502 s in a
+    message log, the run started at about 500 s. Each request gives one such estimate. All estimates are slightly too
+    high, because the message log takes its timestamp after the history does. The smallest one is therefore returned.
 
     If the run has no operations, the time of the first message is used.
     """
@@ -246,7 +246,7 @@ def _measure_propagation_delays_ns(operations: Iterable[RecordedOperation]) -> l
         observed = set(result) if isinstance(result, list) else set()
         for element in acknowledged_ns.keys() - observed:
             delays_ns.append(max(0, read.start_ns - acknowledged_ns.pop(element)))
-    # No read missed the remaining elements of the set, so their propagation delay is zero.
+    # The elements that are still in `acknowledged_ns` appeared in every read, so their propagation delay is zero.
     return delays_ns + [0] * len(acknowledged_ns)
 
 

@@ -25,8 +25,8 @@ PHASE_LABELS = {
     "during": "during the faults",
     "after": "after the faults",
 }
-# How long after the start of a write outage a fault may begin and still be reported as its cause. Some slack is needed
-# because an outage is measured from the last successful write, which often comes slightly before the fault.
+# A report blames a write outage on a fault even if the fault began up to this long after the outage. The reason is that
+# an outage is measured from the last successful write, which often comes slightly before the fault.
 MAX_FAULT_DELAY_SECONDS = 0.5
 
 

@@ -1,7 +1,9 @@
-"""Reads the events of a run's nodes and faults for the visualiser, and converts their times to the run's clock.
+"""Reads the node events and fault events that a run's animation shows.
 
-A run can have a million events, and almost all of them are about log replication. These frequent events are only
-decoded within the time windows that the visualiser shows.
+Timestamps are converted to the time since the start of the run.
+
+A run can have a million events, and almost all of them are about log replication. For speed, replication events are
+decoded only for the periods that the animation shows.
 """
 
 from __future__ import annotations
@@ -112,8 +114,8 @@ def estimate_clock_offset_ns(run: RunFiles, events_by_node: Mapping[str, list[Ra
         for event in events:
             if event.get("kind") == "leader-elected" and (node, event.get("term")) in run_time_ns_by_election:
                 offsets_ns.append(event["t"] - run_time_ns_by_election[node, event.get("term")])
-    # Each election gives one estimate of how far the nodes' clock is ahead of the harness's clock. If the harness
-    # noticed the election late, that estimate is too small. So the largest estimate is the best one.
+    # Each offset is a node's timestamp of an election minus the harness's timestamp of the same election. The harness
+    # may notice an election late, which makes the offset too small. So the largest offset is the most accurate.
     return max(offsets_ns, default=None)
 
 

@@ -25,8 +25,8 @@ from splitbrain.harness.reports.violation_causes import explain_violation_causes
 from splitbrain.harness.util.units import SECOND
 
 MAX_STEPS_PER_CHAPTER = 40
-# How far before each animated period the loading of log replication events begins. These events are too numerous to
-# load for the whole run. Starting a little early brings the nodes' Raft logs up to date for the period's first frame.
+# A run has too many log replication events to load them all, so they are loaded only for the periods that the animation
+# shows. Each period is extended this far into the past, so that the nodes' Raft logs are up to date in its first frame.
 REPLICATION_LOOKBACK_NS = SECOND
 
 

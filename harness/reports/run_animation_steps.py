@@ -1,8 +1,8 @@
-"""Replays a run's events to track the state of each node, and turns events into the steps of the visualiser.
+"""Turns a run's events into the steps of an animation, and tracks the state of each node along the way.
 
-A step has a sentence, arrows for messages, and a snapshot of all nodes. The input is mostly the events that the nodes
-wrote themselves, so simulated nodes, processes and containers all look alike. select_events_to_animate.py decides which
-steps are worth showing.
+A step shows a sentence, arrows for messages, and the current state of all nodes. Most events come from the nodes
+themselves, so the same code works for simulated nodes, processes and containers. select_events_to_animate.py decides
+which steps are worth showing.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class DisplayedRole(StrEnum):
 class VisualiserEvent(msgspec.Struct, frozen=True):
     """An event of a node, a fault or a client. `at_ns` counts from the start of the run.
 
-    Events that do not come from a Raft node carry their own description in the field `says`.
+    For a Raft event, the animation generates a description. Any other event must supply one in `fields["says"]`.
     """
 
     at_ns: int
@@ -132,7 +132,8 @@ class ClusterStateTracker:
     def __init__(self, node_ids: Sequence[str], entry_labels: EntryLabels) -> None:
         self.nodes = {node_id: DisplayedNode(node_id) for node_id in node_ids}
         self._entry_labels = entry_labels
-        # The cluster's voters. Nodes can disagree during a membership change, so the latest report is used.
+        # The cluster's voting members. Nodes can disagree about them during a membership change, so this holds the list
+        # that any node reported most recently.
         self._voters = tuple(node_ids)
         self._votes_by_term_and_candidate: dict[int, dict[str, set[str]]] = {}
         self._blocked_links_by_fault: dict[str, list[tuple[str, str]]] = {}
@@ -231,10 +232,11 @@ class ClusterStateTracker:
 
     def _apply_log_append(self, node: DisplayedNode, fields: EventFields) -> Narration:
         first, last, last_term = fields["first"], fields["last"], fields["term"]
-        # The node reports only the term of the last appended entry (`last_term`), so the terms of the other entries
-        # must be guessed. For each index, take the highest term that was seen at that index and does not exceed
-        # `last_term`. For example, if index 7 has held entries of terms 2, 3 and 5, and `last_term` is 4, the guess is
-        # 3.
+        # The animation needs the term of every appended entry, but the event gives only the term of the last one
+        # (`last_term`). So the other terms are guessed. Terms never decrease along a Raft log, so none can exceed
+        # `last_term`. Within that limit, take the highest term that the run recorded at the entry's index.
+        #
+        # For example, if index 7 has held entries of terms 2, 3 and 5, and `last_term` is 4, the guess is 3.
         for index in range(first, last + 1):
             possible_terms = (term for term in self._entry_labels.get(index, ()) if term <= last_term)
             node.term_by_index[index] = max(possible_terms, default=last_term)

@@ -258,9 +258,9 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
 
 
 def _read_build_name(metadata: dict[str, Any]) -> str:
-    """Returns the name of the store build that a run tested.
+    """Returns which variant of the store a run tested, as chosen with `--build`.
 
-    A run that ended early may not have recorded this name. In that case, it is taken from the run's settings.
+    A run that ended early may not have recorded the variant that it tested. The planned variant is then returned.
     """
     build = metadata.get("build")
     tested_name = build.get("name") if isinstance(build, dict) else build

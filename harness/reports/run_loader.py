@@ -282,9 +282,9 @@ def _parse_violation_event(event: dict[str, Any], crashed_nodes: Collection[str]
 
 
 def _correct_responders(events: list[RecordedEvent], responders: list[Responder]) -> None:
-    """Sets the `node` field of each completion event to the node that really responded, or "" if that is unknown.
+    """Sets the `node` field of each completion event to the node that really responded, or "" if unknown.
 
-    This can differ from the node that the client was told to use.
+    The history records the node that the harness assigned to the client, but the client may have used another node.
     """
     node_by_op = {responder.op: responder.node for responder in responders}
     for event in events:

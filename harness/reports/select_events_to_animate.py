@@ -36,13 +36,14 @@ VIOLATION_CHAPTER_TITLE = "Where it broke"
 MAX_ELECTION_CHAPTERS = 4
 # The maximum number of failed elections that the animation shows before a successful one.
 MAX_FAILED_ELECTIONS = 3
-# If a run has between two and this many updates, its animation gets a chapter that shows all of them.
+# Very short runs get an extra animation that shows all of their writes. The run must have at least two writes, and at
+# most this many.
 MAX_UPDATES_IN_OVERVIEW = 10
 MAX_VALUE_LENGTH = 60
-# How long after an election all nodes are assumed to know the new leader.
+# The animation assumes that all nodes know the new leader within this time after an election.
 ELECTION_SETTLE_NS = 500 * MILLISECOND
-# How much time before a snapshot's installation the animation covers. This lets it include the fault that made the node
-# fall behind.
+# When a node catches up from a Raft snapshot, the animation starts this long before the node installs the snapshot. The
+# viewer can then also see the fault that made the node fall behind.
 SNAPSHOT_LOOKBACK_NS = 3 * SECOND
 # These events do not change who the leader is or who may vote, so the animation of a violation usually omits them.
 ROUTINE_EVENT_KINDS = frozenset({"appended", "committed", "compacted", "snapshot-taken", "request"})
@@ -60,7 +61,8 @@ class ChapterQuery(msgspec.Struct, frozen=True):
     description: str
     start_ns: int
     end_ns: int
-    # This function sees the events in chronological order, and may keep state between calls.
+    # Decides whether the animation shows an event. The function receives the events in chronological order, and may
+    # keep state between calls.
     includes_event: Callable[[VisualiserEvent, ClusterStateTracker], bool]
     # Only a few Raft log entries fit on the page. The page shows those around this index, or the last ones if it is 0.
     focus_index: int = 0
@@ -117,10 +119,10 @@ def build_animation_event_filters(
 
 
 def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
-    """Returns the filter for the part of the animation that shows the events leading up to the violation.
+    """Returns a filter that selects the events leading up to the violation, for the run's animation.
 
-    The cluster's startup, which lasts until `startup_end_ns`, is usually irrelevant. It is left out unless the
-    violation happened that early.
+    Events from the cluster's startup (before `startup_end_ns`) are usually irrelevant. They are included only if the
+    violation happened during the startup or shortly after it.
     """
     focus_index = 0
     if violating := find_violating_operation(run):
@@ -316,7 +318,7 @@ def _build_request_and_response_events(operation: RecordedOperation, client: str
 
 
 def _query_all_updates(run: RunFiles, labels: EntryLabels) -> ChapterQuery | None:
-    """Selects the events for an animation that shows all updates of a run. Only very short runs get one.
+    """Selects the events for an animation of all writes in a run. Returns None unless there are just a few.
 
     The events are the clients' requests and responses, and the leader's appends and commits.
     """

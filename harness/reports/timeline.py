@@ -108,8 +108,7 @@ class TimelineData(msgspec.Struct, rename="camel"):
 
     end: int
     has_all_ops: bool
-    # The time range in which the timeline shows every operation that started. For a long run, some operations outside
-    # this range are left out.
+    # The timeline of a long run leaves out some operations, but none that started within this time range.
     complete_window: tuple[int, int]
     initial_view: tuple[int, int]
     broken_invariant: TimelineInvariantMarker | None
@@ -206,9 +205,9 @@ def select_operations_near_time(
     def distance_from_focus_ns(operation: RecordedOperation) -> int:
         return abs(operation.start_ns - focus_ns)
 
-    # The timeline has room for only `limit` operations. Operations on the key with the violation have priority. But if
-    # they would fill all of the room, reserve half of it for operations on any key, so that the timeline still shows
-    # what the other clients were doing.
+    # The timeline has room for only `limit` operations. Normally it shows all operations on the violation's key, and
+    # fills the remaining room with the operations nearest to `focus_ns`. If that key alone would fill the timeline, it
+    # gets only half of the room, so that the reader can still see what other clients were doing.
     nearest_count = max(0, limit - len(on_violated_key)) or limit // 2
     nearest = sorted(operations, key=distance_from_focus_ns)[:nearest_count]
     nearest_on_key = sorted(on_violated_key, key=distance_from_focus_ns)[: limit - len(nearest)]

@@ -54,7 +54,8 @@ SESSION_OPENERS: dict[str, Callable[[SessionInputs], ClusterSession]] = {
 For a value that is not listed here, Splitbrain connects to an external cluster instead of starting one.
 """
 
-# How long a run waits for the other run's cluster to start, when two builds are compared in simultaneous runs.
+# Two versions of a store can be compared by testing them in two simultaneous runs. Each run waits at most this long for
+# the other run's cluster to start.
 OTHER_BUILD_STARTUP_TIMEOUT_SECONDS = 30.0
 
 logger = logging.getLogger("splitbrain")
@@ -161,11 +162,12 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
     """Decides whether the harness should crash a node while that node is starting for the very first time."""
     if log.plan.cluster not in CLUSTER_OPENERS:
         return FirstStart()
-    # In the following cases, crash a node during its first start only if the fault schedule explicitly asks for it:
-    # - The store uses different commands for the first start and for restarts. It would be unclear which one to run
+    # The harness may decide on its own to crash a node during the node's very first start. It does not do so for these
+    # stores, unless the fault schedule explicitly asks for it:
+    # - A store with different commands for the first start and for restarts. It would be unclear which command to run
     #   after the crash.
-    # - The store has several kinds of node (roles). They wait for each other when they first start, so one crash could
-    #   hold up all the others.
+    # - A store with several kinds of node, such as an app and its database. These nodes wait for each other when they
+    #   first start, so one crash could block all of them.
     if search_history is None or adapter.capabilities.uses_first_start or log.plan.roles:
         return plan_crash_during_first_boot(log, None)
     may_crash_nodes = "crash:kill" in allowed_variants_by_fault_type(log.plan).get("crash", ())
@@ -189,14 +191,14 @@ def _check_requested_faults_are_supported(cluster: Cluster, log: RunLog) -> bool
 def _drop_unsupported_chaos_faults(
     cluster: Cluster, log: RunLog, progress: ProgressReporter, search_history: SearchHistory | None
 ) -> None:
-    """Removes the faults that do not work on this machine from a randomly generated schedule.
+    """Makes sure that a randomly generated schedule has only faults that work on this machine.
 
-    If `search_history` (the record of faults that earlier runs tried) is given, the schedule is instead generated again
-    from scratch, without the unsupported fault types.
+    Without `search_history` (the record of faults that earlier runs tried), the unsupported faults are simply removed.
+    With it, a new schedule is planned from the supported fault types.
     """
-    # Check every fault type that could end up in the final schedule. If `search_history` is None, the code below only
-    # removes faults, so these are just the types that are already scheduled. Otherwise, it may generate a new schedule,
-    # which can use any allowed type.
+    # Find out which fault types do not work on this machine. Without `search_history`, it is enough to check the types
+    # in the current schedule. With `search_history`, the schedule may be planned again below and gain new types, so
+    # check all allowed types.
     fault_types = log.fault_types if search_history is None else allowed_variants_by_fault_type(log.plan)
     unsupported_faults = _find_unsupported_faults(cluster, fault_types)
     if not unsupported_faults:

@@ -28,8 +28,8 @@ IMPORTED_RUNS_FOLDER = "checked"
 HISTORY_FILE = "history.jsonl"
 OUTCOME_BY_VERDICT = {"valid": Outcome.PASS, "invalid": Outcome.VIOLATION, "unknown": Outcome.INCONCLUSIVE}
 DEFAULT_EVENT_INTERVAL_NS = MILLISECOND  # The spacing between events when an imported history has no timestamps.
-# The threshold (ten days) for telling Unix timestamps from timestamps that count from the start of a test. If a
-# history's earliest timestamp is larger, its timestamps are taken to be Unix times, and are shifted to start at 0.
+# An imported history may use Unix timestamps, or count from the start of its test. If its earliest timestamp exceeds
+# this limit (ten days), it is assumed to use Unix timestamps. They are then shifted to start at 0.
 MAX_RELATIVE_START_NS = 10 * 86_400 * SECOND
 
 

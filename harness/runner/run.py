@@ -80,9 +80,9 @@ def run_plan(
     search_history = None
     if use_search_memory and should_track_faults_across_runs(plan):
         search_history = tried_fault_counts_file.load_tried_fault_counts(plan)
-    # Format the rerun command now, before generating the scenario changes the plan. In the simulator, `--faults chaos`
-    # fills the plan with random settings. Some of them, such as a duration of three seconds, would be rejected on the
-    # command line.
+    # The command that repeats this run must be built from the user's original settings. So build it before
+    # `generate_scenario`, which picks random settings for a simulated run with `--faults chaos`. The command line would
+    # reject some of those, such as a duration of three seconds.
     command = command or format_run_command(plan)
     scenario = generate_scenario(plan, search_history)
     for warning in iter_run_option_warnings(plan, scenario.faults):
@@ -132,9 +132,9 @@ def run_scenario(
     coverage = None
     if search_history is not None and log.fault_steps:
         search_history, coverage = _add_run_to_search(log, analysis, metadata, search_history, folder, progress)
-        # The results list the file system calls at which a node has been crashed in any run so far. Take that list from
-        # `search_history`, which was just updated. It includes this run's crashes only if the run finished its final
-        # checks or found a violation.
+        # The results show how often the harness has crashed a node at each file system call, over all runs. So take the
+        # counts from the record of all runs (`search_history`), which was just updated. This run's crashes count only
+        # if the run finished its final checks or found a violation.
         crash_points = search_history.crash_points
     log.crash_points = count_crashes_per_crash_point(crash_points, log.crash_visits)
     if report == "unless-pass":
@@ -145,7 +145,7 @@ def run_scenario(
 def _prepare_plan_adapter(
     plan: Plan, conditions: Conditions, progress: ProgressReporter, *, is_new_run: bool = False
 ) -> PreparedAdapter:
-    """Loads the adapter for the store under test, and prepares the builds of the store that the run needs.
+    """Loads the adapter for the store under test, and prepares each version of the store that the run needs.
 
     The user can ask for randomized store settings. A new run (`is_new_run`) draws them from the seed. A replay reuses
     the settings that are stored in `plan`.

@@ -33,8 +33,8 @@ from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.version_change import VERSION
 from splitbrain.harness.topology import Topology
 
-# Fault targets that all mean the same thing in a single-node cluster. There, `kill:one` and `kill:all` are the same
-# fault, for example. To avoid duplicates, each fault type uses only the first of these targets that it supports.
+# In a single-node cluster, all of these fault targets mean the same node. For example, `kill:one` is the same as
+# `kill:all`. To avoid duplicates, each fault type then uses only the first of these targets that it supports.
 SINGLE_NODE_TARGETS = ("one", "all", "leader", "majority", "minority")
 
 
@@ -94,11 +94,10 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
 
 
 def expand_targeted_and_custom_fault_names(plan: Plan, unavailable_types: Collection[str] = ()) -> list[list[str]]:
-    """Expands some of the names in `--faults` into concrete faults, and returns one list of faults per name.
+    """Expands each user-defined or targeted fault in `--faults` into a list of concrete faults.
 
-    Two kinds of name are expanded: user-defined faults, and faults that target a particular node or group of nodes. For
-    example, `kill:app` targets the group "app". Its list may include `kill:app:one`, which kills one node of that
-    group.
+    A targeted fault names a particular node or group of nodes. For example, `kill:app` targets the group "app". Its
+    list may include `kill:app:one`, which kills one node of that group.
     """
     groups = []
     for name in plan.faults:
@@ -175,9 +174,9 @@ def list_equivalent_fault_names(kind: str, node_count: int) -> list[str]:
 def format_fault_type_and_variant(fault: Fault) -> str:
     """Returns a fault's name such as `kill:leader`, or only its type such as `kill` if the variant is unknown."""
     if fault.parameters.get("phase") == NodePhase.FIRST_START:
-        # This crash happened while the cluster was first starting, so it was not one of the regular scheduled faults.
-        # Name it just "crash". If it were named `crash:kill`, later runs would wrongly count the regular `crash:kill`
-        # fault as tried.
+        # The returned name is used to count which faults have been tried. A crash during the cluster's first startup
+        # must not count as a try of the regular `crash:kill` fault, which hits a running cluster. So name it just
+        # "crash".
         return fault.family
     if variant := fault.parameters.get(VARIANT_PARAMETER):
         return f"{fault.family}:{variant}"

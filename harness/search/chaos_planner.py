@@ -44,14 +44,14 @@ from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"
 TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
-# The total testing time, summed over all runs, after which the planner schedules more `crash` faults and fewer scripted
-# scenarios (`compound` faults). There are only about a dozen scenarios, so they soon repeat. But there are about a
-# hundred file system calls at which to crash a node. Once all of these calls have been tried, the planner returns to
-# its normal mix.
+# Crash faults need more testing time than scripted scenarios (`compound` faults). A node can be crashed at about a
+# hundred different file system calls, but there are only about a dozen scenarios. So once a store has been tested for
+# this many seconds in total, the planner gives crashes a larger share of the time. It keeps doing so until a crash has
+# been tried at every call.
 FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
 SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
-# The largest fraction of a run that a neglected fault type can get as extra time. A type is neglected if it has had
-# less than its share of the testing time, for example because earlier runs excluded it.
+# Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
+# earlier runs excluded it. A run then spends at most this fraction of its duration on letting that type catch up.
 MAX_CATCH_UP_SHARE = 0.3
 
 # These fault types can cause a leader change. Most faults expose a bug only if leadership or data moves while they are
@@ -64,8 +64,8 @@ FAULTS_PER_MIXTURE = 3
 # The penalty factor for a fault type that has never had any effect. With a factor of 10, the planner picks that type
 # one tenth as often as the others. For example, stalling the disk has no effect on a store that never calls fsync.
 NO_EFFECT_WEIGHT = 10
-# The fraction of a run that passes before the planner schedules the faults that the user has explicitly enabled. By
-# then, the store holds some data for those faults to affect.
+# Faults that the user has explicitly enabled start only after this fraction of the run has passed. By then, the store
+# holds some data for them to affect.
 OPT_IN_KINDS_AFTER_SHARE = 0.2
 
 # The delay before the first fault, which gives the clients time to write some data.
@@ -95,8 +95,8 @@ def plan_chaos_schedule(
     required_kinds = [*added_kinds, *list_enabled_opt_in_faults(plan, unavailable_types), *custom_kinds]
     faults = planner.plan_all_episodes(list(dict.fromkeys(required_kinds)))
     if PAUSE.name in excluded_fault_types(plan, unavailable_types):
-        # The `promote` option of a crash fault pauses other nodes, so that the restarted node wins the next election.
-        # This run must not pause nodes, so remove the option.
+        # Pauses are excluded from this run, so remove the `promote` option from crash faults. That option would pause
+        # other nodes to make the restarted node win the next election.
         faults = [
             copy_fault_without_parameters(fault, "promote") if fault.family == CRASH.name else fault for fault in faults
         ]
@@ -108,9 +108,9 @@ def _episode_type_of(fault_type: str) -> str:
 
 
 def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
-    # Check whether there are file system calls at which no node has been crashed yet. Ignore the calls that a node
-    # makes when it starts for the first time. Crashes at those calls are injected during cluster startup, not by this
-    # schedule.
+    # Crash faults may get extra testing time while there is a file system call at which no crash has been tried. Calls
+    # during a node's very first start do not count. The fault schedule begins after that start, so extra time would not
+    # help to reach them.
     phases = [
         record for _, phase, record in search_history.crash_points.list_phases() if phase is not NodePhase.FIRST_START
     ]
@@ -136,9 +136,9 @@ def _compute_weighted_time_used(
         weighted_seconds[episode_type] += (
             search_history.stats_of_fault_type(fault_type).seconds / overlap / shares[episode_type]
         )
-    # The planner always picks the category of faults with the lowest score. So if earlier runs excluded `crash` faults,
-    # for example, this run would contain nothing else. To prevent that, raise very low scores, so that each category
-    # needs at most `max_lag_seconds` of testing to catch up with the highest score.
+    # Keep one category of faults from taking over the whole run. The planner always picks the category that is furthest
+    # behind in testing time. If earlier runs excluded `crash` faults, for example, this run would have only crashes. So
+    # treat each category as being at most `max_lag_seconds` behind.
     highest = max(weighted_seconds.values(), default=0.0)
     return {
         episode_type: max(seconds, highest - max_lag_seconds / shares[episode_type])
@@ -224,8 +224,8 @@ class _EpisodePlanner:
 
     def _plan_least_tried_kind(self, fault_type: str, start_ns: int) -> Fault:
         weights = Counter(self._kinds_by_type[fault_type])
-        # Choose the variant that has been tried least, relative to its weight. Adding 0.5 lets the weights decide among
-        # untried variants, which would otherwise all score 0.
+        # Choose the least tried variant of this fault type. A variant with weight 2 should be tried twice as often, so
+        # each count is divided by the weight. Adding 0.5 makes the weights matter even when the counts are 0.
         scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
         return self._plan_fault_of_kind(self._pick_lowest_scoring(weights, scores), start_ns)
 

@@ -75,9 +75,9 @@ def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
 def _mark_failed_crash_attempts(log: RunLog, culprit: Fault | None) -> list[CrashAttempt]:
     """Returns the run's attempts to crash a node, and sets `failed` on those that probably caused a violation.
 
-    `culprit` is the fault that is suspected of causing the violation. One fault can crash a node several times, each
-    time at a particular file system call, and any of these crashes may be to blame. So for each of the culprit's calls,
-    the run's last crash at that call is marked.
+    `culprit` is the fault that is suspected of causing the violation. It may have crashed a node at several file system
+    calls, such as an fsync and then a rename. Any of these crashes may be to blame, so all are marked. If the run
+    crashed nodes at the same call more than once, only the last of those crashes is marked.
     """
     attempts = log.crash_visits
     crashes = parse_crashes_from_fault_parameters(culprit.parameters) if culprit else []
@@ -102,10 +102,9 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
             duration_ns = max(step.at for step in log.fault_steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
             if start_ns >= culprit_start_ns:
-                # The store may already have been broken during this fault, so the fault may have spent a long time
-                # waiting for it to recover. Discard the measured duration, so that the planned one is used below.
-                # Otherwise, later runs would think that this fault type has had plenty of testing time, and would
-                # choose it less often.
+                # This fault either caused the violation or started later, so it may have waited a long time for a
+                # broken store to recover. That wait must not count as testing time, or later runs would choose this
+                # fault type less often. Discard the measured duration, so that the planned one is used below.
                 duration_ns = 0
             # Later runs use this duration to divide the testing time fairly among the fault types. Record at least the
             # planned duration: even if a fault ends early, the next one does not start any sooner, so the time is used

@@ -57,8 +57,8 @@ from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.messages import Configuration, Limits
 
-# How many events the simulator runs before it checks whether a node is flooding the network. This number has no effect
-# on what happens in a run.
+# The simulator runs events in batches of at most this size. Between batches, it checks whether a node is flooding the
+# network. The batch size does not affect the order or the timing of the events.
 MAX_EVENTS_PER_BATCH = 20_000
 # The limit on events per simulated second, above which the simulator reports a violation. This catches a buggy node
 # that sends messages endlessly, so that simulated time hardly advances. Busy clients legitimately cause many events
@@ -69,10 +69,10 @@ DEFAULT_LIMITS = Limits()
 
 
 def apply_raft_settings_to_build(build: Build, limits: Limits) -> Build:
-    """Returns a copy of the node's build that uses these Raft settings, such as timeouts and batch sizes.
+    """Returns a copy of `build` (a variant of the Raft node) that uses the settings in `limits`, such as timeouts.
 
-    Settings that the build has already changed from their defaults are not overridden, because a deliberately planted
-    bug in the build may depend on them.
+    If the variant already has a non-default value for a setting, that value is kept. Some variants contain a deliberate
+    bug that depends on such a value.
     """
     changes = {
         name: getattr(limits, name)
@@ -83,9 +83,9 @@ def apply_raft_settings_to_build(build: Build, limits: Limits) -> Build:
 
 
 def _list_node_builds(build: Build, conditions: Conditions, node_index: int) -> list[Build]:
-    """Returns the copies of `build` that one node will run. They differ only in Raft settings, such as timeouts.
+    """Returns a copy of `build` (a variant of the Raft node) for each set of Raft settings that one node will use.
 
-    The node switches to the next copy each time that it restarts.
+    A simulated node can switch to its next set of settings, such as other timeouts, each time that it restarts.
     """
     return [apply_raft_settings_to_build(build, limits) for limits in conditions.limits_for_node(node_index)]
 

@@ -50,8 +50,8 @@ def simulate_quorum_loss(
 def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) -> SurvivingCopies:
     """Wipes the disks of some nodes, and restarts all nodes.
 
-    Returns the data that must survive: for the nodes with intact disks, the last index and the hash of each one's
-    committed log.
+    Returns a dict that describes the data which the nodes with intact disks must keep. It maps such a node to its last
+    committed index, and to the hash of its log up to that index.
     """
     node_ids = ctx.network.node_ids
     wiped_nodes = node_ids[: min(lost_disk_count, len(node_ids) - 1)]
@@ -63,9 +63,9 @@ def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) ->
             continue
         core = host.core
         index = min(core.commit, core.durable)
-        # A node can protect its data only if it notices that its peers were wiped. It notices this when the id of a
-        # peer's data directory differs from the id that it remembers. So require this node to keep its data only if it
-        # knows the old ids of all wiped nodes.
+        # Decide whether this node can be expected to keep its data. To do so, it must refuse to follow a leader whose
+        # disk was wiped. It recognizes such a leader because wiping changes the id of the leader's data directory. That
+        # works only if this node knows the old ids of all nodes that will be wiped.
         if node not in wiped_nodes and core.configured_at <= index and core.known.keys() >= {*wiped_nodes, ORIGIN}:
             copies[node] = index, core.log.digest_at(index)
         kill_node(ctx, node, power_cut=True)

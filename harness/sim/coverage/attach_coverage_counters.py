@@ -26,8 +26,9 @@ from splitbrain.raftnode.replica import FOLLOWER, LEADER, LIFE
 from splitbrain.raftnode.storage import Recovered
 
 MIN_LARGE_CLUSTER_NODES = 7
-# The fault types that trigger a snapshot of the cluster's state, for test coverage, when they start or end. Crashes and
-# restarts are not listed, because `on_crash` and `on_restart` record the state themselves.
+# To measure test coverage, the simulator counts the distinct states that the cluster reaches. It records the current
+# state whenever a fault of one of these types starts or ends. Crashes and restarts are not listed, because `on_crash`
+# and `on_restart` record the state themselves.
 STATE_CHANGING_FAULT_TYPES = ("partition", "clog", "pause")
 
 
@@ -69,8 +70,9 @@ class NodeProbes:
                     count_rare_message_cases.count_unusual_append_reply(cluster, core, message)
             else:
                 if type(message) is RequestVote:
-                    # Whether the node rejects this vote request is known only after it has handled the request. Set a
-                    # flag so that `on_step` is called then, and can count the rejection.
+                    # Rejected vote requests are counted for test coverage, but the node has not handled this request
+                    # yet. This flag requests a call of `on_step` afterwards, which counts the rejection if there is
+                    # one.
                     self.wants_next_step = True
                 count_rare_message_cases.count_unusual_non_append_message(cluster, core, message)
         if event.requests and core.role == LEADER:

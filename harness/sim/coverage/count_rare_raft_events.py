@@ -98,8 +98,8 @@ def _probe_log_truncation(cluster: TrackedCluster, node: TrackedNode, fields: Ev
     cluster.record_hit("log-cut")
     if last - first + 1 >= MIN_DEEP_TRUNCATION_ENTRIES:
         cluster.record_hit("log-cut-deep")
-    # Check whether an earlier disk write was still unsynced when the log was truncated. The truncation itself is one
-    # item of `core.unsynced`, so an earlier write makes at least two.
+    # Check whether the node truncated its log while an earlier disk write was still unsynced. `core.unsynced` lists the
+    # unsynced writes and includes the truncation itself, so any second item is an earlier write.
     if len(core.unsynced) > 1:
         cluster.record_hit("cut-while-syncing")
     for (index, _term), replicas in cluster.old_term_replicas.items():

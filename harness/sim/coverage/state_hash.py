@@ -16,10 +16,11 @@ from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 
 # For hashing, each node's state is packed into 13 bits. From the highest to the lowest, they hold:
-# - 3 bits for the node's role, or 0 if the node is down.
-# - 2 bits each for its term, its last entry's term and its last index. Each field says how far the node lags behind the
-#   most advanced node: 0, 1, or "2 or more".
-# - 4 bits of flags.
+# - 3 bits: the node's Raft role, or 0 if the node is down.
+# - 2 bits: how far its term lags behind that of the most advanced node (0, 1, or "2 or more").
+# - 2 bits: the same lag for the term of its last log entry.
+# - 2 bits: the same lag for the index of its last log entry.
+# - 4 bits: the flags below.
 ROLE_BITS = {FOLLOWER: 1 << 10, PRE_CANDIDATE: 2 << 10, CANDIDATE: 3 << 10, LEADER: 4 << 10}
 TERM_LAG_SHIFT = 8
 LAST_TERM_LAG_SHIFT = 6

@@ -28,9 +28,10 @@ class TrackedNode:
 
     host: SimulatedHost
     announced_role: str = FOLLOWER
-    # The term of the last AppendEntries that was found to be up to date. For speed, later messages with this term are
-    # assumed to be up to date too. A restart breaks that assumption, because it makes the restarted node's in-flight
-    # messages outdated. So this field is reset to 0 whenever any node restarts.
+    # A cache that speeds up the counting of stale AppendEntries messages. A message is stale if it has an old term, or
+    # if its sender has restarted since sending it. Once a message is found not to be stale, its term is stored here,
+    # and further messages of that term skip the check. A restart can make such messages stale, so this field is reset
+    # to 0 whenever any node restarts.
     append_term: int = 0
     append_round: int = 0
     append_commit: int = 0
@@ -45,8 +46,8 @@ class TrackedCluster:
     """Holds the facts about a whole simulated cluster that are needed to measure test coverage.
 
     Attributes:
-        first_rounds: For each node, the number from which it has counted its heartbeats and elections since its last
-            start. Each start uses a higher number, so a message with a lower number was sent before the restart.
+        first_rounds: Used to recognize messages that a node sent before it restarted. A node numbers its heartbeats
+            and elections, and begins at a higher number after each restart. This maps each node to that first number.
         last_transfer: The target node and the term of the latest leadership transfer.
         commit: The highest index that any node has committed.
         commit_digest: The hash of the log up to that index.

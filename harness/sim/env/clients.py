@@ -82,9 +82,9 @@ class SimulatedClient:
         self._advance_operation(None)
 
     def break_connection(self, home_node: str, node: str, host: SimulatedHost) -> bool:
-        """Handles a broken connection between `node` and the clients that run next to `home_node`.
+        """Fails this client's request in flight if it uses a connection that has broken. Returns whether it did.
 
-        If this client has a request in flight on that connection, the request fails and this method returns True.
+        The broken connection leads from the clients on the machine `home_node` to the server `node`.
         """
         if not self._attempt_token or (home_node, node) != (self._home_node, self._attempt_node):
             return False

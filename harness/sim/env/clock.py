@@ -26,8 +26,8 @@ class SimulatedClock:
         self._rate = self._base_rate
         # Each active clock fault adds one rate to this list, and the newest rate applies.
         self._skewed_rates: list[int] = []
-        # The simulator's true (global) time and this clock's own (local) time when the clock last jumped or changed its
-        # rate. The current local time is extrapolated from these two values.
+        # The clock computes its time by extrapolating from the moment when it last jumped or changed its rate. These
+        # fields hold that moment in the simulator's true (global) time and in this clock's own (local) time.
         self._anchor_global_ns = 0
         self._anchor_local_ns = 0
 
@@ -37,7 +37,7 @@ class SimulatedClock:
 
     @property
     def rate_ppm(self) -> int:
-        """Returns how much faster this clock runs than global time, in parts per million."""
+        """Returns how much faster this clock runs than the simulator's true time, in parts per million."""
         return self._rate - PPM
 
     def skew_ns(self) -> int:
@@ -47,8 +47,8 @@ class SimulatedClock:
     def to_global_time(self, local_ns: int) -> int:
         """Returns the simulator's time at which this clock will reach `local_ns`.
 
-        If the clock has already reached that time, the result is the current time. Otherwise, a frozen clock gives a
-        time in the far future.
+        Returns the current time if the clock has already reached `local_ns`. Returns a time in the far future if the
+        clock is frozen before that point.
         """
         remaining_ns = local_ns - self.now()
         if remaining_ns <= 0:

@@ -25,8 +25,8 @@ from splitbrain.raftnode.storage import is_segment, is_snapshot
 # A simulated node reconnects with the same exponential backoff as a real one (`raftnode/peers.py`).
 MIN_RECONNECT_DELAY_NS = 20 * MILLISECOND
 MAX_RECONNECT_DELAY_NS = 200 * MILLISECOND
-# The maximum number of disk operations that a node performs before a fault kills it during startup. The actual number
-# is random. Most startups need fewer operations than this, so the kill can come at any point in them.
+# To kill a node in the middle of its startup, a fault lets it perform a random number of disk operations, up to this
+# limit. Most startups need fewer operations than the limit, so the kill can hit any step of a startup.
 MAX_RECOVERY_DISK_OPERATIONS = 20
 
 
@@ -44,9 +44,9 @@ class SimulatedFaultContext:
         starting_since_ns: For each node that is starting, the time at which its process was launched.
         membership_change_count: The number of membership changes that faults have requested.
         power_cut_rngs: For each node, the random generator that decides which unsynced data survives a power cut.
-        builds: For each node, two lists of builds. The first is for the version under test, and the second for the
-            version that an upgrade or downgrade switches to. The builds in one list differ in their Raft settings, so
-            that a node can use other settings after a restart.
+        builds: For each node, the variants of the Raft program that it can run, in two lists. The first list is for the
+            version under test, and the second for the version that an upgrade or downgrade switches to. The variants in
+            one list differ in their Raft settings, so that a node can use other settings after a restart.
     """
 
     scheduler: SimulationScheduler

@@ -205,10 +205,9 @@ class _SimulatedDirectory:
 
     def cut_power(self, rng: Random, damage: PowerCutDamage, sector_bytes: int) -> None:
         for old_name, new_name, file in self.pending:
-            # Each unsynced change to the directory has a 50 % chance to survive. The exception is the creation of a
-            # file whose name is still taken on disk, which is always lost. For example, suppose that "a" was renamed
-            # and a new "a" was created. If the rename is lost but the creation survived, the new file would overwrite
-            # the old one.
+            # Each unsynced change to the directory survives with a 50 % chance, except that a new file must never
+            # overwrite an existing one. For example, suppose that a node renamed "a" to "b" and then created a new "a".
+            # If the rename is lost, the old file is still named "a" on disk, so the creation must be lost too.
             if _random_below(rng, 2) and (old_name or new_name not in self.durable):
                 _apply_name_change(self.durable, old_name, new_name, file)
             else:
@@ -260,12 +259,12 @@ class SimulatedFiles:
     # --- Methods for the host and for faults ---
 
     def on_process_killed(self) -> None:
-        """Closes all handles and releases all locks, as SIGKILL does. The page cache stays, so no data is lost."""
+        """Closes all handles and releases all locks, as SIGKILL does. Unsynced writes stay in the page cache."""
         self._clear_process_state()
-        # After a failed fsync, the page cache holds data that never reached the disk. Drop that data now, as a reboot
-        # would. Real Linux keeps it, so a restarted process would read it and assume that it is durable. The simulator
-        # leaves this trap out, because no program could avoid it (Rebello et al., "Can applications recover from fsync
-        # failures?", ATC 2020).
+        # The simulator is deliberately more forgiving than Linux here: it discards cached data whose fsync has failed.
+        # Linux would keep that data in the page cache, although it never reached the disk. A restarted process would
+        # then read the data and wrongly assume that it is durable. No program can avoid that mistake, so the simulator
+        # does not test for it (Rebello et al., "Can applications recover from fsync failures?", ATC 2020).
         for directory in self._directories.values():
             directory.drop_caches_of_failed_syncs()
 
@@ -299,9 +298,9 @@ class SimulatedFiles:
     def settled_size(self, path: str) -> int:
         """Returns the size that the file had before its latest synced append.
 
-        In the write-ahead log, this is the offset of the last record, because each sync adds one record. Faults flip
-        bits only before this offset, where a node must detect the corruption. A corrupted last record would look like a
-        torn write, which a node is allowed to discard.
+        Bit-flip faults use this to avoid the last record of the write-ahead log. Each sync adds one record, so this
+        size is the offset of the last one. A node must detect corruption before that offset. But a corrupted last
+        record looks like a torn write, which the node may silently discard.
         """
         return self._find_file(path).settled_size
 

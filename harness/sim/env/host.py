@@ -452,8 +452,9 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
     The process may die in any of these steps. Its input queues are then empty, so the remaining steps do nothing.
     """
     host.has_other_inputs = False
-    # `NEVER` here means that the node's timer has just fired. Only then can a client request have expired, because the
-    # timer is never set later than the earliest request deadline.
+    # To save time, look for expired client requests only if the node's timer has just fired. (Firing resets
+    # `timer_local_ns` to `NEVER`.) No expiry is missed, because the timer always fires by the earliest request
+    # deadline.
     if host.timer_local_ns == NEVER:
         _call_node_code(host, host.pending_requests.expire_requests, local_now_ns)
     if host.disk.last_durable_persist > host.persisted:

@@ -52,8 +52,8 @@ class SimulatedStorage:
         # Holds the queued snapshot writes. Only the first of them can be in progress.
         self.snapshot_writes: list[SaveSnapshot | KeepSnapshot] = []
         self._snapshot_steps: Iterator[SnapshotReady | SnapshotSpoilt | None] | None = None
-        # The result of the current snapshot write. A snapshot is written in several steps, and this is set after the
-        # last one.
+        # The result of writing the current snapshot. Writing takes several steps, and this is None until the final
+        # step.
         self._snapshot_result: SnapshotReady | SnapshotSpoilt | None = None
         self.events_for_core: list[SnapshotReady | SnapshotSpoilt | SnapshotWanted] = []
         self.last_durable_persist = 0

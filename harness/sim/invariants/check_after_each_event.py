@@ -94,9 +94,9 @@ from splitbrain.raftnode.storage import Recovered
 
 __all__ = ["InvariantChecker", "InvariantViolation", "ObservedHost"]
 
-# These constants set how many state changes pass between two full checks of all logs. In between, only cheap
-# incremental checks run. A full check gets slower as the logs grow, so the interval grows with the number of entries
-# that the last one examined.
+# The checker runs cheap checks after every change of a node's state, and a full check of all logs only occasionally.
+# These constants set the number of changes between two full checks. Full checks get slower as the logs grow, so each
+# log entry that a full check examines postpones the next one further.
 MIN_CHANGES_BETWEEN_FULL_CHECKS = 1_000
 EXTRA_CHANGES_PER_CHECKED_ENTRY = 10
 
@@ -152,9 +152,9 @@ class InvariantChecker(StepObserver):
     def _check_state_change(self, node: NodeShadow, event: Event, effects: list[Effect]) -> None:
         """Runs the checks for each part of the node's state that the latest input has changed."""
         core, cluster = node.core, self.shadow
-        # If the node has just stepped down without changing its term, check it as if it were still the leader. This
-        # happens when a leader commits its own removal from the cluster (Raft thesis 4.2.2), and that commit must pass
-        # a leader's checks too.
+        # Decide whether to apply the checks for leaders. They also apply to a node that has just stepped down within
+        # its term. A leader does that when it commits its own removal from the cluster (Raft thesis 4.2.2), and it made
+        # that commit as a leader.
         as_leader = core.role == LEADER or (node.role == LEADER and node.term == core.term)
         if core.issued != node.issued_persist:
             log_change_checks.check_requested_log_write(cluster, node, effects)

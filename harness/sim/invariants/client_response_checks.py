@@ -109,8 +109,9 @@ def _check_command_result(
         message = f"answers {request.ask} with {answer} although no entry of it is committed"
         raise_violation("exactly-once", node, message)
     entry = cluster.entries[index]
-    # A `Register` command opens a client session, so its request has no session id (`identity`) yet. In the log entry,
-    # the leader uses that field for the maximum number of sessions. So leave the field out of the comparison.
+    # The code below checks that the log entry matches the client's request, including the session id (`identity`). A
+    # `Register` command is an exception. It opens a new session, so it has no session id yet, and its log entry reuses
+    # the field for the maximum number of sessions. Ignore the field in that case.
     identity = None if type(entry.command) is Register else entry.identity
     if entry.term != term or entry.command != request.ask or identity != request.identity:
         cause = UNKNOWN_CAUSE

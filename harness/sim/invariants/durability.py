@@ -123,9 +123,9 @@ def _check_transferee_is_caught_up(cluster: ClusterShadow, leader: NodeShadow, t
 def _check_vote_is_durable(node: NodeShadow, term: int, candidate: str) -> None:
     durable_vote = node.durable_votes.get(term)
     if durable_vote is None and node.disk_term > term:
-        # This vote was never written, because the node moved on to a later term first, and wrote that term instead.
-        # That is safe: with the later term on disk, the node cannot vote a second time in the earlier term, even after
-        # a restart.
+        # The node is sending a vote that is not on its disk, which is normally a violation. But here the node reached a
+        # later term before it wrote the vote, and wrote that term instead. That is safe: with the later term on disk,
+        # the node cannot vote again in the earlier term, even after a restart.
         node.durable_votes[term] = candidate
     elif durable_vote != candidate:
         message = f"votes for {candidate} in term {term}, but the vote is not on its disk"
@@ -146,9 +146,9 @@ def _check_acknowledgement(cluster: ClusterShadow, node: NodeShadow, leader_id: 
         if match >= len(leader_digests) or leader_digests[match] != stored[match]:
             message = f"acknowledges index {match} to {leader_id}, whose log differs up to there"
             raise_violation("match-is-true", node, message)
-    # Record how much of the log the node has acknowledged, because it must still have these entries after a restart.
-    # Exclude any entries that the node is about to delete from its disk. Such entries exist if a newer leader overwrote
-    # them while this acknowledgement was waiting to be sent.
+    # Record which entries the node has acknowledged, because it must still have them after a restart. There is one
+    # exception. While this acknowledgement was waiting to be sent, a newer leader may have told the node to truncate
+    # its log. The node may lose the truncated entries, so do not record those.
     for truncation_index in node.pending_truncations.values():
         match = min(match, truncation_index - 1)
     if match > node.acknowledged_index:

@@ -1,10 +1,12 @@
-"""Checks that nodes follow Raft's rules for terms, votes and leases (paper 5.1 and figure 2, thesis 9.6).
+"""Checks that nodes follow Raft's rules for terms, votes and leases.
 
 - A node's term rises only because a message carries that term, or because the node starts an election.
 - A node votes only for a candidate that has requested the vote.
 - A pre-vote changes neither term nor vote.
 - A node needs a majority of pre-votes to start an election, and a majority of votes to lead. The checker counts the
   votes itself.
+
+See section 5.1 and figure 2 of the Raft paper, and section 9.6 of Ongaro's Raft thesis.
 """
 
 from __future__ import annotations
@@ -140,9 +142,9 @@ def _check_higher_term_adopted(node: NodeShadow, message: Message) -> None:
         return
     if type(message) is RequestVote and not message.transfer:
         if node.host.clock.now() < core.bound_until:
-            # A node that has just restarted may ignore vote requests until `bound_until`. This protects read leases:
-            # before the restart, the node may have promised a leader not to vote for a while. It cannot remember
-            # whether it did, so it waits until any such promise would have expired.
+            # A node that has just restarted may ignore vote requests until `bound_until`. A leader's read lease relies
+            # on followers not voting for a while after each heartbeat. The restarted node has forgotten when it got its
+            # last heartbeat, so it waits until any such lease must have expired.
             return
         # A node that has recently heard from a leader may ignore vote requests (Raft thesis 4.2.3). If read leases are
         # on, it may do so even when it has no current leader, because the previous leader's lease may still be valid
@@ -212,13 +214,13 @@ def check_term_or_vote_change(cluster: ClusterShadow, node: NodeShadow, event: E
 
 
 def _check_vote_respects_leases(cluster: ClusterShadow, voter: NodeShadow) -> None:
-    """Checks that a vote does not break an earlier leader's read lease (Raft thesis 6.4.1).
+    """Checks that a node's vote does not break the read lease of an earlier leader (Raft thesis 6.4.1).
 
-    A leader with a lease serves reads without asking other nodes, because they have promised not to vote for a while.
-    So a vote is a violation if both of these are true:
+    A leader with a lease serves reads without contacting its followers. That is safe because the followers have
+    promised the leader not to elect another node for a while. So a vote is a violation if both of these are true:
 
     - The lease depends on this voter's promise.
-    - The leader still considers the lease valid. The leader's own `may_read_by_lease` decides this.
+    - The leader would still serve reads under the lease, according to its own `may_read_by_lease`.
     """
     for leader in cluster.nodes.values():
         core = leader.core
@@ -263,15 +265,16 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
     # acknowledge that heartbeat, the lease came from other nodes, and this voter is free to vote.
     if follower_rounds.get(voter_id, -1) < lease_round:
         return False
-    # A read lease relies on a quorum of nodes that promise not to vote for a while. If there is such a quorum without
-    # this voter, and all of its promises outlast this voter's promise, the lease does not depend on this voter.
+    # A read lease needs a quorum of nodes that refuse to vote for some time after a heartbeat. That time can differ
+    # between nodes. If the other nodes form a quorum in which each refuses for longer than this voter does, the lease
+    # does not need this voter.
     if promises_ns[voter_id] < quorum_promise_without_voter_ns(lease_round):
         return False
     if promises_ns[voter_id]:
         return True
-    # With its Raft settings, this voter makes no promise to withhold its vote after a heartbeat, so a read lease must
-    # not rely on it. The lease is safe only if the other nodes include a quorum that does make this promise. If they do
-    # not, the leader is wrongly relying on this voter.
+    # A read lease needs a quorum of nodes that refuse to vote for some time after a heartbeat. This voter is not
+    # configured to do so, so the leader must find that quorum among the other nodes. If there is no such quorum, any
+    # lease that the leader holds wrongly depends on this voter.
     return not quorum_promise_without_voter_ns(0)
 
 

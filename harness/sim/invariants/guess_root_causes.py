@@ -33,9 +33,9 @@ ONE_HALF_OF_JOINT = Cause("one-half", "a majority of one half of the joint confi
 IGNORED_HIGHER_TERM = Cause("ignores-higher-term", "it must adopt a higher term")
 COUNTED_EARLIER_TERM = Cause("earlier-term", "only entries of its own term may be committed by counting replicas")
 STATE_PART_DESCRIPTIONS = {"key": "keys", "client": "client sessions"}
-# The largest batch of newly applied entries for which the checker tries to explain a node's wrong state. It tests each
-# entry in turn, to see whether skipping or repeating that entry gives the node's state. Each test replays the whole
-# log, so larger batches would be too slow.
+# If a node has a wrong state after applying a batch of entries, the checker tries to find an entry that the node
+# skipped or applied twice. Testing each entry means replaying the whole log, which is slow. So the checker tries this
+# only for batches of at most this many entries.
 MAX_REPLAYED_STEP_ENTRIES = 6
 MAX_LISTED_STATE_PARTS = 3
 

@@ -79,8 +79,8 @@ def check_new_entries(cluster: ClusterShadow, node: NodeShadow, first_index: int
     """Checks the log entries from `first_index` on: they must satisfy log matching, and terms must not decrease."""
     log, digests, known_digests = node.core.log, node.digests, cluster.known_digests
     index = node.last_index
-    # Walk backwards, and stop at the first hash that was seen before. Each hash covers the whole log up to its entry,
-    # so all earlier entries have been checked already.
+    # Skip the entries that were already checked on any node. `digests[index]` is a hash of the whole log up to `index`,
+    # so a known hash means that this whole prefix was checked. Walk backwards until the first known hash.
     while index >= first_index and digests[index] not in known_digests:
         digest = digests[index]
         term = log.term_at(index) or 0
@@ -126,7 +126,10 @@ def check_node_uses_latest_configuration(node: NodeShadow) -> None:
 
 
 def _check_appended_configuration(leader: NodeShadow) -> None:
-    """Checks that a leader changes the membership one step at a time, through joint consensus (thesis 4.1 and 4.3)."""
+    """Checks that a leader changes the membership one step at a time, through joint consensus.
+
+    See sections 4.1 and 4.3 of Ongaro's Raft thesis.
+    """
     core = leader.core
     previous_index, previous = leader.configuration_before_step
     index, appended = leader.configurations[-1]
@@ -166,8 +169,8 @@ def check_durable_snapshot(cluster: ClusterShadow, node: NodeShadow, event: Snap
         # and apply checks that make sense only for entries in the node's own log.
         node.commit = max(node.commit, index)
         if not event.snapshot.configured[0]:
-            # This snapshot still has the cluster's initial configuration. Record it for this node, because a node that
-            # joined the cluster later started without any configuration.
+            # A node that joins the cluster later starts without knowing the cluster's initial members. This snapshot
+            # predates all membership changes, so the node has just learned the initial members from it. Record that.
             node.initial_configuration = event.snapshot.configured
         node.configurations = [node.initial_configuration]
         node.record_configurations(1, cluster.full_log_entries(node))

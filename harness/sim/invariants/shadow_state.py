@@ -68,8 +68,8 @@ class ObservedHost(Protocol):
     id: str
     core: Core
     up: bool
-    # The sequence number of the latest disk write that the node knows to be durable. All messages that were held back
-    # until this write or an earlier one finished have been sent.
+    # The sequence number of the latest disk write that the node knows to be durable. A node holds a message back until
+    # the write that it depends on is durable. No message is still waiting for this write or an earlier one.
     persisted: int
 
     @property
@@ -92,8 +92,8 @@ class NodeShadow:
     digests: list[bytes] = field(default_factory=lambda: [EMPTY_LOG_DIGEST])
     up: bool = True
 
-    # The following fields are a copy of the node's Raft state after it handled its previous input.
-    # The term, vote, role and more in one tuple, so that a single comparison detects any change.
+    # The following fields are a copy of the node's Raft state after it handled its previous input. `state_summary`
+    # combines the term, vote, role and more in one tuple, so that a single comparison detects any change.
     state_summary: tuple[object, ...] = ()
     term: int = 0
     vote: str = ""
@@ -157,7 +157,10 @@ class NodeShadow:
 
     @property
     def configuration(self) -> Configuration:
-        """Returns the configuration that the node must use: the last one in its log, committed or not (thesis 4.1)."""
+        """Returns the membership configuration that the node must use: the last one in its log.
+
+        This holds even if that configuration is not committed yet (section 4.1 of Ongaro's Raft thesis).
+        """
         return self.configurations[-1][1]
 
     def record_configurations(self, first_index: int, entries: Sequence[Entry]) -> None:
