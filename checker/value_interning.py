@@ -51,8 +51,8 @@ _PLAIN_OR_LIST_TYPES = _PLAIN_TYPES | {list}
 
 # These constants name the ways in which a `ValueTable` can store a value.
 _STORED_AS_OBJECT, _STORED_AS_PAIR, _STORED_AS_BYTES = range(3)
-# The number of bits per element when a two-element list is packed into one integer. Each element is represented by its
-# integer ID, with the first element in the high bits.
+# To save memory, a list [a, b] is packed into one integer: the ID of a in the high bits, and the ID of b in the low
+# bits. This is the number of bits for each ID.
 _CODE_BITS = 32
 _CODE_MASK = (1 << _CODE_BITS) - 1
 
@@ -223,7 +223,8 @@ class ValueTable:
     def _locate_code_entry(self, value: Any, element_code: Callable[[Any], int | None]) -> tuple[dict[Any, int], Any]:
         """Returns where to look up or store a value's integer ID, as (dictionary, key).
 
-        Pairs of scalars, other lists that `_pack_list` can encode, and all remaining values each have a dictionary.
+        There are three dictionaries: one for pairs of scalars, one for other lists that msgpack can encode, and one for
+        all remaining values.
         """
         kind = type(value)
         if kind is list or kind is tuple:

@@ -64,8 +64,8 @@ class ListVersions:
         )
         # For each element in `value`, the index of the append that wrote it, or -1 if there is none.
         self.writer = self.look_up_appends(self.key, self.value)
-        # `self.position` maps each append to the index of its element in `self.value`, the array that holds the longest
-        # read of every key. The entry is -1 for an element that is not in that array, and for a read.
+        # For each append, where its element is in `self.value`. That array holds the longest read of every key, back to
+        # back. The entry is -1 if the element is not there, or if the micro-operation is a read.
         self.position = np.full(len(table.kind), -1, np.int32)
         has_writer = self.writer >= 0
         self.position[self.writer[has_writer]] = np.flatnonzero(has_writer)
@@ -85,8 +85,8 @@ class ListVersions:
             dependency_graph_numba_loops.compare_reads_with_longest_read, *columns, self.longest_read, self.mismatch
         )
         self.is_consistent[table.key[self.mismatch >= 0]] = False
-        # Mark the keys whose longest read contains an element twice. Such an element has two indices, but
-        # `self.position` can store only one. So an element is a duplicate if its index differs from the stored one.
+        # Mark the keys whose longest read contains an element twice, such as [7, 8, 7]. `self.position` stores only one
+        # index per appended element. So one of the two 7s is not at the stored index, which exposes the duplicate.
         positions = np.flatnonzero(self.writer >= 0)
         duplicates = positions[self.position[self.writer[positions]] != positions]
         self.is_consistent[self.key[duplicates]] = False
@@ -221,9 +221,11 @@ def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read:
     table = findings.table
     is_update = (prior_read >= 0) & (table.status[table.txn] == COMMITTED) & versions.is_consistent[table.key]
     updates = np.flatnonzero(is_update)
-    # To find reads that saw the same list, give each (key, list length) pair a unique number. A key with n elements
-    # needs n + 1 numbers, because a read may also be empty. The offsets in `versions.first` leave room for only n, so
-    # adding the key's index provides one more per key.
+    # To find reads that saw the same list, give each (key, list length) pair a unique number. For example, if key 0 has
+    # two elements, its lengths 0, 1 and 2 get the numbers 0 to 2, and the numbers of key 1 start at 3.
+    #
+    # So each key uses one number per element, plus one for the empty list. `versions.first[key]` counts the elements of
+    # all earlier keys, and adding `key` counts their empty lists.
     version_read = versions.first[table.key] + table.key + table.length[prior_read]
     updates = updates[np.argsort(version_read[updates], kind="stable")]
     sorted_versions = version_read[updates]
@@ -504,9 +506,11 @@ def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[i
 def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order: VersionOrder) -> list[WriteOrder]:
     """Adds write-write edges between appends that were never read, in the order given by `assumed_order`.
 
-    `assumed_order` follows from an assumption about the store. For example, if each key is linearizable, its appends
-    take effect in real-time order. That order also covers elements that were read, so the reads of a key may contradict
-    it. Such a key gets no edges, and is reported as the anomaly "cyclic-versions".
+    No read shows the order of these appends, but an assumption about the store can. For example, if each key is
+    linearizable, its appends take effect in real-time order.
+
+    The reads may prove the assumption wrong: `assumed_order` may put 1 before 2, although a read returned [2, 1]. Such
+    a key gets no edges, and is reported as the anomaly "cyclic-versions".
 
     Returns the pairs of writes that got an edge.
     """
@@ -535,9 +539,10 @@ def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order
 def _merge_with_observed_order(
     versions: ListVersions, assumed_order: VersionOrder, unread_appends: dict[tuple[int, int], int]
 ) -> VersionOrder:
-    """Returns a copy of `assumed_order` that also includes the order of elements that the reads show.
+    """Combines the assumed and the observed order of each list's elements, so that conflicts show up as cycles.
 
-    `assumed_order` orders each list's elements by revision number or real time. No new keys are added to the copy.
+    `assumed_order` comes from revision numbers or real time. The observed order comes from reads: a read of [1, 2] puts
+    1 before 2. The result covers only the keys in `assumed_order`.
     """
     merged: VersionOrder = {}
     for key, successors in assumed_order.items():

@@ -89,8 +89,10 @@ def _find_external_reads_and_writes(table: TransactionTable, *, of_lists: bool) 
     if not of_lists:
         writes = _last_per_group(txn_key_pairs, writes)
     reads = np.flatnonzero((table.kind != WRITE) & (table.status[table.txn] == COMMITTED))
-    # Keep a read only if its own transaction has no earlier write of the same key in `writes`. If the transaction never
-    # writes the key, the lookup returns -1. That index selects the sentinel NEVER, so the read is kept.
+    # Drop each read that follows its own transaction's write of the same key. Only the writes in `writes` count.
+    #
+    # If the transaction has no such write, `_find_first_occurrences` returns -1. That selects the appended NEVER, which
+    # is greater than any index, so the read is kept.
     first_write_in_txn = np.append(writes, NEVER)[_find_first_occurrences(txn_key_pairs[writes], txn_key_pairs[reads])]
     return reads[first_write_in_txn > reads], writes
 
@@ -152,8 +154,8 @@ def _split_by_key(table: TransactionTable, mops: Ints, *, of_lists: bool) -> dic
     """
     operations_by_key: dict[int, list[Op]] = {}
     write_function = "append" if of_lists else "write"
-    # The reads and writes of one transaction become separate operations, which need distinct event indices.
-    # Multiplying all indices by `scale` makes room for them.
+    # Each read or write of a transaction needs its own position in the history. To make room, all positions are
+    # multiplied by `scale`. With a scale of 10, the steps of a transaction at position 4 get 40, 41, and so on.
     scale = int(np.diff(table.first_mop).max(initial=0)) + 1
     for mop, txn in zip(mops.tolist(), table.txn[mops].tolist(), strict=True):
         function = "read"

@@ -390,8 +390,8 @@ def _store_revisions(
         if len(table.length) and isinstance(value, list | tuple):
             value = value[-1] if value else None
         key_code = key_codes.get(freeze(key))
-        # Skip a key that is missing from the table. The table leaves out the reads of uncommitted transactions, so it
-        # lacks a key that appears only in those reads. Such a key has no writes to put in order.
+        # Skip a key that only uncommitted transactions have read, and that nobody has written. The table has no entry
+        # for such a key, and there are no writes to put in order.
         if key_code is None:
             continue
         value_code = int(encoder.encode([value])[0])

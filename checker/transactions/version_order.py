@@ -78,8 +78,9 @@ def _order_by_real_time(findings: Findings) -> Iterator[tuple[int, int, int]]:
         returned = int(table.returned[txn])
         if returned < NEVER:
             events.append((returned, True, key, txn))
-    # Maps each key to the most recently completed transactions that used it. When a transaction completes, it replaces
-    # those that completed before it began. So the transactions in a set all overlap in time, which keeps the set small.
+    # For each key, the completed transactions that a new transaction must be ordered after. If T1 completed before T2
+    # began, T1 is dropped once T2 completes, because "after T2" implies "after T1". So the transactions in a set all
+    # overlap in time, which keeps the set small.
     frontiers: dict[int, set[int]] = {}
     frontier_at_invocation: dict[tuple[int, int], set[int]] = {}
     for _, is_completion, key, txn in sorted(events):

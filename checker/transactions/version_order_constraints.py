@@ -21,9 +21,9 @@ from .transaction_table import NEVER, TransactionTable
 INITIAL = -1
 """The fictitious transaction that wrote the initial version of every key."""
 
-# The kinds of dependency cycles that the search for an order of the writes can be asked to avoid, from most to least
-# severe. Whether such a cycle exists depends on that order. A consistency model that forbids one kind also forbids the
-# more severe kinds.
+# Three kinds of dependency cycles, from most to least severe. A consistency model that forbids one kind also forbids
+# the more severe kinds. Whether a history has such a cycle depends on the order of its writes, so the checker searches
+# for an order that avoids the forbidden kinds.
 G_SINGLE = "G-single"
 G_NONADJACENT = "G-nonadjacent"
 G2_ITEM = "G2-item"
@@ -106,18 +106,21 @@ class OrderConstraints:
     def __init__(self, facts: OrderFacts, cycle_kind: str, suffix: str) -> None:
         table = facts.table
         txns = facts.transactions()
-        # To check snapshot isolation, split each transaction into two graph nodes: a begin that does the reads, and a
-        # commit that does the writes. Snapshot isolation holds if and only if these nodes have a serial order in which
-        # no two writers of a key overlap. `_add_write_locks` rules out the overlaps.
+        # Snapshot isolation allows a dependency cycle if it has two anti-dependency (rw) edges in a row. The search
+        # rejects every cycle in this graph, so the allowed cycles must be broken up.
         #
-        # This works because the split breaks just those cycles that snapshot isolation allows: the ones with two
-        # anti-dependency (rw) edges in a row. An rw edge leads from a begin to a commit, and all other dependencies
-        # lead from a commit to a begin. So in T1 -rw-> T2 -rw-> T3, the first edge ends at T2's commit, but the second
-        # starts at T2's begin. The two edges no longer form a path.
+        # To do that, split each transaction into two nodes: a begin that does the reads, and a commit that does the
+        # writes. An rw edge leads from a begin to a commit. All other dependencies lead from a commit to a begin. Now
+        # T1 -rw-> T2 -rw-> T3 is no longer a path: the first edge ends at T2's commit, but the second starts at T2's
+        # begin.
+        #
+        # Snapshot isolation holds if and only if these nodes have a serial order in which no two writers of a key
+        # overlap. `_add_write_locks` rules out the overlaps.
         is_split = cycle_kind == G_NONADJACENT
-        # Some models, such as parallel snapshot isolation, forbid G-single but allow cycles with several
-        # anti-dependency edges. Under such a model, two readers may see writes in different orders, so no serial order
-        # has to exist. A reader must see a write only if a chain of dependencies leads from the write to the reader.
+        # Decide whether all transactions must fit into one serial order. They need not under models such as parallel
+        # snapshot isolation, which allow cycles with several anti-dependency edges. There, two readers may see writes
+        # in different orders. A reader must see a write only if a chain of dependencies leads from the write to the
+        # reader.
         self.needs_serial_order = cycle_kind != G_SINGLE
         self._txns = txns
         self._nodes_per_txn = 2 if is_split else 1
@@ -223,20 +226,20 @@ class OrderConstraints:
             versions = sorted(
                 (first_return, writer) for writer, (first_return, _) in spans.items() if writer != INITIAL
             )
-            # A writer may have to follow many earlier writers, and one edge per pair would make the graph too large. So
-            # the loop builds a chain of extra graph nodes, in which node `chain_base + i` follows the first i writers
-            # in `versions`. One edge from that node then replaces i edges.
+            # The goal is to order each writer after all transactions that certainly wrote the key earlier. One edge per
+            # pair would make the graph too large. So the loop builds a chain of helper nodes, in which node `chain_base
+            # + i` comes after the first i writers in `versions`. One edge from that node replaces i edges.
             chain_base = len(self.time_hints) - 1
             for index, (first_return, writer) in enumerate(versions):
                 last_invocation = spans[writer][1]
                 earlier_count = bisect_left(versions, (last_invocation, INITIAL))
                 if index and earlier_count:
                     self.edges.append((chain_base + min(earlier_count, index), self._begin_node[writer]))
-                # `writer` may also have to follow a writer that comes later in `versions`. For example, two
-                # transactions concurrently write 1 and 2, and the write of 1 returns first. If a read that begins after
-                # both returns 1, then 2 was written first after all.
+                # Add edges from the transactions that wrote before `writer`, but are listed after it in `versions`.
+                # That list is sorted by return time, which can differ from the order of the writes. For example,
+                # concurrent writes of 1 and 2 return in that order, but a later read sees 1. So 2 was written first.
                 #
-                # This loop is short: either there are few such writers, or it finds a contradiction and stops.
+                # This loop is short: either there are few such transactions, or it finds a contradiction and stops.
                 for _, other_writer in versions[index + 1 : earlier_count]:
                     self.edges.append((self._commit_node[other_writer], self._begin_node[writer]))
                     if spans[other_writer][1] > first_return:

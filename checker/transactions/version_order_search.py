@@ -135,8 +135,9 @@ def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -
         if not undecided:
             return True
         if constraints.needs_serial_order:
-            # From here on, check only the pairs of writes whose order is still open. When the search builds a serial
-            # order, its later guesses cannot invalidate a pair that is already ordered.
+            # Save time by rechecking only the pairs of writes that are still unordered. If the consistency model
+            # requires a serial order, an ordered pair stays valid whatever the search tries next.
+            # `_PartialOrder.propagate` explains why.
             pairs = undecided
         key, first, second = undecided[0]
         # Try both orders of the two writes. The stack is last in, first out, so (first, second) is explored first.
@@ -206,12 +207,12 @@ class _PartialOrder:
             meter.spend(1 + len(pairs) // 8, 16 * node_count * (node_count // 8 + 32))
             if not has_changed:
                 return undecided
-            # When the search builds a serial order, a pair of writes stays valid once it is ordered. So only the
-            # undecided pairs need another pass.
+            # Save time in the next pass by skipping the pairs of writes that are already ordered. This is safe only if
+            # the consistency model requires a serial order.
             #
-            # "A before B" would become invalid only if B turned out to precede a reader of A. For a serial order,
-            # `order_writes` prevents that by putting A's readers before B. For weaker consistency models it does not,
-            # so all pairs must be checked again.
+            # Suppose that write A was ordered before write B, and that R reads A's value. This order becomes invalid
+            # only if B turns out to precede R, because R would then have read an overwritten value. For a serial order,
+            # `order_writes` has already put R before B, so that cannot happen. Weaker models lack this constraint.
             if self._needs_serial_order:
                 pairs = undecided
 

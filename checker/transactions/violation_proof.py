@@ -49,8 +49,8 @@ class Refutation:
 
     def __init__(self, findings: Findings, facts: OrderFacts, consistency_model: str, meter: BudgetMeter) -> None:
         query = consistency_models.get_forbidden_cycle_kinds(consistency_model)
-        # This assertion is for the type checker. `cycle_kind` is None only for weak models such as read committed. The
-        # checker never searches for an order of the writes for those, so it never builds this proof.
+        # This assertion only narrows the type. `cycle_kind` is None only for weak consistency models such as read
+        # committed. Those are checked without trying different orders of the writes, so they never reach this code.
         assert query.cycle_kind is not None
         core = minimize_transactions_without_valid_order(facts, query.cycle_kind, query.suffix, meter)
         self._findings = findings
@@ -168,9 +168,10 @@ def _drop_unused_lemmas(
 
 
 def _orders_used_by(facts: OrderFacts, cycle: Cycle) -> set[WriteOrder]:
-    """Returns the write orders ("A precedes B") from which the edges of a dependency cycle may have been derived.
+    """Returns the facts of the form "A wrote the key before B" that a dependency cycle may rely on.
 
-    A proof that shows this cycle must keep the earlier steps that established those orders.
+    For example, a write-write edge from A to B relies on that fact. So does a read-write edge from a reader of A's
+    value to B. A proof that uses the cycle must first establish these facts.
     """
     orders = set()
     for step in cycle.steps:

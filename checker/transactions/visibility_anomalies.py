@@ -155,9 +155,9 @@ class _ReadsFromGraph:
         for read, writer in self._iter_required_writes(rule):
             if read.source is None or self._is_list_append:
                 return self._missed_write_example(read, writer, rule)
-            # The read must return the value of the transaction `writer`, or a newer value. It returned the value of
-            # `read.source`, so `writer` must precede `read.source`. Record that order. If the recorded orders form a
-            # cycle, the history violates `rule`.
+            # Seeing another value than `writer`'s is legal only if that value is newer. So `writer` must precede
+            # `read.source`, the transaction whose value was read. Collect all such requirements. If they form a cycle,
+            # no order of the writes meets them all, and some read has missed a write.
             predecessors.setdefault(read.source, set()).add(writer)
             reasons.setdefault((writer, read.source), read)
         for writer, source in pairwise(_find_cycle(predecessors)):

@@ -105,8 +105,9 @@ class ChangeLog:
     def may_be_discarded(self, change: KeyChange, stream: Stream, receiver: Op) -> bool:
         """Returns whether the store may have discarded a change before the watch could deliver it.
 
-        Some stores keep only the last `stream.kept_versions` changes of each key. So the change may be gone if that
-        many newer updates began before the client received its events. `receiver` is the operation that received them.
+        `receiver` is the client operation that fetched events from the watch. Some stores keep only the last N changes
+        of each key (`stream.kept_versions`). So the change may be gone if N newer updates began before `receiver`
+        returned.
         """
         if stream.kept_versions is None:
             return False

@@ -99,13 +99,13 @@ class CheckFixture:
         self.capabilities = cluster.adapter.capabilities
         self.topology = cluster.topology
         self.nodes = cluster.topology.client_nodes  # Nodes that serve no clients are left out.
-        # Each node has its own group of clients. Two of these groups have a special role:
+        # Each client is assigned to one node. The checks use the clients of two nodes for different purposes:
         #
-        # - The clients of the node `home` are being tested. They send most operations, and the checks drop their
+        # - The clients of the node `home` are being tested. They send most operations, and the checks drop the
         #   responses.
-        # - The clients of the node `witness` lose no packets. They read what really happened in the store.
+        # - The clients of the node `witness` read what really happened in the store. Their packets are not dropped.
         #
-        # In a cluster of one node, `home` and `witness` are the same node.
+        # A cluster of one node has no separate witness, so both names refer to that node.
         self.home = self.nodes[0]
         self.has_witness = len(self.nodes) > 1
         self.witness = self.nodes[1] if self.has_witness else self.home

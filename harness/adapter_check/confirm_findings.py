@@ -1,7 +1,8 @@
 """Repeats the failed steps of the adapter check, to tell real problems from one-off failures.
 
-A step that finds a problem in an adapter method is repeated on a new cluster. The problem is reported only if it occurs
-again. Otherwise the later steps are repeated too, because they skipped that method while it seemed broken.
+When a step finds a problem in an adapter method, the remaining steps skip that method. The failed step is then repeated
+on a new cluster. If the problem occurs again, it is reported. If not, it was a false alarm, and the steps that skipped
+the method are repeated too.
 """
 
 from __future__ import annotations
@@ -16,9 +17,10 @@ from splitbrain.harness.adapter_check.findings import AdapterFinding
 from splitbrain.harness.adapter_check.run_steps_on_cluster import ClusterCheckResult
 from splitbrain.harness.adapter_check.step_catalog import CheckStep
 
-# The maximum number of rounds of the adapter check. A problem must occur in two rounds to be reported, because even a
-# correct adapter may fail once on a busy machine. Confirming or dismissing a problem thus takes two rounds. Six rounds
-# allow for two false alarms, followed by a real problem that they had hidden.
+# The maximum number of times that a step of the adapter check is run. Even a correct adapter may fail once on a busy
+# machine, so each problem takes two rounds: one to find it, and one to confirm or dismiss it. A false alarm can hide a
+# real problem, because later steps skip a method that seems broken. Six rounds allow for two false alarms and then a
+# real problem.
 MAX_ROUNDS = 6
 
 
@@ -51,11 +53,10 @@ def run_checks_and_confirm_findings(
 ) -> StepGroupResult:
     """Runs steps of the adapter check, and repeats them in rounds until each problem is confirmed or dismissed.
 
-    A problem is confirmed when it occurs a second time. Once a round finds nothing new, all unconfirmed problems are
-    dismissed.
+    A problem is confirmed when the same adapter method fails in two rounds. These rounds need not be consecutive. For
+    example, a socket that is wrongly shared between clients may break `read`, then `write`, and then `read` again.
 
-    The two occurrences need not be in consecutive rounds, because some mistakes, such as a shared socket, show up in a
-    different method each time.
+    Once a round finds no new problem, the problems that occurred only once are dismissed.
     """
     group = StepGroupResult()
     pending_steps = steps
@@ -81,14 +82,15 @@ def run_checks_and_confirm_findings(
                 suspected[key] = finding
                 has_new_finding = True
         if has_new_finding:
-            # Repeat the failed steps without skipping any more methods. To reproduce its problem, a step may need to
-            # call another method that has just been confirmed as broken.
+            # Repeat the failed steps to see whether the new problems occur again. Steps normally skip the adapter
+            # methods that are known to be broken, but do not extend that list (`findings_to_skip`) yet. A step may need
+            # one of those methods to reproduce its problem.
             pending_steps = result.steps_to_repeat
         else:
             group.is_complete &= result.is_complete
             group.dismissed |= suspected
-            # A problem that did not recur was a false alarm. Repeat the steps that skipped an adapter method because of
-            # it.
+            # The problems in `suspected` did not recur, so they were false alarms. Some steps skipped the adapter
+            # methods that seemed broken, so run those steps again.
             pending_steps = [step for step in steps if step in partly_run_steps] if suspected else []
             findings_to_skip = list(group.confirmed.values())
             suspected, partly_run_steps = {}, []

@@ -79,8 +79,9 @@ class PreparedUpdate(msgspec.Struct, frozen=True):
 def list_sample_write_operations(marker: int) -> Iterator[UpdateProbe]:
     """Yields one test update of each kind: write, compare-and-set, append, and so on.
 
-    The updates write the number `marker`, so a reader that finds this number knows that the update took effect. A
-    caller that never reads the result can pass 0, so that the counter update adds nothing.
+    The updates write the number `marker`, so a reader that finds this number knows that the update took effect. One of
+    the updates increments a counter. A caller that does not check the effects can pass 0 to leave the counter
+    unchanged.
     """
 
     def count_markers(result: Any) -> int:

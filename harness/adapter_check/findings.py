@@ -38,7 +38,10 @@ class AdapterFinding(msgspec.Struct, frozen=True):
         return bool(self.store_explanation)
 
     def supersedes(self, earlier: AdapterFinding | None) -> bool:
-        """Returns whether to report this finding instead of an earlier one about the same method, if there is one."""
+        """Returns whether this finding replaces `earlier`, the previous finding about the same adapter method.
+
+        An error replaces a warning. The result is also True if `earlier` is None.
+        """
         return earlier is None or (earlier.is_warning and not self.is_warning)
 
     @property

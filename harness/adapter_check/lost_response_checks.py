@@ -42,9 +42,9 @@ HIDDEN_RETRY_WAIT_SECONDS = 1.0
 RETRY_EXHAUSTION_SECONDS = 3.0
 RETRANSMISSION_SECONDS = 2.0  # TCP delivers a blocked request within this time after the partition has healed.
 ISOLATED_TIMEOUT_SECONDS = 0.7
-# How long to wait for updates to take effect in a single-node cluster. Normally the check drops the responses to one
-# node's clients, and polls for the effects through another node's clients. With a single node, no client is left to
-# poll, so the check just waits.
+# How long to wait for updates to take effect in a single-node cluster. In a larger cluster, the check polls for the
+# effects through the clients of a second node. With one node, the responses to all clients are being dropped, so
+# polling is impossible.
 UNWITNESSED_WAIT_SECONDS = 0.5
 CLIENT_RECOVERY_SECONDS = 10.0
 LATE_ARRIVAL_POLL_SECONDS = 0.2
@@ -155,8 +155,9 @@ def _evaluate_run(
 ) -> bool:
     """Compares the outcome that the adapter reported for each update with its real effect, and records mismatches.
 
-    Returns False if the test could have missed a retry, and must be repeated. A retried write is visible only if a
-    second client restores the old value between the two attempts. So the result is False if that client was too slow.
+    This includes looking for hidden retries. Writing a value twice looks the same as writing it once, so a second
+    client restores the old value after the first write. Returns False if that client was too slow. A retry could then
+    have gone unnoticed, so the test must be repeated.
     """
     was_witness_in_time = run.was_undone_in_time
     repeated_names = []

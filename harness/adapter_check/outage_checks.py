@@ -57,9 +57,9 @@ def check_single_leader(fixture: CheckFixture, collector: FindingCollector) -> N
 
 
 def _list_roles_with_leader(fixture: CheckFixture) -> tuple[RoleLayout, ...]:
-    # If the adapter declares no groups of nodes (roles), fall back to `roles`, which then holds one group with all
-    # nodes. `roles_with_leader` is empty in that case, because the adapter check turns off `has_leader` to stop the
-    # harness from polling `is_leader` in the background.
+    # The fallback is for a store with only one kind of node. For such a store, the adapter check turns off
+    # `has_leader`, so that the harness does not poll `is_leader` in the background. As a side effect,
+    # `roles_with_leader` is empty. `roles` still has one entry, which covers all nodes.
     return fixture.topology.roles_with_leader or fixture.topology.roles
 
 

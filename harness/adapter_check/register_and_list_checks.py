@@ -35,10 +35,9 @@ NO_SHARED_STATE_ADVICE = (
 NO_CACHING_ADVICE = "Send each read to the node, and do not cache responses"
 STORE_IS_STALE = "the store has lost the write or returns a stale state"
 STORE_HAS_CONCURRENCY_BUG = "the store mishandles concurrent clients"
-# Matches the error messages for a refused or closed connection, which are not blamed on the adapter.
-#
-# While the concurrency check blocks the store's responses, any other error must come from the adapter. But an
-# overloaded store can refuse or close a connection without sending a response.
+# Matches the error messages for a refused or closed connection. An overloaded store can cause these errors even while
+# the test blocks its responses. Any other error during that time cannot have come from the store, and is blamed on the
+# adapter.
 CONNECTION_ERROR = re.compile(r"connect-failed|broken: (Connection|BrokenPipe|RemoteDisconnected)|\w*ConnectionError")
 
 

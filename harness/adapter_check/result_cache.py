@@ -3,19 +3,20 @@
 The adapter is tested again when any of these change:
 
 - The adapter's file, or a module that it imports from its folder.
-- The programs that start the nodes.
+- The programs that start the nodes (with one exception, below).
 - The code of the test itself.
 
 A clean result is reused more widely than a doubtful one:
 
-| result of the test | later runs that reuse the result |
+| result of the test | later runs reuse the result if they have the same ... |
 |---|---|
-| passed on several nodes, without warnings | all runs of this build, or of any revision of the adapter's `repository` |
-| passed with warnings, or on a single node | runs with the same build and number of nodes |
-| incomplete, for example because the store crashed | runs with the same build, number of nodes and settings |
-| the adapter has a bug | none |
+| passed on several nodes, without warnings | store version |
+| passed with warnings, or on a single node | store version and number of nodes |
+| incomplete, for example because the store crashed | store version, number of nodes and settings |
 
-Cached warnings are printed before each run.
+The exception is a store that is built from a git repository: a result in the first row covers all its revisions.
+
+A result that shows a bug in the adapter is never cached. Cached warnings are printed before each run.
 """
 
 from __future__ import annotations

@@ -160,11 +160,13 @@ def run_adapter_check(
 
 
 def _merge_confirmed_findings(groups: Sequence[StepGroupResult]) -> dict[str, AdapterFinding]:
-    """Merges the confirmed problems from all groups of check steps, and keeps one problem per adapter method.
+    """Merges the problems that several groups of adapter tests found, and keeps one problem per adapter method.
 
-    An error takes precedence over a warning. Only an error stops the run, and so keeps a buggy adapter from making the
-    store look broken. In a tie, the first group wins, because its steps neither kill nodes nor partition them from each
-    other.
+    An error wins over a warning, because only an error stops the run. A run with a buggy adapter could make a correct
+    store look broken.
+
+    If two problems are equally severe, the one from the first group wins. That group tests a healthy cluster, while the
+    other group kills and partitions nodes.
     """
     merged: dict[str, AdapterFinding] = {}
     for group in groups:

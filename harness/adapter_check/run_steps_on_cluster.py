@@ -33,7 +33,11 @@ ADAPTER_BUG_ERRORS = re.compile(
 
 
 class ClusterCheckResult(msgspec.Struct):
-    """The result of testing an adapter on one cluster: the problems found, and the tests to rerun to confirm them."""
+    """The result of testing an adapter on one cluster.
+
+    It lists the problems found. It also lists the steps that must run again, because a problem counts only if it
+    recurs.
+    """
 
     collector: FindingCollector
     steps_run: list[str] = []
@@ -83,9 +87,8 @@ def run_adapter_check_steps(
             result.steps_to_repeat.append(step)
         elif len(collector.findings) > len(confirmed_findings):
             result.partly_run_steps.append(step)
-        # A new cluster may have no leader yet, so the first steps are retried for up to `election_seconds`. Once a step
-        # has finished without disrupting the cluster, assume that a leader exists. Later steps then need no extra time
-        # for an election.
+        # Stop allowing extra time for an election. That time was needed because a new cluster may have no leader yet.
+        # Now that a step has finished without disrupting the cluster, assume that a leader exists.
         if not step.is_disruptive:
             election_seconds = 0.0
     result.is_complete = True

@@ -50,9 +50,11 @@ class NotDone(Exception):
 class OutcomeUnknown(Exception):
     """The operation may or may not have taken effect, and the client must not retry it.
 
-    Most adapters never need this exception, because any unexpected exception is recorded as "outcome unknown" too. It
-    matters if the adapter sets `System.deduplicates_retries`, which makes the client retry an update after an
-    unexpected exception. Raise this if a retry could not tell whether the first attempt took effect.
+    Most adapters never need this exception, because any unexpected exception is recorded as "outcome unknown" too.
+
+    It is for adapters that set `System.deduplicates_retries`. Their clients retry an update after an unexpected
+    exception, and rely on the store to recognize the duplicate. Raise this to prevent a retry if the store could not
+    tell whether the first attempt took effect.
     """
 
 
@@ -159,8 +161,8 @@ class Position:
 def readiness_check(method: Callable[[Any, Node], object]) -> Callable[[Any, Node], object]:
     """Decorates an adapter's method `ready(node)`, so that a node counts as started only once `ready` returns true.
 
-    The decorator is needed because an older adapter may have an unrelated method called `ready`. An adapter that
-    declares `roles` can omit the decorator, because the harness always uses its `ready` method.
+    The name alone is not enough, because an older adapter may have an unrelated method called `ready`. The decorator is
+    optional for an adapter that declares several kinds of nodes (`roles`): its `ready` method is always used.
     """
     method.is_readiness_check = True  # type: ignore[attr-defined]
     return method
@@ -472,11 +474,12 @@ def http_request(
     try:
         connection = idle_connections.pop(address, None) or HttpConnection(*address, node.seconds)
     except OSError as error:
-        # Connecting has failed. `Unreachable` would tell the harness that the whole operation had no effect. That is
-        # not certain in two cases, so re-raise the `OSError` in those:
-        # - The operation has already sent an earlier request.
-        # - The adapter has started this thread itself (`trace` is None). The operation may then have sent requests from
-        #   another thread.
+        # Connecting has failed, so this request was not sent. Normally, raise `Unreachable`, which tells the harness
+        # that the whole operation had no effect. But re-raise the `OSError` if the operation may have sent another
+        # request:
+        # - `trace` has recorded an earlier request.
+        # - `trace` is None, because the adapter started this thread itself. Requests from other threads are then
+        #   unknown.
         if trace is None or trace.has_sent_request:
             raise
         raise Unreachable("connect-failed") from error

@@ -147,7 +147,7 @@ SHIPPED_ADAPTERS = {
 
 
 class PreparedAdapter(msgspec.Struct, frozen=True):
-    """An adapter whose libraries are installed and whose build is ready for a run."""
+    """An adapter that is ready for a run: its libraries are installed, and its store has been built if necessary."""
 
     name: str
     """The value of `--system`."""

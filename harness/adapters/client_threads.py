@@ -86,8 +86,8 @@ MAX_BACKOFF_SECONDS = 0.2
 # How long retries skip a node after a client in this process has failed to connect to it. Without this pause, clients
 # would retry the node hundreds of times a second during an outage. An operation's first attempt never skips a node.
 UNREACHABLE_SECONDS = 0.1
-# How long retries skip a node after it has refused a request. This applies only after the operation's first round
-# through the nodes.
+# After a node refuses a request, retries skip that node for this long. An operation starts to skip such nodes only
+# after its first pass over all nodes.
 #
 # Keep the time short. The node may become the leader at any moment, and some bugs show only if clients reach a new
 # leader in its first milliseconds.
@@ -184,8 +184,8 @@ class ClientGroup:
         positions = []
         entry = error.__traceback__
         while entry is not None:
-            # Avoid `tb_frame` when building the cache key. Reading that attribute is slow, because each read calls this
-            # process's audit hook.
+            # Build the cache key without `entry.tb_frame`, which is slow to read. Python raises an audit event for each
+            # read, and this process has installed a hook for those events (`sys.addaudithook`).
             positions.append((entry.tb_lineno, entry.tb_lasti))
             entry = entry.tb_next
         key = tuple(positions)
@@ -276,7 +276,8 @@ class AdapterClient:
         # For each node, this dict holds the address that the client is really connected to. That may be another node's
         # address, because some client libraries look up the leader and connect to it instead.
         self._connection_addresses: dict[str, str] = {}
-        # For each node, all addresses that the client library has contacted through its connection to that node.
+        # A client library that was pointed at one node may open sockets to other nodes too. This dict maps that first
+        # node to all addresses that the library has contacted.
         self._contacted_addresses: dict[str, set[str]] = {}
         self._program: ProgramSession | None = None
         if program := find_client_program(group.system):
@@ -507,8 +508,9 @@ class AdapterClient:
             group.on_contract_violation(f"{_describe_method(group.system, request)} {error}")
             return OperationAttempt(node.name, STATUS_REJECTED, "unreadable", body={})
         except Exception as error:  # noqa: BLE001 - Every exception of the adapter becomes a failed attempt.
-            # Do not retry a watch operation that waits for a specific revision. The retry would have only a part of the
-            # timeout left, so a watch that is merely slow could look stuck.
+            # STATUS_NO_RESPONSE allows a retry, and STATUS_REJECTED prevents one. Prevent it if the operation waits for
+            # the watch to reach a specific revision. A retry would have only a part of the timeout left, so a watch
+            # that is merely slow could look stuck.
             status = STATUS_NO_RESPONSE if watch_request.until is None else STATUS_REJECTED
             body = group.locate_failure(error, WATCH_METHOD)
             attempt = OperationAttempt(node.name, status, describe_error(error), body=body)
@@ -729,8 +731,9 @@ def _redirect_in_error(error: BaseException) -> str | None:
 def _probe_standby(error: BaseException, node: Node) -> str | None:
     """After a "connection refused" error, finds out whether the node is a running follower or is down.
 
-    In some stores, only the leader opens the port for clients, but every running node listens at `System.port`. If that
-    port is open, returns UNNAMED_REDIRECT, which means "not the leader, try another node". Otherwise returns None.
+    Some stores use two ports. Only the leader opens the client port, but every running node opens a second port,
+    `node.port`. If the second port is open, returns UNNAMED_REDIRECT, which means "not the leader, try another node".
+    Otherwise returns None.
     """
     if isinstance(error, ConnectionRefusedError) or "refused" in str(error).lower():
         with contextlib.suppress(OSError), socket.create_connection((node.host, node.port), node.seconds):

@@ -32,9 +32,9 @@ def bind_arguments_to_adapter_method(
     call. Returns None if the method expects its arguments as strings instead.
     """
     value = request.value
-    # For backward compatibility, do not unpack the list or dict if the method accepts a single value. Older adapters
-    # expect the whole value as one string. Workloads with user-defined invariants set `passes_values`, and their values
-    # are always unpacked.
+    # Decide whether to unpack `value` into separate arguments. A request with `passes_values` is always unpacked; it
+    # comes from a workload with user-defined invariants. Other requests must keep working with older adapters, which
+    # expect the whole value as one string. So do not unpack those if the method accepts a single value.
     if not request.passes_values:
         if request.f in BUILTIN_OPERATIONS_WITH_SEVERAL_ARGUMENTS or not isinstance(value, list | dict):
             return None

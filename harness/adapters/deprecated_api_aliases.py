@@ -124,11 +124,15 @@ def _find_definitions(adapter_class: type, current: str) -> list[tuple[type, str
 
 
 def _has_name_conflict(adapter_class: type, current: str) -> bool:
-    """Returns whether an adapter uses an old and a new name, such as `leads` and `is_leader`, for different things."""
+    """Returns whether the old and the new name of a renamed API member mean different things in this adapter.
+
+    For example, the adapter method `leads` was renamed to `is_leader`. An old adapter may define `leads`, and also an
+    unrelated helper called `is_leader`. The two names must not become aliases then.
+    """
     definitions = _find_definitions(adapter_class, current)
     if len({owner for owner, _ in definitions}) < len(definitions):
-        # One class defines both the old and the new name, such as `leads` and `is_leader`. They probably mean different
-        # things, because there is no reason to define the same method twice.
+        # One class defines both names of a renamed API member, such as the old `leads` and the new `is_leader`. They
+        # probably mean different things, because there is no reason to define the same method twice.
         return True
     defined_names = {name for _, name in definitions}
     for owner, name in definitions:
@@ -138,8 +142,9 @@ def _has_name_conflict(adapter_class: type, current: str) -> bool:
         other_name = EARLIER_NAMES[current] if name == current else current
         inherits_other_name = other_name in defined_names or (owner, name) != definitions[-1]
         if inherits_other_name and _calls_own_method(value, other_name):
-            # The two names are separate methods, because one calls the other. For example, `leads` calls
-            # `self.is_leader(node)`. If `is_leader` became an alias for `leads`, that call would recurse forever.
+            # The adapter treats the old and the new name of a renamed method as separate methods, because one calls the
+            # other. For example, `leads` calls `self.is_leader(node)`. If `is_leader` became an alias for `leads`, that
+            # call would recurse forever.
             return True
     return False
 

@@ -77,8 +77,8 @@ class PersistentErrorDetector:
 
         A bug is assumed after PERSISTENT_COUNT errors that span at least `duration_ns`.
 
-        Pass `healthy=True` if no injected fault can have caused the error. Without that flag, the error is ignored if
-        the method has ever succeeded.
+        If the method has worked before, an injected fault is the more likely cause, so the error is ignored. Pass
+        `healthy=True` if no fault can have caused the error. The error then always counts.
         """
         # Do not blame the adapter if this call has worked before and a fault may have caused the error. Most likely,
         # the fault made the store send a malformed response.

@@ -25,8 +25,9 @@ from splitbrain.harness.cluster import OperationAttempt
 RESPONDERS_FILE = "responders.jsonl"
 # This placeholder is recorded if an external client program does not say which node responded to its request.
 UNKNOWN_NODE = "?"
-# The key in `OperationAttempt.body` that names the node which really served a request. A new field in
-# `OperationAttempt` is not an option, because it would change the hash that identifies each simulated run.
+# A client library may send a request to another node than the harness chose. That node's name is stored under this key
+# in `OperationAttempt.body`. It is not a field of its own, because attempts are part of the hash that identifies a
+# simulated run, and a new field would change that hash.
 RESPONDER_KEY = "responder"
 
 
@@ -74,8 +75,8 @@ def has_contacted_several_nodes(
         return False
     port = last_address.rpartition(":")[2]
     node_addresses = {node.address for node in nodes}
-    # Count only connections that can carry operations: those to a node's client port, or to the port that was used
-    # last. For example, this leaves out a Redis client's connection to a sentinel.
+    # Ignore connections that carry no operations, such as a Redis client's connection to a sentinel. A connection
+    # counts only if it goes to a node's client port, or to the same port number as the client's latest connection.
     candidates = [address for address in addresses if address in node_addresses or address.endswith(f":{port}")]
     return len(set(map(resolve_node, candidates))) > 1
 

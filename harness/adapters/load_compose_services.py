@@ -158,8 +158,8 @@ def _complete_role(project: Project, name: str, role: Role) -> Role:
     fails_fast = role.fails_fast
     if fails_fast is None and any(service.expects_restart for service in services):
         fails_fast = True
-    # Clear `starts_after`, because the start order comes from `depends_on` in the Compose file. Unlike `starts_after`,
-    # `depends_on` can also order the nodes within one role.
+    # Ignore the start order that the adapter declares (`starts_after`), and rely on `depends_on` in the Compose file.
+    # `starts_after` can only order whole groups of nodes, but `depends_on` can also order the nodes within a group.
     role = dataclasses.replace(role, fails_fast=fails_fast, starts_after=())
     if len(services) == 1:
         is_sized_by_adapter = role.names or role.count != 1

@@ -267,7 +267,7 @@ def _find_adapter_class(module: ModuleType, path: Path, class_name: str) -> type
 
 
 def _configure_adapter(system: System, choice: AdapterChoice) -> None:
-    """Passes the chosen build and settings to an adapter, and fills in methods that it lacks.
+    """Passes the chosen store version and settings to an adapter, and fills in methods that it lacks.
 
     For example, if an adapter supports lists but not sets, its list method `append` also serves as the set method
     `add`.
@@ -352,9 +352,9 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
     methods = {
         CURRENT_NAMES.get(name, name)
         for name, _ in inspect.getmembers(adapter_class, callable)
-        # Detect renamed methods only by their old names. For example, `leads` is now called `is_leader`, but in an old
-        # adapter, `is_leader` may be an unrelated helper. A real `is_leader` is still found, because it automatically
-        # gets the alias `leads`.
+        # Some API methods were renamed, such as `leads` to `is_leader`. Skip the new names here, because an old adapter
+        # may have an unrelated helper called `is_leader`. No real API method is missed: a real `is_leader`
+        # automatically gets the alias `leads`, and is found under that name.
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
     if _has_outdated_delete(adapter_class):
@@ -448,11 +448,11 @@ def _is_ready_marked_as_readiness_check(system: System) -> bool:
 
 
 def _mentions_roles(system: System) -> bool:
-    """Returns whether it is safe to read the adapter's attribute `roles`.
+    """Returns whether it is safe to read the adapter's attribute `roles`, which declares its kinds of nodes.
 
-    Reading is risky only if `roles` is a property. An older adapter may have an unrelated property of that name, which
-    queries the cluster and fails while none is running. A real declaration of roles creates `Role` objects. So a
-    property is considered safe only if the text "Role(" appears in the adapter's source code.
+    An older adapter may have an unrelated property called `roles`, which queries the cluster and fails while none is
+    running. So a property is read only if it looks like a real declaration: the text "Role(" must appear in the
+    adapter's source code. A plain attribute is always safe to read.
     """
     if not isinstance(inspect.getattr_static(system, "roles", None), property):
         return True

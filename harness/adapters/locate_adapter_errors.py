@@ -47,9 +47,10 @@ def locate_error(error: BaseException, adapter_file: Path) -> str:
 
 def find_adapter_line_of_thread(thread_id: int, adapter_file: Path) -> str:
     """Returns the line of the adapter that a thread is executing. This pauses all threads for some milliseconds."""
-    # Get the stacks from `faulthandler`, because `sys._current_frames` can crash the interpreter. That function creates
-    # objects, so it can trigger a garbage collection. A finalizer may then let the inspected thread resume and free
-    # the frames that are being read.
+    # Get the stacks from `faulthandler`, because `sys._current_frames` can crash the interpreter as follows:
+    # 1. It allocates objects while it reads another thread's frames, which can trigger a garbage collection.
+    # 2. The collection runs a finalizer, which may release the GIL.
+    # 3. The other thread resumes, and frees the frames that are still being read.
     with os.fdopen(os.memfd_create("stacks"), "w+b") as file:
         faulthandler.dump_traceback(file)
         file.seek(0)

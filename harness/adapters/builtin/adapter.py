@@ -11,9 +11,9 @@ from splitbrain.harness.adapters.builtin.client import StoreClient
 from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
 
 PEER_PORT = 7002
-# A node counts as the leader only if it has heard from a majority within this many milliseconds. Without this limit, a
-# deposed leader would count too. No new leader can be elected in so short a time, because followers that have just
-# heard from a leader refuse to vote (Raft thesis, section 4.2.3).
+# To keep a deposed leader from counting as the leader, a node must have heard from a majority within this many
+# milliseconds. No new leader can be elected in so short a time, because followers that have just heard from a leader
+# refuse to vote (Ongaro's PhD thesis on Raft, section 4.2.3).
 MIN_LEADERSHIP_MS = 300
 
 
@@ -33,8 +33,10 @@ class Splitbrain(System):
 
     @cached_property  # Unlike `property`, this lets a subclass assign to `self.workloads`.
     def workloads(self) -> Sequence[str]:  # type: ignore[override]
-        # Do not change these default workloads, or saved seeds would produce different runs. A subclass declares no
-        # defaults, so the harness picks the workloads that its methods support, as for any other adapter.
+        # Do not change these default workloads, or saved seeds would produce different runs.
+        #
+        # A subclass gets an empty tuple instead. The harness then picks the workloads that the subclass's methods
+        # support, as it does for any other adapter.
         return ("register", "append") if type(self) is Splitbrain else ()
 
     @property

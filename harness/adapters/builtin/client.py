@@ -29,8 +29,9 @@ class StoreClient(AdapterClient):
         node = replace(self._group.nodes_by_name[attempt.node], seconds=attempt.time / SECOND)
         request = attempt.request
         headers = {"Idempotency-Key": request.key} if request.key else {}
-        # Reset the tracking before every request, because this client must know which requests were never sent.
-        # `http_request` signals that by raising `Unreachable`, but only for the first request after a reset.
+        # This client needs to know when a request was never sent, which `http_request` signals by raising
+        # `Unreachable`. But `http_request` does so only if it remembers no earlier request. So make it forget the
+        # earlier ones.
         reset_request_tracking()
         try:
             response = http_request(node, request.method, request.path, request.content, headers)

@@ -31,8 +31,8 @@ OPEN_SESSION_REQUEST = HttpRequest("POST", "/sessions")
 OPEN_SESSION_ATTEMPT_TIMEOUT_NS = SECOND
 # The maximum number of attempts for a read-modify-write operation that keeps conflicting with other clients.
 MAX_CAS_RETRIES = 8
-# The value that a client writes to acquire a lock with fencing tokens. For other locks, the client writes its own id.
-# Here the token already identifies the holder, so all clients write the same placeholder.
+# A client normally acquires a lock by writing its own id to the lock's key. For a lock with fencing tokens, every
+# client writes this placeholder instead, because the token already identifies the holder.
 ANONYMOUS_HOLDER = 1
 
 OperationScript = Generator[HttpRequest, Any, Any]

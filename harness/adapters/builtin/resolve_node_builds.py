@@ -1,13 +1,15 @@
-"""Resolves the name of a build of the built-in store to its code and to the command that starts a node.
+"""Finds the code and the start command for the version of the built-in store that the user chose with `--build`.
 
-| name | build |
+Such a version is called a build:
+
+| value of `--build` | the nodes run |
 |---|---|
-| `current` | the node in this working tree |
-| `bug:<name>` | the node in this working tree, with a planted bug |
-| `git:<rev>` | the node of a git revision; the harness is still that of this working tree |
-| `image:<tag>` | a container image that contains a node |
+| `current` | the code in this working tree |
+| `bug:<name>` | the code in this working tree, with a deliberate bug turned on |
+| `git:<rev>` | the code of a git revision; the harness still comes from this working tree |
+| `image:<tag>` | a container image |
 
-Starting the nodes and building images is the job of the clusters.
+This module neither starts nodes nor builds images. The cluster classes do that.
 """
 
 from __future__ import annotations
@@ -43,11 +45,12 @@ PROJECT_ROOT = Path(__file__).resolve().parents[3]
 BUILD_KINDS = (CURRENT.name, "git", "bug", "image")
 # For `--build git:REV`, these folders are extracted from the revision: the node's code and its pinned libraries.
 NODE_FOLDERS = ("raftnode", "requirements")
-# The versions of a node's command line, HTTP API and event format that the harness supports, newest last. The
-# node-to-node protocol and the disk format are not listed, because all nodes of a run come from the same build.
+# The harness can test old revisions of the node, as long as it supports their command line, HTTP API and event format.
+# These are the supported versions of each, newest last. The node-to-node protocol and the disk format are not listed,
+# because all nodes of a run use the same code.
 SUPPORTED_FORMAT_VERSIONS = {"cli": (1, 2), "http": (1,), "events": (1,)}
-# These options make a node print its Raft events. Old builds, which have version 1 of the node's command line, print
-# the events without being asked.
+# These options make a node print its Raft events. Old revisions of the node (command line version 1) always print the
+# events, and need no options.
 EVENT_OPTIONS = ("--events", "/dev/stdout")
 # The simulator's own source code is in these paths. A change to it can change the outcome of a simulated run.
 SIMULATOR_SOURCE_PATHS = (
@@ -129,8 +132,9 @@ def get_simulator_overrides_for_bug(build: str) -> dict[str, Any]:
     if bug is None:
         return overrides
     if bug.build.limits.lease_drift:
-        # Keep the simulated clock drift within the bound that this build's leader leases assume. With more drift, even
-        # a correct node could serve stale reads. A failing run would then not show that the build is buggy.
+        # This bug's nodes use leader leases, which assume a maximum clock drift. Keep the simulated drift within that
+        # bound. With more drift, even a correct node could serve stale reads, so a failing run would not prove that the
+        # bug was detected.
         overrides["lease_drift"] = bug.build.limits.lease_drift
     if bug.build.limits.snapshot_entries != Limits().snapshot_entries:
         overrides["compacts"] = True

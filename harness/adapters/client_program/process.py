@@ -1,7 +1,8 @@
 """Runs an external client program, and exchanges lines of text with it without ever blocking past a deadline.
 
-Network partitions apply to the program automatically. It inherits the network namespace or seccomp filter of its parent
-process, which puts it on the same side of each partition as the parent's node.
+Each client is assigned to a node, and must be on that node's side of a network partition. This needs no code here.
+Partitions are enforced through a network namespace or a seccomp filter, and the program inherits either one from its
+parent process.
 """
 
 from __future__ import annotations

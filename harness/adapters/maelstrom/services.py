@@ -83,8 +83,8 @@ class SequentialKv:
         version = self._rng.randint(oldest_version, self._newest_version)
         old_state = self._states[version - self._newest_version - 1]
         new_state, response = apply_kv_request(old_state, request)
-        # `old_state` is a random, possibly old version of the data, which makes reads stale. Keep the response if the
-        # request left that version unchanged. That is the case for a read, and for a write of the value that the key
+        # To produce stale reads, the request was applied to a random, possibly old version of the data. That response
+        # is valid only if the request changed nothing. Examples are a read, and a write of the value that the key
         # already had.
         if new_state != old_state:
             # The request is an update. Run it again on the newest data, because updates must not build on old data.

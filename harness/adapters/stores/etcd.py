@@ -21,9 +21,9 @@ from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, h
 PEER_PORT = 2380
 TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
 LEASE_SECONDS = 2
-# The timeout for operations that use etcd's lock. It is long enough for a client to wait out a pause of its node. The
-# lock expires during the pause, and the client then finishes its update without holding the lock. This shows that the
-# lock is unsafe without a fencing token.
+# The timeout for operations that use etcd's lock. The test aims to show that the lock is unsafe without a fencing
+# token: the holder's node is paused, the lock expires, and the holder then finishes its update anyway. So the timeout
+# must be longer than such a pause.
 LOCK_SECONDS = 10.0
 DEFAULTS: Mapping[str, Any] = {
     "program": "etcd",

@@ -74,10 +74,10 @@ class MariaDB(System):
     port = 3306
     packages = ("mariadb-server", "mariadb-backup", "galera-4", "socat")
     time_scale = 5.0  # Lengthen faults, because Galera takes five seconds to declare an unresponsive node dead.
-    # Allow nodes to exit by themselves. Galera deliberately aborts a joining node if the node that it copies from
-    # leaves, and MariaDB's systemd unit then restarts it.
+    # Do not treat a node's exit as a failure, because some exits are normal in Galera. A joining node copies its data
+    # from another node, and aborts on purpose if that other node leaves. In production, systemd restarts it.
     #
-    # `log_errors` still catches two real problems:
+    # Exits that indicate real problems are still caught, by the patterns in `log_errors`:
     # - A crash or a failed assertion logs "got signal". A deliberate abort does not.
     # - A node whose data differs from that of the others logs "Inconsistency detected" and gives up.
     fails_fast = True

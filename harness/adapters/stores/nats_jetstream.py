@@ -128,12 +128,13 @@ async def call_api(connection: Client, subject: str, body: object = None) -> Any
 
 
 async def consume_in_order(connection: Client, stream: str, subject: str, start: int) -> AsyncIterator[Msg]:
-    """Creates a NATS consumer, and yields its messages, starting at the sequence number `start`.
+    """Yields a stream's messages in order, starting at the sequence number `start`.
 
-    NATS may drop a message between the consumer and the client. The consumer numbers the messages that it sends, so
-    this function notices the gap and raises `OSError`.
+    The messages come from a "consumer", which is a cursor on the NATS server. They can go missing in two ways:
 
-    If the consumer itself skips a message, there is no gap in its numbers. The history checker finds that bug later.
+    - A message is dropped on its way to the client, which NATS allows. The consumer numbers the messages that it sends,
+      so this function notices the gap and raises `OSError`.
+    - The consumer skips a message, which is a bug in NATS. That leaves no gap, but the history checker finds it later.
     """
     inbox = connection.new_inbox()
     subscription = await connection.subscribe(inbox)
@@ -204,9 +205,9 @@ class Nats(System):
             # Faults are normally lengthened to outlast NATS's slow leader elections. A single node holds no elections,
             # so its faults keep their usual length.
             self.time_scale = 1.0
-            # The harness runs one client process per node. With a single node, all clients share one process, which can
-            # be slow, so use a longer timeout. A short one would only cause needless reconnects, because there is no
-            # other node to try.
+            # Use a longer timeout, because clients can be slow here. The harness runs one client process per node, so
+            # with a single node, all clients share one process. A short timeout would only cause needless reconnects,
+            # because there is no other node to try.
             self.client_timeout_seconds = 3.0
         return resolve_store_executable_path(self.settings)
 

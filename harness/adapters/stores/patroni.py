@@ -27,11 +27,11 @@ from splitbrain.harness.adapters.stores.etcd import Etcd
 
 REST_PORT = 8008
 SUPERUSER = "postgres"
-# Clients log in as this ordinary user, so that they cannot take the connections that are reserved for superusers. A
-# standby that has diverged from the primary needs one of those connections to run pg_rewind and rejoin.
+# Clients log in as this ordinary user, so that they cannot take the connection slots reserved for superusers. A standby
+# that has diverged from the primary needs such a slot to run pg_rewind and rejoin.
 #
-# Clients can easily use up all other connections. While no synchronous standby responds, each commit blocks and keeps
-# its connection, even after the client has given up.
+# The ordinary slots really do run out. If no synchronous standby responds, each commit blocks and keeps its slot, even
+# after the client has given up.
 CLIENT_USER = "client"
 # Reserve many connections for superusers. Even a client that is about to be rejected briefly occupies a connection
 # slot, so clients could exhaust a small reserve.

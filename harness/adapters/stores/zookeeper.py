@@ -41,9 +41,8 @@ SESSION_SECONDS = 4.0
 PROBE_INTERVAL_SECONDS = 0.1
 # There is one lock for each server address, so that only one client at a time polls that server's status.
 PROBE_LOCKS: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
-# The parent of the znodes that count how often each register was deleted. `cas` needs the count to notice that a
-# register was deleted and recreated. Each deletion of KEY also writes to /deletions/KEY, so that znode's version number
-# is the count.
+# `cas` must notice if a register was deleted and recreated, so deletions are counted under this path. Each deletion of
+# KEY also writes to the znode /deletions/KEY. That znode's version number is then the count.
 DELETIONS = "/deletions"
 DEFAULTS: Mapping[str, Any] = {
     "home": "",  # This is the folder of an unpacked release or Debian package. "" selects the installed ZooKeeper.
