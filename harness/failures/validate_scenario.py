@@ -114,8 +114,10 @@ def explain_unsurvivable_faults(scenario: Scenario) -> str | None:
     """Returns the reason why the scenario's faults could break even a correct Raft, or None if they cannot.
 
     For example, Raft survives bit rot only if it hits one node out of at least three; see
-    `harness/sim/env/file_system.py`. A disk that lies about fsync is not reported here. That fault is meant to cause a
-    failure, to show that the checks detect lost data.
+    `harness/sim/env/file_system.py`.
+
+    One such fault is deliberately not reported: a disk that lies about fsync. Its very purpose is to break the store,
+    to show that the checks detect lost data.
     """
     if not _are_clocks_safe_for_leases(scenario):
         return "lease reads are on, and clocks jump, stop or drift by more than lease_drift"

@@ -76,8 +76,8 @@ def _flip_bit_in_largest_file(lifecycle: FaultLifecycle, ctx: FaultContext, node
             await_start_or_exit(lifecycle, node)
             bit_flip.undo()
             record_node_files_as_synced(ctx, node.name)
-            # The node may have exited because of its corrupted file. If so, mark the node as down, so that
-            # `node.start()` below restarts it.
+            # The node may have exited because of its corrupted file. If so, record that it is down. Otherwise
+            # `node.start()` below would assume that the node is still running, and would not restart it.
             node.claim_unexpected_exit()
         node.forbid_exit(lifecycle.fault.id)
         node.start()
@@ -113,10 +113,10 @@ def _plan_flip_in_largest_file(node: ClusterNode, place: float) -> FileDamage | 
 
 
 def _inject_simulated_bit_rot(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
-    """Cuts the node's power, and flips one bit in its stored data.
+    """Cuts the node's power, and flips one bit in its log or its snapshot.
 
-    The bit is chosen so that the node cannot mistake the damage for a torn last write. The data is left intact if the
-    log has fewer than two records, or if another fault has already killed the node.
+    The log's last record is never damaged, because the node would mistake that for a torn write. No bit is flipped if
+    the node has stored nothing else, or if the node was already down.
     """
     for node in active.nodes:
         host = ctx.hosts[node]

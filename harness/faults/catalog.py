@@ -166,9 +166,11 @@ def get_fault_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> S
 def any_fault_needs_fsync_interception(fault_types: Collection[str]) -> bool:
     """Returns whether any of these fault types requires intercepting fsync calls from the nodes' first start."""
     if COMPOUND.name in fault_types:
-        # Some compound (multi-step) faults block fsync calls, so they need interception. Other fault types declare this
-        # with the flag `needs_sync_tracking`, but `compound` cannot. On a machine that cannot intercept fsync, the flag
-        # would disable all compound faults, even those that never touch the disk.
+        # Some compound (multi-step) faults block fsync calls, so they need interception.
+        #
+        # Other fault types request interception by setting `needs_sync_tracking`. That flag also disables the whole
+        # fault type on machines that cannot intercept fsync. `compound` does not set it, because the compound faults
+        # that never touch the disk should still run on such machines.
         return True
     implementations = [FAULT_TYPES[name].real for name in fault_types]
     return any(real and real.needs_sync_tracking for real in implementations)
@@ -190,11 +192,13 @@ def list_links_affected_by_fault(
 
 
 def describe_fault(fault: Fault, *, has_leader: bool = True, leader_substitute: str | None = None) -> str:
-    """Describes a fault in a few words, for progress lines and the report's timeline.
+    """Describes a fault in a few words, such as "kill leader", for progress lines and the report's timeline.
 
-    If there is no leader, a fault that targets the leader hits another node. Pass that node as `leader_substitute` to
-    show its name instead of "leader". For a leaderless store, pass `has_leader=False` instead. The node's name is then
-    taken from the fault's parameters.
+    A fault that targets the leader hits another node if there is no leader. The description should then name that node,
+    as in "kill n2". Either of these arguments achieves that:
+
+    - `leader_substitute` names the node that was hit.
+    - `has_leader=False` says that the store never has a leader. The node is then looked up in the fault's parameters.
     """
     if leader_substitute is None and not has_leader:
         leader_substitute = next(iter(fault.parameters.get("order", ())), None)

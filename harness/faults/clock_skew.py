@@ -103,8 +103,8 @@ class _RealClockSkew:
         self.node_by_skewed_pid: dict[int, ClusterNode] = {}
         self._lifecycle = lifecycle
         self._nodes = nodes
-        # The change in clock speed is multiplied by this sign. Only a `strobe` fault flips the sign, to alternate
-        # between +100 % (double speed) and -100 % (a frozen clock).
+        # A `strobe` fault switches a clock back and forth between double speed (+100 %) and standing still (-100 %).
+        # This attribute is the sign of the current speed change. For all other clock faults, it stays 1.
         self._direction = 1
 
     def skew_new_processes(self) -> bool:

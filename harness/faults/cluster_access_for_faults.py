@@ -34,7 +34,8 @@ class FaultContext(msgspec.Struct, frozen=True):
     admin: ClusterOperator
     # The code that injects a fault calls this function if it finds that a node has exited unexpectedly.
     on_unexpected_exit: Callable[[ClusterNode], None]
-    # `get_program` returns the program to start, given a node's name and a build such as `OTHER_BUILD`.
+    # `get_program(node, build)` returns the program that a node should run. `build` selects one of several ways to
+    # start the node. For example, `OTHER_BUILD` selects a second version of the store.
     get_program: Callable[[str, str], NodeProgram]
     # This function returns how many updates the store has acknowledged to clients so far.
     acknowledged_updates: Callable[[], int] = lambda: 0
@@ -90,8 +91,8 @@ class FaultContext(msgspec.Struct, frozen=True):
         if port == NO_PORT:
             return not self.nodes[node].is_down and self.nodes[node].runtime.exit_status() is None
         if partitions := self.optional_partitions:
-            # Each node's clients have their own source address, which network faults never cut off from that node.
-            # Connect from that address, so that a partition does not make the port look closed.
+            # A partition must not make the port look closed. So connect from the IP address that this node's clients
+            # use. Network faults never block traffic between that address and the node.
             return partitions.network.can_connect(partitions.client_addresses[node], address, port) is True
         if ":" not in address:
             address = f"{address}:{port}"

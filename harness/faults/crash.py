@@ -103,8 +103,9 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     series = CrashSeries(lifecycle, ctx, script)
     victim = script.victim
     lifecycle.resolved["nodes"] = [victim.name]
-    # Record the situation chosen for the crash, such as "while catching up", so that a replay can recreate it. Record
-    # it now rather than after the crash, because the setup alone (making the node lag, for example) may trigger a bug.
+    # A replay needs to know what the node should be doing when it crashes, such as catching up. Record that now rather
+    # than after the crash. The preparation alone (making the node lag, for example) may trigger a bug, so it must be
+    # replayable even if the crash never happens.
     lifecycle.resolved["parameters"] = {"phase": choice.phase.value}
     if "point" not in fault.parameters:
         # Record 0 crashes until one really happens. A replay must not crash the node if this run never did.
@@ -142,10 +143,10 @@ def _disarm_traps_and_start_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, 
 
 
 def _report_effect_without_crash(lifecycle: FaultLifecycle, script: CrashScript) -> None:
-    """Reports a crash fault as having taken effect when its setup steps ran, but the crash itself never happened.
+    """Reports that a crash fault took effect, although only its preparation ran and the node never crashed.
 
-    The setup restarts the node or runs an action such as a compaction, which can expose a bug by itself. A replay skips
-    faults that are reported as never started, so without this report it would skip the setup too.
+    The preparation restarts the node or runs an action such as a compaction. That alone can expose a bug, so a replay
+    must repeat it. Without this report, the fault would count as never started, and a replay would skip it.
     """
     if script.phase not in RESTART_PHASES:
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=TRAP_MECHANISM)

@@ -62,8 +62,9 @@ ANY_POINT_TIMEOUT_SECONDS = 1.0
 # returned. The store may still be doing the work in the background.
 BACKGROUND_MAINTENANCE_SECONDS = 0.5
 
-# The number of polls that must find only familiar file system calls before a restarted node counts as caught up. A node
-# that has caught up just repeats its earlier calls, such as log appends. A new kind of call resets the count.
+# To detect that a restarted node has caught up, the harness polls the list of its file system calls. A node that has
+# caught up only repeats calls that it has made before, such as log appends. It counts as caught up once this many polls
+# have found nothing but repeats. A new kind of call resets the count.
 #
 # We count polls rather than calls. Otherwise a node that is still starting could reach the limit with one quick burst
 # of repeated calls.
@@ -71,8 +72,8 @@ STEADY_STATE_POLL_COUNT = 15
 # The minimum time that a lagging node must go without a new kind of file system call before it counts as caught up.
 # Without this minimum, a node that is merely waiting for the leader's snapshot would seem to have caught up.
 MIN_STEADY_SECONDS_BY_PHASE = {NodePhase.CATCH_UP: 1.0}
-# The time without any new kind of file system call after which a restarted node is assumed to have caught up. A node
-# that is still catching up keeps making new kinds of calls, for example to save a snapshot.
+# A restarted node counts as caught up once it has made no new kind of file system call for this long. A node that is
+# still catching up keeps making new kinds of calls, for example to save a snapshot.
 QUIET_PERIOD_SECONDS = 2.0
 # This is the timeout for a starting node's first file system call. It is generous, because some stores open their port
 # long before they touch a file.
@@ -163,9 +164,9 @@ class CrashSeries:
             choice = self._choose_next_recovery_crash(phase)
             point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
             method = choice.method_at(point) if point else None
-            # If the node made none of the system calls chosen for the crash, record those calls as missed, but only if
-            # the crash was planned for a plain restart. If it was planned for catching up, the miss proves nothing: the
-            # node may not have been behind, and so had no reason to make those calls.
+            # The coverage statistics record a miss when the node never makes the system calls at which it should crash.
+            # Record a miss only if the crash was planned during a plain restart. If it was planned during catch-up, a
+            # miss means nothing: the node may not have been behind, and so had no reason to make those calls.
             missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
             attempt = CrashAttempt(
                 phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
@@ -196,11 +197,14 @@ class CrashSeries:
         return self._disks.close_trap(self._victim.name)
 
     def _choose_next_recovery_crash(self, phase: NodePhase) -> CrashChoice:
-        """Chooses at which file system calls the node is crashed again while it recovers from the previous crash."""
+        """Plans the next crash of a node that is recovering from its previous crash.
+
+        The result lists the file system calls that trigger the crash. It lists none if the node should not crash again.
+        """
         crash_count = len(self.crashes)
-        # Do not crash the node again in the `QUORUM` phase. That phase makes the majority depend on the crashed node's
-        # data, so that clients see any damage from the first crash. More crashes would give the previous leader time to
-        # repair the damage, which would hide the bug.
+        # `QUORUM` means that other nodes are taken down after the first crash, so that no majority exists without the
+        # crashed node. Clients then see any damage to its data. Do not crash the node again in that case. The extra
+        # time would let the previous leader repair the damage, which would hide the bug.
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return _observe_without_crashing(phase)
         if self._is_pinned:
@@ -342,7 +346,8 @@ class CrashSeries:
         elif victim.is_serving:
             script.sleep(DISK_FREEZE_SECONDS, scaled=False)
         script.kill_nodes([victim])
-        # The node was allowed to exit because of the injected I/O error. From now on, an exit is a failure again.
+        # If this fault has injected an I/O error, the node was allowed to exit in response. From now on, an unexpected
+        # exit fails the run again.
         victim.forbid_exit(self._lifecycle.fault.id)
         self._disks.intercept_writes(victim.name, enabled=False)
 

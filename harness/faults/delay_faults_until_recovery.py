@@ -18,15 +18,15 @@ MIN_AVAILABLE_TIME_SHARE = 1 / 3
 # No new fault starts while the store's throughput is below 20 % of what it was before the faults. A run needs 10 % to
 # pass, so this leaves a safety margin.
 MIN_THROUGHPUT_SHARE = 0.2
-# New faults are delayed if the cluster's availability or throughput has been too low since the faults began. Neither is
-# required for this initial period, so that the first faults can overlap as planned.
+# For this long after faults begin, no fault is delayed, however low the cluster's availability or throughput is. That
+# lets the first faults overlap as planned.
 INITIAL_GRACE_NS = 4 * SECOND
 # Fault schedules assume that the cluster is unavailable for about this long after a fault.
 EXPECTED_OUTAGE_NS = 2 * SECOND
-# A safety margin for stores that recover slowly, counted in outages. A run needs a minimum average throughput to pass,
-# and every outage lowers the average. So the next fault waits until the store has served enough extra updates to make
-# up for this many future outages. A margin of one would be too small, because overlapping faults can cause several
-# elections in a row.
+# A run needs a minimum average throughput to pass, and every outage lowers the average. So a store that recovers slowly
+# must build up a reserve: the next fault waits until the store has served enough extra updates to make up for this many
+# future outages. A reserve for one outage would be too small, because overlapping faults can cause several elections in
+# a row.
 RESERVE_OUTAGE_COUNT = 3
 # A pause between updates counts as an outage if it exceeds both `MIN_OUTAGE_NS` and the usual pause multiplied by this
 # factor. A fixed limit alone would not work, because long pauses are normal at low request rates.

@@ -43,7 +43,7 @@ FAILPOINT_DESCRIPTIONS = {
     "after-snapshot": "after a snapshot, before its log is shortened",
 }
 FAILPOINT_METHODS = frozenset({"arm_failpoint", "fired_failpoints", "transfer_leadership", "take_snapshot"})
-# The upper limit for the random number of writes that it takes to fire a failpoint in the write path.
+# A failpoint in the write path fires at the node's nth write. n is chosen at random, from 1 up to this limit.
 MAX_WRITES_BEFORE_FIRING = 40
 # The number of polls between two requests for an election or a snapshot, while the harness waits for a failpoint to
 # fire. Votes and snapshots are rare, so without these requests a failpoint in that code might never be reached.
@@ -88,8 +88,8 @@ def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
         return {"sprung": failpoint} if has_stalled else None
 
     def disarm_failpoint() -> None:
-        # Restart the node, which is the only way to disarm a failpoint. If the failpoint has already fired and only
-        # stalled the node, no restart is needed, because it fires only once.
+        # The only way to disarm a failpoint is to restart the node. Skip the restart if the failpoint has already
+        # stalled the node: a failpoint fires only once, so it is no longer armed.
         if not has_stalled:
             with node.kill_then_restart():
                 node.forbid_exit(lifecycle.fault.id)

@@ -21,7 +21,8 @@ POLL_INTERVAL_SECONDS = 0.05
 # How long to wait for the cluster to recover after a fault. A restarted node usually needs about a second, but up to
 # ten seconds on a busy machine.
 RECOVERY_TIMEOUT_SECONDS = 18.0
-# The extra time for a fault that has not taken effect by its planned end, for example because its nodes were down.
+# A fault may not have taken effect by its planned end, for example because its target nodes were down. It then gets
+# this much extra time.
 EFFECT_GRACE_SECONDS = 10.0
 
 ALL_TARGETS_DOWN = "all of its nodes were down until its end"

@@ -51,9 +51,11 @@ def _stop_and_restart_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, target
 
     with lifecycle.heal_on_exit(lambda: map_in_threads(ClusterNode.start, list_stopped_nodes())):
         _signal_once_serving(lifecycle, nodes, pids)
-        # Record how long ago the last SIGTERM was sent. When the run is evaluated, only elections after that signal
-        # count as caused by this fault. An earlier election may have another cause, such as a fault that froze the node
-        # and so delayed the signal.
+        # The run's evaluation must decide which elections this fault has caused. Only elections after the last SIGTERM
+        # count, so record how long ago that signal was sent.
+        #
+        # The fault's start time would not do. Another fault may have frozen the node, which delays the signal and can
+        # itself cause an election.
         signal_seconds = lifecycle.now_seconds() - max(node.shutdown_requested_at for node in list_stopped_nodes())
         lifecycle.report_phase(
             FaultPhase.INSTALLED, mechanism="SIGTERM", pids=dict(pids), signal_seconds=round(signal_seconds, 4)

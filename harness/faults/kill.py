@@ -102,13 +102,14 @@ def kill_and_restart_nodes(
 def _kill_once_running(
     lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], killed_pids: dict[str, int]
 ) -> set[str]:
-    """Kills the nodes, and records their process ids in `killed_pids`. Raises `TargetsDownError` if none was killed.
+    """Kills the nodes, and records their process ids in `killed_pids`.
 
     If a node is already down, this waits for it to restart and then kills it. Otherwise the caller would see the exit
-    status of an earlier kill, and wrongly conclude that this kill worked.
+    status of an earlier kill, and wrongly conclude that this kill worked. Raises `TargetsDownError` if no node could be
+    killed.
 
-    Returns the nodes that were allowed to exit by themselves, for example because of an injected disk error. If one of
-    them exited just before the kill, that is not a bug.
+    Another fault, such as a disk error, may make a node exit just before the kill. Returns the nodes on which such a
+    fault was active, so that the caller does not report their exit as a bug.
     """
     excused: set[str] = set()
 
@@ -211,8 +212,8 @@ def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active_fault: SimulatedFau
     host = ctx.hosts[node]
     effects = active_fault.fault.parameters.get("effects", 0)
     if host.up and effects:
-        # Count down the node's next actions, such as sending a message, and kill the node at the last one. If another
-        # fault has already started such a countdown, keep the shorter countdown.
+        # The node should die at its nth action from now (such as sending a message), where n is `effects`. Start a
+        # countdown to that action. If another fault has already started a countdown, keep the shorter one.
         if host.effects_until_crash < 0 or effects <= host.effects_until_crash:
             host.effects_until_crash = effects - 1
             ctx.pending_crashes[node] = active_fault

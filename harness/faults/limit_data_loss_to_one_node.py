@@ -31,8 +31,9 @@ def select_node_to_lose_data(lifecycle: FaultLifecycle, ctx: FaultContext, targe
     if damaged_node is None or damaged_node.name == target:
         return ctx.nodes[target]
     fault = lifecycle.fault
-    # Find out whether the user chose this node. If the user named only a role, as in `rot:db`, the node was picked at
-    # random, and another node may take its place.
+    # Another node is already damaged, so the fault should hit that node instead of `target`. That is allowed only if
+    # the user did not ask for `target` by name. If the user named only a group of nodes, as in `rot:db`, then `target`
+    # was picked at random and may be replaced.
     aim = fault.parameters.get(VARIANT_PARAMETER, "").partition(":")[0]
     if target in fault.targets and aim != fault.parameters.get(ROLE_PARAMETER):
         return None

@@ -58,8 +58,8 @@ MEMBERSHIP_METHODS = frozenset({"cluster_members", "change_members"})
 MEMBERSHIP_CONTRACT = (
     "after change_members, cluster_members must return the new members as settled, with a higher index"
 )
-# A log index that is lower than any real one. `reconcile_membership` accepts only a configuration that was committed
-# after a given index. Pass this value to accept any committed configuration that has the right members.
+# `reconcile_membership` waits until the cluster has committed a membership at a log index above a given one. Pass this
+# value if the index does not matter. It is lower than any real log index.
 ANY_CONFIGURATION_INDEX = -1
 
 
@@ -162,7 +162,7 @@ def _inject_simulated_membership_change(ctx: SimulatedFaultContext, active: Simu
 def _remove_next_simulated_node(ctx: SimulatedFaultContext, fault_and_count: tuple[SimulatedFault, int]) -> None:
     """Removes one more node from a simulated cluster, and schedules the next removal.
 
-    After this step, `count` nodes should be gone in total.
+    `fault_and_count` holds the fault, and the total number of nodes that should be gone after this removal.
     """
     active, count = fault_and_count
     if active.is_healed or count > len(active.nodes):

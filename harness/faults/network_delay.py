@@ -68,8 +68,8 @@ class _DelayProber:
     def probe_links_delayed(self) -> Evidence | None:
         """Returns the measured latencies if every probed link is at least as slow as the injected delay, else None.
 
-        A link that is slow for another reason would pass this test too. To rule out a link that is always slow, the
-        links are measured again after the delay is removed.
+        A link that is always slow would pass this check too. A later check rules that out, by measuring the links again
+        after the delay is removed.
         """
         latencies_ms = self._measure_latencies()
         if not latencies_ms or min(latencies_ms.values()) < self._delay_ms:

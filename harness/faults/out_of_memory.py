@@ -55,9 +55,11 @@ def _memory_fault_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def restart_if_exited(node: ClusterNode, fault_id: str) -> None:
-    # This call checks whether the node has exited and marks it as down, all under one lock. Without the lock, another
-    # fault could restart the node just before we mark it as down. `start` would then launch a second process for the
-    # node. That process would fail, and the store would get the blame.
+    # If the node has exited, mark it as down, so that `start` restarts it.
+    #
+    # `claim_unexpected_exit` does the check and the marking under one lock. Otherwise another fault could restart the
+    # node in between, and `start` would launch a second process for it. That process would fail, and the store would
+    # get the blame.
     node.claim_unexpected_exit()
     node.forbid_exit(fault_id)
     node.start()

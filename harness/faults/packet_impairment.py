@@ -243,9 +243,9 @@ def _bandwidth_delay_ns(fault: Fault) -> int:
 
 def _count_affected_messages(active_fault: SimulatedFault) -> int:
     """Returns how many messages on the fault's links have been affected by this kind of impairment so far."""
-    # For these faults, count every message that was sent while the link was impaired. A delay or a bandwidth limit
-    # really does affect every message. For duplication there is nothing better to count, because a simulated TCP link
-    # never delivers duplicates.
+    # A delay or a bandwidth limit affects every message, so count all messages sent while the link was impaired. Do the
+    # same for a fault that duplicates packets. Counting the duplicates would not work, because a simulated TCP link
+    # discards them.
     if active_fault.fault.family == "delay" or active_fault.fault.kind in {"bandwidth", "duplicate"}:
         return sum(link.impaired_path_count for link in active_fault.links)
     return sum(link.disturbed_count for link in active_fault.links)

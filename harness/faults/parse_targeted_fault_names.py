@@ -1,9 +1,10 @@
-"""Parses fault names that target a role or a node, such as `kill:cache`, and expands them into specific faults.
+"""Parses fault names that target a node or a group of nodes, and expands them into specific faults.
 
 A name in `--faults` has the form TYPE[:AIM][:KIND]. For example, `kill:app:one` kills one of the app nodes.
 
-- AIM (`app`) is the node, or the role (a named group of nodes), to hit. A partition may name two sides, as in
-  `partition:app/cache`.
+- TYPE (`kill`) is the fault type.
+- AIM (`app`) names a node, or a group of nodes. The code calls such a group a "role". A partition may name two sides,
+  as in `partition:app/cache`.
 - KIND (`one`) is the subtype of the fault.
 
 The code calls the part AIM:KIND an "aimed variant". This module has no side effects.
@@ -120,10 +121,10 @@ def expand_fault_name_per_target(name: str, topology: Topology) -> list[list[str
 
 
 def list_fault_variants_per_role(fault_type: str, kinds: Sequence[str], topology: Topology) -> list[list[str]]:
-    """Returns one list of possible faults for each role (group of nodes), such as `["app:one", "app:all"]`.
+    """Returns one list of possible faults for each group of nodes, such as `["app:one", "app:all"]`.
 
-    Kills and disk errors skip roles that are not durable, such as an in-memory cache, because those nodes would lose
-    their data. If no role is durable, none is skipped. The user can also name such a role explicitly, as in
+    Some groups, such as an in-memory cache, lose their data in a restart. Those groups are left out for kills and disk
+    errors, unless that would leave no group at all. The user can still target such a group by naming it, as in
     `kill:cache`.
     """
     roles = topology.roles
@@ -189,8 +190,10 @@ def _list_variants_for_aim(fault_type: str, kinds: Sequence[str], aim: str, topo
     """Returns the fault subtypes from `kinds` that can run on a target, each prefixed with the target's name.
 
     The target, `aim`, is a node or a group of nodes. For example, `aim="app"` and `kinds=["one", "all"]` give
-    `["app:one", "app:all"]`. If there is only one app node, both mean the same, so only `app:one` is returned. A
-    subtype that is listed twice is returned twice.
+    `["app:one", "app:all"]`.
+
+    If two different subtypes have the same effect, only the first is kept. With a single app node, the example gives
+    just `["app:one"]`. Exact repeats in `kinds`, as in `["one", "one"]`, are not removed.
     """
     kind_by_effect: dict[_Effect, str] = {}
     variants = []
@@ -242,9 +245,12 @@ def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> 
     if _reaches_other_roles(fault_type, kind):
         other_count = len(topology.node_ids) - (len(nodes) if kind == "isolate-all" else 1)
         return None if other_count else f"{aim} has no links to other nodes"
-    # Check that there are enough nodes for this fault. A partition or a multi-step fault involves only the targeted
-    # nodes, so count those. For other faults, count the whole group that the target belongs to. For example, when one
-    # of three db nodes is killed, the count is three.
+    # Each fault needs a minimum number of nodes. Which nodes count depends on the fault:
+    #
+    # - A partition or a multi-step fault takes place entirely among the nodes that the user has named, so only those
+    #   count.
+    # - For other faults, the target's whole group counts. For example, when one of three db nodes is killed, the count
+    #   is three.
     node_count = len(nodes) if fault_type in {PARTITION.name, COMPOUND.name} else len(role.nodes)
     if not fault_fits_cluster(f"{fault_type}:{kind}", node_count):
         return f"{aim} has only {format_count(node_count, 'node')}"

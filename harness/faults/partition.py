@@ -90,8 +90,9 @@ def _select_blocked_edges(fault: Fault, leader: str, order: Sequence[str], previ
     half = len(order) // 2
     match fault.kind:
         case "halves" | "majority-minority":
-            # The front of `order` becomes the minority, and the rest becomes the majority. If the fault has a target
-            # node, move that node into the minority. Otherwise move the leader into the majority.
+            # Split the shuffled node list `order` in two: its first `half` nodes form the minority, and the rest form
+            # the majority. Before the split, move the fault's target node (usually the leader) into the minority. If
+            # the fault has no target, move the leader into the majority instead.
             if targets := resolve_targets(fault, leader, order):
                 order = _swap_node_to_index(order, targets[0], 0)
             else:
@@ -433,9 +434,9 @@ PARTITION = FaultType(
     simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(duration_seconds=(2.2, 3.2), gap_seconds=(0.9, 1.5)),
-        # `isolate-leader` is listed twice, to test two ways in which it can end. In one, the old leader can reach all
-        # nodes again. In the other, the partition `leaders-apart` follows at once, and blocks the link between the old
-        # and the new leader.
+        # These are the kinds of partition to schedule. `isolate-leader` is already among the common kinds, and is added
+        # a second time to test two different endings. Once, the network heals completely. The other time,
+        # `leaders-apart` follows at once, and keeps the link between the old and the new leader blocked.
         variants=(*COMMON_PARTITION_KINDS, "isolate-leader"),
         opening_variants=("halves", "isolate-leader", "leaders-apart", "isolate-one", "isolate-leader"),
         sample_variant=_sample_partition_variant,

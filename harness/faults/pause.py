@@ -22,10 +22,10 @@ from splitbrain.harness.util.text import join_with_and
 
 
 def _run_real_pause(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Pauses the target nodes with SIGSTOP until the fault ends, and checks that the kernel shows them as stopped.
+    """Pauses the target nodes with SIGSTOP until the fault ends.
 
-    A target node may be down when the fault starts. That node is paused too if it comes back before the pause has been
-    confirmed. If it comes back later, it is left running.
+    To confirm the pause, this function polls until the kernel shows all running targets as stopped. A target that was
+    down is paused too if it restarts during this polling. If it restarts later, it is left running.
     """
     nodes = [ctx.nodes[name] for name in targets.nodes]
     stopped_pids: dict[str, int] = {}
@@ -82,8 +82,8 @@ def _inject_simulated_pause(ctx: SimulatedFaultContext, active: SimulatedFault) 
 
 def _heal_simulated_pause(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
     for node, paused_epoch in active.saved_state.items():
-        # Resume the node only if it was not killed during the pause, which would have changed its `epoch`. A process
-        # that started after such a kill was never paused.
+        # Do not resume a node that was killed during the pause, because its new process was never paused. Every kill
+        # changes the counter `epoch`, so an unchanged value means that the process is still the same.
         if ctx.hosts[node].epoch == paused_epoch:
             resume_host(ctx.hosts[node])
     return {"stopped": list(active.saved_state)}

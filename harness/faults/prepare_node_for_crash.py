@@ -1,9 +1,10 @@
-"""Sets up the situation in which a node will be crashed, and afterwards exposes any damage from the crash.
+"""Prepares a node for a crash, and afterwards exposes any damage that the crash has done.
 
-Such a situation is called a phase. Examples are restarting, and catching up with the leader.
+The node should crash during a chosen activity, such as restarting or catching up with the leader. The code calls that
+activity a phase.
 
 Damage to one node stays invisible as long as the other nodes can serve without it. So after the crash, other nodes are
-killed or paused until the crashed node must lead or complete a majority.
+killed or paused, until the crashed node has to become the leader or is needed for a majority.
 
 A correct store must survive all of this, because nodes are only killed, started and paused. Every wait has a timeout,
 because a damaged store may never reach the awaited state.

@@ -42,7 +42,7 @@ class KillDuringPartition(msgspec.Struct, frozen=True):
     partition_kinds: tuple[str, ...]
     # The delay from the start of the partition to the kill is drawn from this (minimum, maximum) range.
     offset_seconds: tuple[float, float]
-    # The minimum time from the restart of the killed nodes to the end of the partition. A negative value such as -0.3
+    # The partition must last at least this long after the killed nodes have restarted. A negative value such as -0.3
     # lets the partition end up to 0.3 s before the restart.
     partition_margin_seconds: float
     # The minimum time from the end of the partition to the next kill.
@@ -64,11 +64,11 @@ PARTITION_RULE_BY_KILL_VARIANT = {
 MAX_KILL_WAIT_SHARE = 0.25
 
 FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
-# The thresholds below which a run counts as short, measured as the time available for faults. The second threshold
-# applies to a fault type that fits into the run only once.
-#
 # Every schedule begins with the same faults, so short runs would all test the same thing. For variety, a short run uses
 # its seed to pick the last fault of each type.
+#
+# A run counts as short if its time for faults is below one of these limits. The first limit applies to fault types that
+# occur several times in the run, and the second to types that occur only once.
 VARY_LAST_FAULT_BELOW_NS = 9 * SECOND
 VARY_ONLY_FAULT_BELOW_NS = 12 * SECOND
 # The minimum gap between two node-killing faults of different types, such as a kill and a power cut. It gives the
@@ -279,9 +279,12 @@ def _last_variant_of_short_run(
     if number > 1 and settings.period_ns < VARY_LAST_FAULT_BELOW_NS:
         return variants[(seed + number - 2) % len(variants)]
     if number == 1 and settings.period_ns < VARY_ONLY_FAULT_BELOW_NS:
-        # Only one fault of this type fits into the run, so let the seed decide which one. A third of all seeds pick the
-        # fault that hits the leader, and a third keep the planned fault. The remaining seeds cycle through all faults
-        # of this type.
+        # Only one fault of this type fits into the run. Let the seed choose its subtype, so that short runs differ from
+        # each other. There are three equally likely choices:
+        #
+        # - the subtype that hits the leader;
+        # - the subtype that the schedule had planned;
+        # - any subtype, rotating through the whole list as the seed increases.
         candidates = (policy.leader_variant, planned_variant, variants[(seed // 3 + 1) % len(variants)])
         return candidates[seed % 3]
     return None

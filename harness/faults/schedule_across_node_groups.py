@@ -1,4 +1,4 @@
-"""Generates the fault schedule for a store with several roles, such as an app, a cache and a database.
+"""Generates the fault schedule for a store with different kinds of nodes, such as an app and a cache.
 
 In such a store, one fault often stops the whole service, as when the only cache is cut off. A second fault would then
 hit idle nodes and test nothing. So here the faults mostly run one after another, with a pause for recovery. Only a few

@@ -119,9 +119,11 @@ def build_scheduling_rules_for_chosen_nodes(
 ) -> AimedPolicy:
     """Returns the scheduling rules for a fault type that is limited to certain nodes, as in `kill:app`.
 
-    `groups` says which faults to schedule, with one list of alternatives per target. For example, `[["app:one",
-    "app:all"]]` schedules faults on either one or all of the app nodes. The result's `build_fault` method also accepts
-    faults that are not in `groups`.
+    `groups` lists the faults that the schedule draws from, with one inner list per target. For example, with
+    `[["app:one", "app:all"]]`, each fault hits either one or all of the app nodes.
+
+    `groups` limits only what is drawn. A caller can still create any other fault of this type with the returned
+    object's `build_fault` method.
     """
     variants = tuple(variant for group in groups for variant in group)
     leader_variants = [variant for variant in variants if "leader" in variant.rpartition(":")[2]]

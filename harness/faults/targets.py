@@ -24,10 +24,15 @@ ROLE_PARAMETER = "role"
 
 
 def find_role_targeted_by_fault(fault: Fault, topology: Topology) -> RoleLayout:
-    """Returns the role (group of nodes) that a fault applies to. A target such as `leader` means that role's leader.
+    """Returns the group of nodes (the "role", such as `db` or `cache`) that a fault applies to.
 
-    If the fault does not name a role, this returns the role of the first node that the fault names. If it names no node
-    either, this returns the first role that has a leader.
+    Each group may have its own leader, so the group is needed to resolve a target such as `leader`. The result is the
+    first of these that exists:
+
+    1. The group that the fault names.
+    2. The group of the first node that the fault names.
+    3. The first group that has a leader.
+    4. The first group.
     """
     if name := fault.parameters.get(ROLE_PARAMETER):
         return topology.role_named(name)

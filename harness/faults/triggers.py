@@ -29,8 +29,8 @@ from splitbrain.harness.faults.targets import affected_nodes, resolve_event_depe
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
 CLIENT_EVENT_KINDS = frozenset({"op-invoked", "op-ok"})
-# The name of the event that stands for a fault's own start. It lets a fault end, for example, 200 ms after it was
-# injected.
+# A fault can be set to end relative to its own start, as in "200 ms after it was injected". Its end then waits for the
+# event with this name.
 OWN_START_EVENT = FaultPhase.INSTALLED.value
 # The stages of one fault that can start or end another fault. For example, a fault with the trigger `f3:healed` waits
 # until the fault f3 is healed.
@@ -240,8 +240,9 @@ class FaultScheduler:
         deadline_ns = min(trigger.within or self._faults_end_ns, self._faults_end_ns)
         pending = _PendingTrigger(fault, trigger, is_end_trigger, deadline_ns)
         sequence_number = next(self._sequence_numbers)
-        # Always wait for an event that has not happened yet. Otherwise an event from before the fault's start could end
-        # the fault.
+        # The trigger waits for the nth event of some kind, such as the second election. If that event has already
+        # happened, wait for the next one instead. Otherwise a fault could be ended by an event from before its own
+        # start.
         awaited_count = max(trigger.nth, counter.count + 1)
         heapq.heappush(counter.pending, (awaited_count, sequence_number, pending))
         heapq.heappush(self._deadline_heap, (deadline_ns, sequence_number, pending))

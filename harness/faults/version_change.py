@@ -1,8 +1,10 @@
-"""Restarts nodes with another build of the same store, on their existing data and while the cluster serves.
+"""Restarts nodes with another version of the same store, on their existing data and while the cluster serves.
 
-- `upgrade` switches each node in turn to the build that `--other-build` names.
-- `downgrade` switches each node in turn back to the primary build.
-- `mixed` switches a minority to the build that it is not running, until the fault is healed.
+The run starts with one version, and `--other-build` names a second one.
+
+- `upgrade` switches each node in turn to the second version.
+- `downgrade` switches each node in turn back to the first version.
+- `mixed` makes a minority of the nodes swap versions until the fault is healed.
 """
 
 from __future__ import annotations

@@ -11,8 +11,8 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
-# The last octets of the first node's IP address (.11) and of the address that its clients use (.101). The second node
-# gets .12 and .102, and so on.
+# Each node has one IP address, and its clients share another. The nodes' addresses end in .11, .12 and so on. The
+# matching client addresses end in .101, .102 and so on.
 FIRST_NODE_OCTET = 11
 FIRST_CLIENT_OCTET = 101
 

@@ -137,9 +137,9 @@ class ClusterNode:
         # Each of these functions undoes damage to one of the node's files. They are called after the node has exited by
         # itself, because the damage may have caused the exit.
         self.file_repairs: list[Callable[[], object]] = []
-        # The adapter may write files for the node before each start. This list records when each of those set-up steps
-        # began and ended, in nanoseconds since the epoch. `has_written_file` uses the times to tell the adapter's files
-        # from the node's files.
+        # `has_written_file` must distinguish files that the node wrote from files that the store's adapter wrote while
+        # preparing a start. It does so by modification time. This list holds the (start, end) times of each such
+        # preparation, in nanoseconds since the epoch.
         self._preparation_periods_ns: list[tuple[int, int]] = []
         self._before_start = before_start
         self._faults_allowing_exit: set[str] = set()

@@ -40,10 +40,10 @@ EXCEPTION_LINE = re.compile(r"(Caused by: )?[\w.$]+(Error|Exception)\b")
 
 
 class OutputSpan(msgspec.Struct, frozen=True):
-    """A byte range of a node's stdout or stderr file, which is scanned for errors that would indicate a bug.
+    """A byte range of a node's stdout or stderr file, in which a logged error would indicate a bug.
 
-    All output in the range comes from one process. If a fault gave that process a reason to log errors, the range ends
-    where the fault began.
+    All output in the range comes from one process. Some faults, such as an injected disk error, make even a correct
+    process log errors. The range excludes everything that the process wrote after such a fault began.
     """
 
     path: Path
@@ -64,9 +64,9 @@ class NodeOutput:
         self._earlier_spans: list[OutputSpan] = []
         # The following attributes describe the node's current process.
         self._start_offsets = {STDERR: 0, STDOUT: 0}
-        # Maps each fault that can cause harmless error messages, such as an injected disk error, to the sizes of the
-        # node's output files when the fault began. Output written after the earliest of these faults is not scanned for
-        # bugs.
+        # Some faults, such as an injected disk error, make even a correct node log errors. So output that was written
+        # after such a fault began is not scanned for bugs. For each of these faults, this dict holds the sizes of the
+        # node's output files at the start of the fault.
         self._excused_offsets_by_fault: dict[str, dict[str, int]] = {}
         self._has_served = False
 

@@ -103,8 +103,9 @@ def _is_expected_java_exception(content: bytes | mmap.mmap, start: int, line_sta
     earlier_lines = _iter_lines_backwards(content, start, line_start)
     if first_bytes != JAVA_CAUSE_PREFIX:
         return EXPECTED_EXCEPTION_HINT.search(_decode_log_text(next(earlier_lines, b""))) is not None
-    # This is a "Caused by:" line, so the log message is further up, above the exceptions that wrap this one. Find that
-    # message, because its log level shows whether the program expected the exception.
+    # Whether the program expected this exception shows in the log message above the stack trace, for example in its log
+    # level. The exception is on a "Caused by:" line, in the middle of the trace. So search upwards for the message,
+    # past the stack frames and the outer exceptions.
     headings = (
         _decode_log_text(line) for line in earlier_lines if not line.startswith((b"\t", b" ", JAVA_CAUSE_PREFIX))
     )

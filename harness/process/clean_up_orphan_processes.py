@@ -67,9 +67,10 @@ def pid_namespace_id() -> str:
 
 
 def _namespace_temp_folder_prefix() -> str:
-    # Put the PID namespace into the folder's name. A temporary folder is deleted once the pid in its name no longer
-    # exists. Containers may share /tmp without seeing each other's pids, so they could otherwise delete each other's
-    # folders.
+    # A temporary folder has its owner's pid in its name, and a later run deletes the folder if that pid no longer
+    # exists. But containers may share /tmp without seeing each other's pids, and would then delete folders that are
+    # still in use. So the name also identifies the PID namespace, and a run cleans up only the folders of its own
+    # namespace.
     namespace_hash = hashlib.sha256(pid_namespace_id().encode()).hexdigest()[:8]
     return f"{TEMP_FOLDER_PREFIX}{namespace_hash}-"
 
@@ -139,8 +140,8 @@ def kill_orphaned_processes() -> tuple[list[str], list[str]]:
 
     Returns descriptions of the killed processes, and the ids of the dead runs that used containers.
 
-    Each run lists its processes in a file, which this function deletes. If the run used containers, the caller must
-    remove them first, and then delete the file with `remove_pid_files`.
+    Each run lists its processes in a file. This function deletes a dead run's file, unless the run used containers. In
+    that case, the caller must remove the containers, and then delete the file with `remove_pid_files`.
     """
     killed: list[str] = []
     runs_with_containers: list[str] = []

@@ -43,8 +43,9 @@ CLOCK_CODE = bytes.fromhex(
 SKEWS_OFFSET = 256
 REPLACEMENT_OFFSETS = {"__vdso_clock_gettime": 0, "__vdso_gettimeofday": 0x82, "__vdso_time": 0xC5}
 SYSCALL_INSTRUCTION = b"\x0f\x05"
-# The offset of the instruction that follows the system call in `CLOCK_CODE`. That code first asks the kernel for the
-# true time, and then adds the skew. So a thread that is paused at this offset has not added the skew yet.
+# `CLOCK_CODE` replaces a process's clock functions. It first gets the true time with a system call, and then adds the
+# skew. This is the offset of the instruction right after that system call. A thread that is paused there has not added
+# the skew yet.
 AFTER_SYSCALL_OFFSET = CLOCK_CODE.index(SYSCALL_INSTRUCTION) + len(SYSCALL_INSTRUCTION)
 
 NR_CLOCK_GETTIME = "228"  # The system call number of clock_gettime(2), as text to match /proc/PID/syscall.
@@ -177,11 +178,13 @@ class ProcessClocks:
             self._write_memory(vdso_start + symbol_offsets[symbol], JMP_REL32_OPCODE + struct.pack("<i", distance))
 
     def _set_aside_readers_in_syscall(self) -> None:
-        """Keeps threads that are paused inside the system call clock_gettime(2) from blocking a clock change.
+        """Allows the clock to be changed even while threads are paused inside clock_gettime(2).
 
-        Normally, a clock cannot be changed while a thread is reading it. But a process that polls the clock in a loop
-        nearly always has a thread in this call, so its clock could hardly ever be changed. Ignoring such a thread is
-        safe, because `_write_skew` overwrites the result of its call with the current time.
+        Normally, a clock change is refused while any thread is reading the clock. But a process that polls the clock in
+        a loop nearly always has a thread in this system call, so its clock could hardly ever be changed.
+
+        This method therefore stops counting those threads as readers. That is safe, because `_write_skew` later
+        replaces the outdated results of their calls with the current time.
         """
         for task, address in list(self._program_counter_by_reader.items()):
             if address != self._code_address + AFTER_SYSCALL_OFFSET:
@@ -191,9 +194,9 @@ class ProcessClocks:
                 continue
             del self._program_counter_by_reader[task]
             reading = PendingReading(int(fields[1], 16), int(fields[2], 16))
-            # Remember where this thread's clock_gettime(2) call stores its result, so that `_write_skew` can overwrite
-            # it with the current time. Otherwise, the thread would resume with a time from before the pause, and apply
-            # the new skew to it. Its clock could then appear to go backwards.
+            # This thread was paused after it had fetched the true time, but before it added the skew. If it later added
+            # a new skew to that outdated time, its clock could appear to go backwards. So remember where the fetched
+            # time is stored. `_write_skew` overwrites it with the current time.
             if reading.clock_id in SKEWED_CLOCKS:
                 self._pending_readings.append(reading)
 
@@ -249,20 +252,21 @@ class ProcessClocks:
         self._write_skew(clock_id, ClockSkew(now_ns, fake_now_ns, TRUE_RATE + TRUE_RATE * rate_ppm // 1_000_000))
 
     def reset_clocks(self) -> int:
-        """Removes the skew from the realtime and monotonic clocks.
+        """Removes the skew from the realtime and monotonic clocks. Returns 0 if the reset is complete.
 
-        A monotonic clock must never go back. If it is ahead, it is frozen instead, and this method returns the
-        nanoseconds until the real time catches up. Call the method again after that time. A result of 0 means that the
-        reset is complete.
+        A monotonic clock that is ahead cannot be reset at once, because it must never go back. In that case, this
+        method freezes the clock, and returns the nanoseconds until the true time catches up. Call it again after that
+        time.
 
         Raises `ClockBusyError` if the process is reading a clock or has exited.
         """
-        # Normally, a clock is changed only while no thread is reading it. But if the fake clock is behind, some thread
-        # may be reading it nearly all the time. This is because the process computes deadlines that the kernel sees as
-        # already past, so its threads wake up at once and read the clock again.
+        # Normally, a clock is changed only while no thread is reading it. Under that rule, a fake clock that is behind
+        # could hardly ever be reset. Deadlines computed from such a clock have already passed for the kernel. So
+        # sleeping threads wake up at once, and read the clock in a busy loop.
         #
-        # So make an exception for a thread that has fetched the true time, but has not added the skew yet. This is safe
-        # only if the fake clock was never ahead. Otherwise, that thread could see time go backwards.
+        # Therefore, tolerate readers that have fetched the true time but have not added the skew yet. After the reset,
+        # they simply return the true time. Do this only if the fake clock was never ahead, because otherwise their time
+        # could go backwards.
         allowed_address = None
         if self.read_skew(CLOCK_MONOTONIC).is_never_ahead:
             allowed_address = self._code_address + AFTER_SYSCALL_OFFSET

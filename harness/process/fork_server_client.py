@@ -25,10 +25,8 @@ MAX_REPLY_BYTES = 4096
 class ForkServer:
     """Starts a fork server, the process from which daemons are forked, and sends calls to it.
 
-    Methods may be called from any thread.
-
-    This class must not create threads of its own. The reason is that the linearizability checker forks its worker
-    processes only if the harness has a single thread.
+    Methods may be called from any thread, but this class must not start a thread itself. A background thread would keep
+    the linearizability checker from forking its workers, because forking is safe only in a single-threaded process.
     """
 
     def __init__(self, error_log: IO[bytes]) -> None:
@@ -102,7 +100,8 @@ class SharedForkServer:
         Returns `(pid, await_exit)`, or raises `HostError`. `await_exit()` waits for the process and returns its exit
         status, or None if the fork server has died.
 
-        Call `await_exit` once the process has closed the socket. Until then, the fork server cannot shut down.
+        The caller must call `await_exit` after the process has closed the socket. The fork server is kept running until
+        that call is made.
         """
         with ExitStack() as stack:
             stack.enter_context(self.keep_alive())

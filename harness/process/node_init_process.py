@@ -146,10 +146,12 @@ def await_node_exit(program_pid: int) -> int:
     is_terminating = signal.getsignal(signal.SIGTERM) == signal.SIG_IGN
     if not wait_status or is_terminating:
         with Suppress(ChildProcessError):
-            # The main program has ended, but it may have left the server running as a daemon, so wait for all other
-            # processes. Before waiting, this process renames itself. The harness notices the new name, and starts to
-            # check the node's port. If the port stays closed, the server is dead, and the harness sends SIGHUP to end
-            # the wait.
+            # The main program has ended, but it may have left the server running as a daemon. So wait for all other
+            # processes.
+            #
+            # This wait must not hang if the server is dead and only helper processes are left. So first notify the
+            # harness, by changing the name of this process. The harness then checks the node's port, and sends SIGHUP
+            # to end the wait if the port stays closed.
             signal.signal(signal.SIGHUP, stop_waiting_for_children)
             _libc.prctl(PR_SET_NAME, PROGRAM_ENDED_NAME.encode())
             while True:

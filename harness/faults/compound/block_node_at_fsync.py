@@ -1,9 +1,10 @@
 """Blocks real nodes in their fsync calls, so that a fault can be injected between two steps of an election.
 
-This must work for any store, so it cannot rely on file names. It uses two heuristics instead:
+To block the right call, this module must recognize when a node syncs its log, and when it starts an election. File
+names do not help, because they differ from store to store. So it uses two heuristics:
 
-- A sync call that happens with every update is taken to be the one that syncs the log.
-- A node without a leader is taken to start an election when it makes a file system call after being idle for a while.
+- If the same sync call recurs with every update, that call syncs the log.
+- If a node has no leader, has been idle for a while, and then makes a file system call, it is starting an election.
 """
 
 from __future__ import annotations
@@ -30,15 +31,16 @@ RECORD_ONLY = TrapSpec(None)
 
 LOG_SYNC_SAMPLE_COUNT = 3
 UPDATES_PER_SAMPLE = 2
-# How often to ask the disk daemon whether a node is blocked in a system call. Polling faster would slow the node down,
-# because the same daemon also handles the node's intercepted system calls.
+# How often to check whether a node is blocked in a system call. Each check is a request to the helper process that
+# intercepts the node's system calls. Polling faster would keep that process busy, and so slow the node down.
 TRAP_POLL_SECONDS = 0.005
 
-# How long a restarted node must be idle before its next file system call counts as the start of an election. The value
-# is a fraction of the leader failover time.
+# This threshold helps to detect when a restarted node begins an election. The node makes file system calls during
+# startup, and is then idle until its election timer fires. So the first call after a long idle period marks the start
+# of an election.
 #
-# A node makes file system calls during startup, and then goes quiet until its election timer fires. So this time should
-# be longer than any pause during startup, but shorter than an election timeout.
+# The value is the minimum length of that idle period, as a fraction of the leader failover time. It should be longer
+# than any pause during startup, but shorter than an election timeout.
 IDLE_SHARE = 1 / 5
 # A disk is stalled for this fraction of the time that the cluster needs to replace a leader. The stall then lasts
 # several heartbeats, but less than an election timeout.
@@ -114,8 +116,9 @@ class CampaignBlocker(SyncBlocker):
 async def wait_until_started(script: Script, nodes: Sequence[str], blockers: Sequence[CampaignBlocker]) -> None:
     """Waits until the nodes accept connections.
 
-    This function also polls `blockers`, or their nodes could not finish starting. A `CampaignBlocker` stops its node at
-    every file system call, and releases a startup call only when it is polled.
+    Each of the `blockers` stops a starting node at every file system call, and lets it continue only when the blocker
+    is polled. So this function keeps polling the blockers while it waits. Otherwise their nodes would never finish
+    starting.
     """
 
     def poll_blockers_and_check_serving() -> bool:
@@ -154,9 +157,8 @@ async def wait_until_all_blocked(script: Script, blockers: Sequence[SyncBlocker]
     """Waits until the node of each `SyncBlocker` is blocked in a system call. Returns False after a timeout."""
 
     def are_all_nodes_blocked() -> bool:
-        # Check every node, even if an earlier one is not blocked yet. A starting node stops at each file system call,
-        # and continues only when `is_node_blocked` is called for it. So use `sum`, because `all` would stop at the
-        # first False.
+        # `is_node_blocked` must be called for every node, because it has a side effect: it lets a node that is still
+        # starting continue to its next file system call. So use `sum`, because `all` would stop at the first False.
         return sum(blocker.is_node_blocked() for blocker in blockers) == len(blockers)
 
     if not await script.wait_until(are_all_nodes_blocked, timeout_seconds, TRAP_POLL_SECONDS):
@@ -169,8 +171,12 @@ async def wait_until_all_blocked(script: Script, blockers: Sequence[SyncBlocker]
 async def cut_power_during_sync(script: Script, nodes: Sequence[str]) -> ActiveInjection:
     """Cuts the nodes' power in the middle of syncing several updates, which they may have acknowledged already.
 
-    A node with a single event loop accepts no updates while its sync is blocked. So this takes two syncs. Blocking the
-    first makes updates queue up. The second sync contains those updates, and the power is cut while it is blocked.
+    Blocking one sync is not enough to collect several unsynced updates, because a node with a single event loop handles
+    no requests while it is blocked. So this function blocks two syncs:
+
+    1. While the first sync is blocked, new updates queue up.
+    2. The first sync is released. The node writes the queued updates, and starts a second sync.
+    3. The second sync is blocked, and the power is cut.
     """
     stall_seconds = STALL_SHARE * script.failover_seconds
     blockers = [SyncBlocker(script, node, ANY_SYNC) for node in nodes]
@@ -187,12 +193,13 @@ async def cut_power_during_sync(script: Script, nodes: Sequence[str]) -> ActiveI
 
 
 async def release_syncs_one_by_one_until_elected(script: Script, blockers: Sequence[SyncBlocker]) -> SyncBlocker:
-    """Lets blocked syncs finish one at a time, until a node wins the election. Returns the winner's `SyncBlocker`.
+    """Runs an election one fsync at a time, and stops as soon as a node has won.
 
-    This stops the cluster right after the election, before any node has synced an entry of the new term. If a buggy
-    node sends its vote before syncing it, a power cut at this point loses that vote.
+    Each of the `blockers` holds one node in its sync calls. This function releases those calls one by one, so that it
+    can stop before any node has synced an entry of the new term. That is a good moment for a power cut: a buggy node
+    that has sent its vote without syncing it then forgets the vote.
 
-    Raises `NoLeaderError` if no node wins in time.
+    Returns the winner's blocker. Raises `NoLeaderError` if no node wins in time.
     """
     blocker_by_node = {blocker.node: blocker for blocker in blockers}
     release_queue: list[SyncBlocker] = []

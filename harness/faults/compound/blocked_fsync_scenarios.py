@@ -57,14 +57,17 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     script.controls.prepare_power_cut(voters)
     log_sync = await identify_log_fsync(script)
 
-    # The goal is to have two candidates campaign in the same term. First kill the nodes that will be the voters. Their
-    # logs fall behind, so they can later vote for either candidate.
+    # The goal is to have two candidates ask the same voters for their votes in the same term. Raft lets a node vote
+    # only for a candidate whose log is at least as up to date as its own. So first kill the voters, which makes their
+    # logs fall behind those of both candidates.
     outage = script.kill(*voters)
     await script.wait_for_updates(2, script.failover_seconds)
     rival_outage = script.kill(rival)
-    # The two candidates must not request votes yet. A candidate persists its own vote before it sends any request, so
-    # blocking that disk write holds it back. With pre-vote, the candidates are held back even earlier, because the
-    # voters are down and cannot grant a pre-vote.
+    # Keep the two candidates, `rival` and `favorite`, from requesting votes for now. A candidate writes its vote for
+    # itself to disk before it sends any request, so blocking that write holds it back.
+    #
+    # In a store with pre-vote, the candidates do not even reach that write yet, because too many nodes are down for a
+    # pre-vote to succeed.
     campaigns = [CampaignBlocker(script, rival), CampaignBlocker(script, favorite)]
     for node in bystanders:
         script.kill(node)
@@ -75,9 +78,9 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     script.undo(outage)
     await wait_until_started(script, voters, campaigns)
 
-    # Let the syncs finish one at a time, so that the power can be cut right after the nodes have voted. On `favorite`,
-    # the candidate that should win, block only the log syncs. Blocking all of its syncs could make its election time
-    # out.
+    # The voters should elect `favorite`, and lose power right afterwards. To catch that moment, block the nodes' fsync
+    # calls and release them one at a time. On `favorite` itself, block only the syncs of its log. Blocking all of its
+    # syncs could make its election time out.
     voter_blockers = [SyncBlocker(script, node, ANY_SYNC) for node in voters]
     favorite_blocker = SyncBlocker(script, favorite, log_sync)
     if (
@@ -129,10 +132,11 @@ async def reenact_raft_figure_8(script: Script) -> None:
     outages = (script.kill(first), script.cut_power(*voters))
     script.undo(*(blocker.active_injection for blocker in blockers), isolation, *outages)
 
-    # Figure 8 (c) of the Raft paper: the first leader is reelected, and replicates only entries from its old term. It
-    # must not send an entry of its new term along with them. So hold it up just as it writes that entry, by blocking
-    # its log syncs.
-    # Prepare now for the voters' second power cut, which comes further below.
+    # Next comes figure 8 (c) of the Raft paper: the first leader is reelected, and replicates entries from its old
+    # term. A new leader also appends an entry of its new term, which must not be sent along with the old ones. To delay
+    # that entry, the code below blocks the fsync of the leader's log.
+    #
+    # The nodes in `voters` will lose power after this step, so start to track now which data they have synced.
     script.controls.prepare_power_cut(voters)
     await script.wait_until_serving([first, *voters])
     first_blocker, *voter_blockers = [SyncBlocker(script, node, log_sync) for node in (first, *voters)]
@@ -154,8 +158,8 @@ async def reenact_raft_figure_8(script: Script) -> None:
     script.undo(*(blocker.active_injection for blocker in voter_blockers), outage, second_outage)
     await script.wait_until_serving([second, *voters])
     if await script.wait_for_leader(script.other_nodes(first)) != second:
-        # The second leader was not reelected, because the voters have a newer entry. It therefore cannot overwrite
-        # their entries as in figure 8 (d) of the Raft paper, and there is nothing left to test.
+        # Figure 8 (d) of the Raft paper needs `second` to become the leader again and overwrite the other nodes'
+        # entries. It has lost the election, because those nodes have a newer entry. So there is nothing left to test.
         return
     await script.wait_for_updates()
     script.undo(pause, *bystander_outages)
@@ -176,18 +180,19 @@ async def send_commit_index_before_log_repair(script: Script) -> None:
     # election.
     outage = script.kill(old_leader)
     leader = await script.wait_for_leader(script.other_nodes(old_leader))
-    # The old leader is down, and its log ends with entries that were never committed. Let the new leader commit just
-    # one update, so that its commit index points at one of those stale entries. When the old leader returns and learns
-    # this index, a buggy store commits the stale entry.
+    # The goal is to trick the old leader, which is now down, into committing the stale entries at the end of its log.
+    # Let the new leader commit just one update. The new commit index is then an index at which the old leader has a
+    # stale entry. A buggy old leader commits that entry as soon as it returns and learns the commit index.
     await script.wait_for_updates(1)
     blocker = SyncBlocker(script, leader, ANY_SYNC)
     script.undo(outgoing_block)
     await blocker.wait_until_blocked(script.failover_seconds)
-    # Isolate a minority, so that the new leader cannot commit anything without the old leader.
+    # A buggy old leader is about to commit stale entries, and clients should get to see that wrong data. A snapshot
+    # from the new leader would overwrite it first, so the new leader must not take one.
     #
-    # The purpose is to keep the bug visible. If the old leader has wrongly committed stale entries, it rejects the
-    # entries that should replace them. All commits then stop, so the new leader takes no new snapshot. Such a snapshot
-    # would overwrite the old leader's wrong data before any client could read it.
+    # To prevent the snapshot, isolate a minority, so that every commit needs the old leader's acknowledgment. Once the
+    # old leader has committed its stale entries, it rejects the new leader's entries. The new leader then commits
+    # nothing, and so has no reason to take a snapshot.
     script.isolate(*script.largest_minority(leader, old_leader))
     script.undo(outage)
     await script.wait_until_serving([old_leader])
@@ -204,15 +209,19 @@ async def _expose_state_as_leader(script: Script, node: str) -> None:
 
 
 async def cut_leader_power_during_sync(script: Script) -> None:
-    """Cuts the leader's power during an fsync, and then forces an election without the followers that are up to date.
+    """Tests whether a leader counts itself toward a majority before it has synced an entry.
 
-    If the leader counts itself toward a majority before it has synced an entry, acknowledged updates are lost.
+    The leader loses power during an fsync, and so loses its latest entries. The followers that have those entries are
+    then isolated, and the remaining nodes elect a leader. If the old leader had already acknowledged the entries to
+    clients, acknowledged updates are now lost.
     """
     leader = await script.wait_for_stable_leader()
     script.controls.prepare_power_cut([leader])
-    # Test for a leader that counts itself toward a majority before it has synced an entry. Kill a minority, so that no
-    # majority exists without the leader. That minority must never receive the entry. A partition would not ensure this,
-    # because TCP would deliver the entry once the partition heals.
+    # The leader's next entries should reach only a bare majority, which includes the leader itself. If the leader then
+    # loses its unsynced copy in a power cut, only a minority still has them.
+    #
+    # So kill all nodes outside that majority. Partitioning them off would not be enough, because TCP would deliver the
+    # entries once the partition heals.
     lagging_nodes = script.largest_minority(leader)
     absence = script.kill(*lagging_nodes)
     outage = await cut_power_during_sync(script, [leader])

@@ -39,8 +39,8 @@ async def reelect_deposed_leader(script: Script) -> None:
     This finds nodes that vote for the longer log instead of the newer one, and bugs in repairing a diverged log.
     """
     old_leader = await script.wait_for_stable_leader()
-    # Delay the followers' responses, so that they keep arriving after the leader is cut off. The leader then notices
-    # the partition late, and appends more entries that it can never commit.
+    # The leader is about to be cut off, and should then append as many entries as possible. So delay the followers'
+    # responses. They keep arriving for a while after the cut, which makes the leader notice the partition late.
     delay = await script.delay_responses(old_leader, step_count=3)
     lost_requests = script.block_outgoing(old_leader)
     await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
@@ -92,9 +92,9 @@ async def deliver_stale_connection_after_failover(script: Script) -> None:
     follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
     held_connection = script.hold_connection(leader, follower)
     await script.wait_for_updates()
-    # The goal is to let newer requests to `follower` overtake those that are stuck in its stalled connection. Isolate
-    # `lagging_nodes`, so that the leader cannot commit without an acknowledgment from `follower`. Any new commit then
-    # proves that newer requests have reached `follower` on a second connection.
+    # One TCP connection from the leader to `follower` is now stalled. The next step needs newer requests to have
+    # reached `follower` on another connection. To detect that, isolate `lagging_nodes`, so that the leader cannot
+    # commit without `follower`. Any new commit then proves that newer requests have arrived.
     lag = script.isolate(*lagging_nodes)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
     script.pause(leader)

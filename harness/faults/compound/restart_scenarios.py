@@ -48,10 +48,11 @@ async def cut_power_of_followers(script: Script, *, during_sync: bool = False) -
 
 
 async def kill_node_again_after_catch_up(script: Script) -> None:
-    """Lets a lagging node catch up, kills it again at once, and then makes it the leader.
+    """Tests whether a node that has caught up from a snapshot has the right data, even after a crash.
 
-    The node is meant to catch up from a snapshot. As the leader, it then shows clients whether that snapshot was wrong,
-    or was acknowledged before it was on disk.
+    The node is killed, and stays down long enough that it should need a snapshot. It restarts, catches up, and is
+    killed again at once. After another restart it is made the leader, so that clients read its data. This finds
+    snapshots with wrong content, and nodes that acknowledge a snapshot before it is on disk.
     """
     leader = await script.wait_for_stable_leader()
     node = script.other_nodes(leader)[0]

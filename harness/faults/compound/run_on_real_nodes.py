@@ -70,9 +70,9 @@ class RealControls:
         try:
             undo = self._impair_links(pairs, impairment)
         except HostError:
-            # Holding back packets is not supported if the nodes talk through the TCP proxy. Use a partition instead.
-            # That holds back the messages too, because the proxy buffers data during a partition and delivers it
-            # afterwards.
+            # Single packets cannot be held back if this run routes the nodes' traffic through a TCP proxy. Block the
+            # links instead, which has the same effect: the proxy buffers the data of a blocked link, and delivers it
+            # once the link is unblocked.
             return self.block_links(edges)
         return Injection(
             "held messages", undo, lambda: self._verify_links_blocked(self.ctx.partitions.filter_unpartitioned(pairs))

@@ -196,11 +196,11 @@ class Script:
         claimants = [
             node for node in responsive_nodes if terms[node] and (node, terms[node]) not in self._obsolete_claims
         ]
-        # Remember each (leader, term) pair, so that a deposed leader that still reports its old term can be ignored
-        # later.
+        # A deposed leader may keep claiming to lead in its old term. Remember each (leader, term) claim, so that such
+        # outdated claims can be ignored after a failover.
         #
-        # Term 1 is an exception, because a store without terms always reports 1. If we remembered that pair, we would
-        # keep ignoring a former leader even after its reelection.
+        # Do not remember claims for term 1, because a store without terms always reports 1. In such a store, a
+        # reelected leader repeats its old claim, and would wrongly be ignored.
         self._claims.update((node, terms[node]) for node in claimants if terms[node] > 1)
         return max(claimants, key=terms.__getitem__, default=None)
 
@@ -394,8 +394,9 @@ class Script:
     async def promote(self, node: str) -> bool:
         """Tries to make `node` the leader, and returns whether that worked.
 
-        This exposes the node's data, because in many stores clients see only the leader's state. For example, if n2
-        leads and n1 should take over:
+        The purpose is to let clients read the node's data, because in many stores they see only the leader's state.
+
+        For example, these steps move the leadership from n2 to n1:
 
         1. n3 is isolated, unless it already is, and misses a few updates.
         2. n2 is isolated, and n3 is reconnected.

@@ -35,8 +35,8 @@ from splitbrain.harness.net.netns.nftables_expressions import (
 IP_PROTOCOL_OFFSET = 9
 TCP_FLAGS_OFFSET = 20 + 13
 TH_PUSH = 0x08
-# The maximum number of packets that a caller may let through before responses start to be dropped. It is far more than
-# one operation needs.
+# A caller can ask to let the first N packets through before the dropping starts. N is capped at this value, which is
+# far more than one client operation needs.
 MAX_ALLOWED_PACKETS = 10_000
 
 # This matches TCP segments with the PSH flag. The last segment of every write carries that flag, so dropping these

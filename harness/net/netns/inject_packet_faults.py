@@ -278,9 +278,9 @@ def _open_packet_socket() -> socket.socket:
         interfaces.await_carrier(DAEMON_INTERFACE_NAME)
     packet_socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
     packet_socket.bind((DAEMON_INTERFACE_NAME, ETH_P_ALL))
-    # Preserve each packet's checksum flag when this socket forwards the packet. On a veth pair, Linux does not compute
-    # checksums, and instead flags each packet as needing no check. PACKET_VNET_HDR passes that flag along in a virtio
-    # header. Without the flag, the receiver would reject the packets for their bad checksums.
+    # Without PACKET_VNET_HDR, receivers would reject the packets that this socket forwards, because of bad checksums.
+    # On a veth pair, Linux does not compute checksums, and instead flags each packet as needing no check. A packet
+    # socket normally loses that flag. This option preserves it, in a virtio header.
     packet_socket.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
     packet_socket.setsockopt(SOL_PACKET, PACKET_IGNORE_OUTGOING, 1)
     packet_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)

@@ -85,9 +85,9 @@ class NamespaceDaemon(ReapingRpcServer):
             process = subprocess.Popen(
                 command, env=environment, cwd=folder, stdin=stdin, stdout=stdout, stderr=stderr, start_new_session=True
             )
-            # This daemon collects the exit statuses of its children itself. The dummy return code makes `subprocess`
-            # believe that this child is done. Otherwise it might reap the child first, and the real status would be
-            # lost.
+            # Keep the `subprocess` module from reaping this child, by setting a dummy return code that marks the child
+            # as finished. This daemon reaps its children itself, and would lose the exit status if `subprocess` got
+            # there first.
             process.returncode = 0
             return process.pid
 

@@ -43,8 +43,8 @@ ETH_HLEN = 14
 IP_HEADER_OFFSET = VIRTIO_NET_HDR_BYTES + ETH_HLEN
 IP_PROTOCOL_OFFSET = IP_HEADER_OFFSET + 9
 IP_ADDRESS_PAIR = slice(IP_HEADER_OFFSET + 12, IP_HEADER_OFFSET + 20)
-# The offset of the UDP payload in a frame. `corrupt_frame` leaves all earlier bytes alone, so that the addresses and
-# ports stay intact. That works for TCP too, because its ports also come before this offset.
+# A corrupted packet must keep its addresses and ports, so `corrupt_frame` changes only bytes from this offset on. In a
+# UDP frame, this is where the payload starts. In a TCP frame, the offset is also past the ports.
 UDP_PAYLOAD_OFFSET = IP_HEADER_OFFSET + 20 + 8
 TCP_DATA_OFFSET_BYTE = 12
 
@@ -55,9 +55,9 @@ MAX_FRAMES_PER_READ = 64
 MAX_CONTROL_READ_BYTES = 1 << 16
 REORDER_DELAY_SECONDS = 0.02
 MAX_QUEUE_SECONDS = 1.0  # A rate-limited link drops new packets once its queue holds this many seconds of traffic.
-# These two durations decide when a link stops going through this daemon after its fault has ended. Switching to the
-# direct path in mid-traffic could reorder packets. So the switch happens once the link has been idle for
-# `DRAIN_PAUSE_SECONDS`, or after `DRAIN_TIMEOUT_SECONDS` at the latest.
+# After a link's fault has ended, its packets should bypass this daemon again. Switching while packets are flowing could
+# reorder them. So the switch waits until the link has been idle for `DRAIN_PAUSE_SECONDS`, but at most for
+# `DRAIN_TIMEOUT_SECONDS`.
 DRAIN_PAUSE_SECONDS = 0.002
 DRAIN_TIMEOUT_SECONDS = 1.0
 
@@ -104,11 +104,12 @@ class ImpairedLink:
         return released_frames
 
     def schedule_frame(self, frame: bytes, now: float, rng: Random) -> Iterator[tuple[float, bytes]]:
-        """Applies the link's faults to a frame, and yields the departure time and content of each copy to send.
+        """Applies the link's faults to a frame, and yields (time to send, frame) for each transmission.
 
-        A lost frame has no copies, and a duplicated frame has more than one. Jitter alone never reorders frames. Only
-        the parameter `late` does: it is the probability that a frame gets an extra delay, so that later frames overtake
-        it.
+        It yields nothing if the frame is lost or held back, and more than once if the frame is duplicated.
+
+        Frames normally stay in order, even with jitter. To reorder them, a fault sets the parameter `late`. With that
+        probability, a frame gets an extra delay, so that later frames overtake it.
         """
         self._last_arrival_time = now
         departure_time = now

@@ -24,8 +24,8 @@ OPEN_CONNECTION_STATES = 0xFFFFFFFF & ~(1 << TCP_TIME_WAIT | 1 << TCP_CLOSE | 1 
 
 # struct inet_diag_req_v2 of linux/inet_diag.h has a family, a protocol, extensions, a state mask and a socket id.
 INET_DIAG_REQ_V2 = struct.Struct("=BBBxI48s")
-# The kernel describes each socket with a struct inet_diag_msg. The first slice cuts the socket's id out of that struct.
-# The second cuts the local and remote IP addresses out of the id.
+# The kernel describes each socket with a struct inet_diag_msg. These slices select two parts of that struct: the
+# socket's id, and its local and remote IP addresses.
 INET_DIAG_MSG_SOCKET_ID = slice(4, 52)
 INET_DIAG_MSG_ADDRESSES = slice(8, 40)
 

@@ -1,12 +1,12 @@
-"""Intercepts the connect() calls of programs with seccomp, and can change the port that they connect to.
+"""Redirects a program's TCP connections to the proxy, by intercepting its connect() calls with seccomp.
 
-The port is overwritten in the program's memory, and the kernel then executes the call. So non-blocking sockets,
-timeouts and signals behave as usual.
+While a call is suspended, this module replaces the target port in the program's memory with a port of the proxy. The
+kernel then executes the call, so non-blocking sockets, timeouts and signals behave as usual.
 
 The original port is not restored afterwards. If the program reuses the same address struct, its next connect()
 therefore names the proxy's port. `relays.py` recognizes that port, and looks up the real one.
 
-UDP and TCP Fast Open through sendto(2) are not redirected.
+Two kinds of traffic are not redirected: UDP, and TCP connections that are opened with sendto(2) (TCP Fast Open).
 """
 
 from __future__ import annotations
@@ -66,9 +66,9 @@ class ConnectListener(SeccompListener):
             if address is None or b"TCP" not in os.getxattr(f"/proc/{call.thread_id}/fd/{fd}", "system.sockprotoname"):
                 return ConnectCall(call)
         except PermissionError:
-            # We cannot read the target address from the calling process's memory, so we know only the size of its
-            # struct sockaddr. If that size does not fit an IP address, let the call proceed, because only IP
-            # connections need the proxy.
+            # We may not access the calling process's memory, so this connect() cannot be redirected to the proxy. That
+            # is a problem only for IP connections. So let the call proceed if the size of its struct sockaddr shows
+            # that the target is not an IP address. Otherwise, make it fail.
             if sockaddr_bytes not in {SOCKADDR_IN_BYTES, SOCKADDR_IN6_BYTES, SOCKADDR_STORAGE_BYTES}:
                 return ConnectCall(call)
             self.fail_call(call, errno.EACCES)

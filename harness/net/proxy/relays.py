@@ -73,8 +73,9 @@ class TcpRelay:
         self._target = target
         self._forward_link = forward_link
         self._return_link = return_link
-        # The relay connects to the target before it accepts a client, to learn whether the target refuses connections.
-        # This queue holds each such connection, as (time opened, socket), until its client is accepted.
+        # A client's connect() must fail if the real target refuses connections. So the relay first connects to the
+        # target, and only then lets the client connect. This queue holds the connections to the target that are still
+        # waiting for their client, as (time opened, socket).
         self._prepared_connections: deque[tuple[float, socket.socket]] = deque()
         self._is_partitioned = False
         self._has_waiting_clients = False
@@ -301,9 +302,11 @@ class RelayNetwork:
 
         Creates the relay if needed. Raises `OSError` if the real target refuses connections.
         """
-        # If `port` is one of the proxy's own ports, translate it back to the real port. A program can learn a proxy
-        # port, because redirecting a connect() overwrites the port in the program's memory. The program may then reuse
-        # that port, or tell other nodes about it.
+        # A program may ask for one of the proxy's ports instead of the target's real port. If so, translate the port
+        # back.
+        #
+        # This happens because the proxy redirects a connect() by overwriting the port in the program's memory. The
+        # program may then reuse the overwritten value, or pass it on to other nodes.
         port = self._target_ports_by_relay_address.get((target, port), port)
         relay = self._relays.get((source, target, port))
         if relay is None:

@@ -54,9 +54,9 @@ def claim_loopback_subnet() -> tuple[str, socket.socket]:
         subnet_prefix = f"127.0.{subnet_number}"
         reservation = socket.socket(socket.AF_UNIX)
         try:
-            # This socket name serves as a lock on the subnet, since only one process can bind it. Abstract socket names
-            # belong to a network namespace, so the lock covers exactly the processes that share these loopback
-            # addresses.
+            # Keep other runs from using this subnet, by binding an abstract Unix socket name as a lock. Only one
+            # process per network namespace can bind the name. That is the right scope, because each network namespace
+            # has its own loopback addresses.
             reservation.bind(f"\0splitbrain-{subnet_prefix}")
         except OSError:
             reservation.close()
@@ -228,8 +228,9 @@ def main() -> int:
             os.kill(os.getpid(), -exit_status)
         return exit_status
     die_with_parent(parent_pid)
-    # This process redirects connections by writing to a node's memory. Linux's Yama module lets a process write only to
-    # the memory of its descendants. As a subreaper, this process stays a node's ancestor even if the node daemonizes.
+    # This process must remain an ancestor of every node, even of one that daemonizes, so it becomes a subreaper. The
+    # reason is that it redirects connections by writing to the nodes' memory. Linux's Yama security module allows such
+    # writes only to a process's own descendants.
     become_subreaper()
     raise_open_file_limit()
     ProxyDaemon(control_socket, subnet_prefix, open_file_limits).self_test_and_serve()
