@@ -157,8 +157,8 @@ def check_recorded_histories(
             model=model,
             workload=workload,
             init=init,
-            # Only the options that the user gave are passed to the checker's model (such as a register or a queue).
-            # Each model supports different options, and would reject the others even at their default values.
+            # Pass on only the options that the user gave. A model, such as a register or a queue, rejects any option
+            # that it does not support, even if that option has its default value.
             explicit_model_options={name: value for name, value in model_options.items() if value},
             format=format_,
             budget=Budget(steps=steps, seconds=seconds, bytes=parse_memory_size(memory)),
@@ -172,8 +172,8 @@ def check_recorded_histories(
         )
         validate_check_settings(settings, files)
     except ModelError as error:
-        # The checker's model has rejected a command-line option, such as --init. Other model errors name the history
-        # file, but this one does not, because the mistake is on the command line.
+        # An option such as --init does not suit the model (a register, for example) that the history is checked
+        # against. The mistake is on the command line, so the error message does not name a history file.
         raise UsageError(str(error)) from error
     raise typer.Exit(_check_all_arguments(files, settings, json=json))
 
@@ -215,8 +215,8 @@ def _check_single_history(file: Path, settings: CheckSettings, *, json: bool) ->
 def _check_several_histories(histories: list[HistoryToCheck], settings: CheckSettings, *, json: bool) -> int:
     """Checks several histories, prints each verdict, and returns the exit status.
 
-    An unreadable file does not stop the other files from being checked. If one of those has a violation, the exit
-    status reports the violation instead of the read error.
+    An unreadable file does not stop the other files from being checked. If one file is unreadable and another has a
+    violation, the exit status reports the violation.
     """
     rows: list[dict[str, Any]] = []
     verdicts: list[str] = []
@@ -256,9 +256,9 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
     from splitbrain.harness.runner.import_external_history import import_history, write_report_for_imported_history
 
     with _add_file_name_to_errors(file, settings):
-        # The verdict should mention any parts of the file that the parser skipped. But the checker gets a copy in the
-        # report's format, and that copy no longer has those parts. So the original file is also parsed here, unless it
-        # is a pipe, which can be read only once.
+        # Parse the user's file to find out whether the parser skips any of it, because the verdict must mention that.
+        # The check itself cannot find out: it reads a converted copy, from which the skipped parts are already gone. A
+        # pipe is not parsed here, because it can be read only once and is needed to make the copy.
         original: History | Verdict = History(())
         if file.is_file() or file.is_dir():
             original = read_history(file, settings.format, settings.budget, allow_torn_tail=settings.allow_torn_tail)
@@ -336,8 +336,8 @@ def _check_and_print_warnings(
             f"{escape_single_line(file)}: using model {verdict.model}, chosen by the functions of this history;"
             " --model names another"
         )
-    # The run may have failed even though its history is valid, for example because a node crashed. Adding a warning to
-    # the verdict makes that visible in the --json output. The text output prints the same warning separately.
+    # A valid history can come from a test run that failed for another reason, such as a crashed node. Store a warning
+    # about that in the verdict, so that it appears in the --json output as well as in the text output.
     if note := describe_violation_not_visible_in_history(file):
         verdict.warnings = [*verdict.warnings, note]
     return _FileCheckResult(verdict, interrupted)

@@ -144,8 +144,9 @@ def compare_store_builds(
         copy_plan_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )
     if rate is None:
-        # A rate of 0 means "derive the request rate from each build's measured throughput". That works only in
-        # comparisons that measure the throughput before the faults start. The others need a fixed rate.
+        # The user gave no --rate. Some comparisons measure the throughput of both builds before the faults start. For
+        # those, use the special value 0, which means "derive the request rate from that measurement". All other
+        # comparisons use the default rate.
         rate = 0.0 if should_alternate_load_between_builds(plan) else DEFAULT_PLAN.rate
     spec = ComparisonSpec(
         plan=replace(plan, rate=rate),

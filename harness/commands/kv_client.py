@@ -252,9 +252,9 @@ def _change_membership(client: Client, change: ChangeBody, nodes: list[str]) -> 
 
     Without that address, the other nodes could never reach the new member, and it would stay a learner forever.
     """
-    # A new member normally needs a peer address. The nodes that this client connects to (`nodes`) are exempt, because
-    # the cluster may already know their addresses. For example, `splitbrain node` passes every node's address on the
-    # command line.
+    # Find the nodes that are being added without the address at which their peers can reach them. Skip any node that is
+    # in this client's list of servers (`nodes`), because its peers may know its address already. For example,
+    # `splitbrain node` gives each node the addresses of all the others at startup.
     without_address = [node.id for node in (*change.voters, *change.learners) if not node.peer and node.id not in nodes]
     if without_address and (is_voter := _fetch_voter_flags(client, nodes)):
         for node_id in without_address:

@@ -117,9 +117,9 @@ def _print_pages_and_commands(record: RunResult) -> None:
     if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
         print_lines_with_label("visualiser", str(visualiser))
     print_lines_with_label("again", record.command)
-    # After a violation in a simulated run or in a run with `--faults chaos`, suggest `replay`, which injects exactly
-    # the same faults again. On real nodes, repeating the original chaos command would inject different faults, because
-    # chaos prefers faults that earlier runs have not tried.
+    # Suggest `splitbrain replay` for reproducing a violation that was found in the simulator or with random faults
+    # (`--faults chaos`). A replay injects exactly the same faults again. Repeating the original command may not: on
+    # real nodes, `--faults chaos` prefers faults that earlier runs have not tried.
     if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
         print_lines_with_label("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
 

@@ -58,8 +58,7 @@ class Lesson(msgspec.Struct, frozen=True):
 
     title: str
     text: str
-    # Selects the part of the simulated run to show. The run's animation is divided into chapters, and the lesson uses
-    # the chapter whose title contains this text.
+    # A lesson shows one chapter from the animation of a simulated run: the chapter whose title contains this text.
     chapter_title_part: str
     make_scenario: Callable[[int], Scenario]  # Builds the scenario to simulate from a random seed.
     # If a node's name is given here, such as "n1", the lesson uses only simulated runs in which that node was elected.

@@ -26,8 +26,8 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.catalog import WORKLOADS
 
 HISTORY_FILE = "history.jsonl"
-# The fields that every event in a history must have, so that `check` can repeat the check that the original run
-# performed. Splitbrain writes them, among others, for every event.
+# To check a saved run again, `splitbrain check` needs these fields in every event of the run's history. A history that
+# Splitbrain has recorded always has them.
 REQUIRED_EVENT_FIELDS = (
     "process",
     "workload",
@@ -93,11 +93,12 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
         return [HistoryToCheck(history, settings.workload)]
     load_error = load_user_workloads_of_saved_run(path)
     present = _read_workload_names(history)
-    # Suppose that a history contains the workloads A and B, but B cannot be loaded because its file has moved. Checking
-    # only A would hide that B was never checked, so an error is raised.
+    # Do not silently check only a part of the history. Suppose that it contains the workloads A and B, and that the
+    # Python file which defines B has moved. Checking only A could print "valid" although B was never checked, so raise
+    # an error instead.
     #
-    # If B is the only workload, there is no such risk. The checker then guesses a model from the operations, or asks
-    # for one.
+    # If B is the only workload, nothing is skipped. The whole history is then checked against a model that the checker
+    # guesses from the operations, or that the user names with --model.
     if load_error and settings.model is None and len(present) > 1 and not present <= WORKLOADS.keys():
         missing = escape_single_line(", ".join(sorted(present - WORKLOADS.keys())))
         raise UsageError(f"{missing} cannot be checked: {load_error}; --workload selects another workload of this run")
@@ -180,8 +181,9 @@ def recheck_history_with_run_settings(
     if isinstance(parsed, Verdict):
         return parsed
     content = history.read_bytes()
-    # `decode_json_lines` reads only lines that end in a newline. An intact file may lack its final newline, so one is
-    # added. But if `read_history` gave a warning, the last line may be cut off, and is better left unread.
+    # Append a newline in case the file does not end in one, because `decode_json_lines` would ignore the last line
+    # otherwise. Do not append it if parsing the file gave a warning: the last line may then be truncated, and should be
+    # ignored.
     events = decode_json_lines(content if parsed.warnings else content + b"\n")
     if settings.workload not in parsed.workloads():
         # The history has no operations of this workload. Returning None lets the ordinary check report that.

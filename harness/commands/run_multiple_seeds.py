@@ -16,8 +16,8 @@ from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import make_progress_reporter
 
-# A safety factor: the next run is assumed to take the average duration multiplied by this value. The estimate predicts
-# which run will be the last within the time budget, because that run must write an HTML report.
+# With a time budget, Splitbrain must predict whether the next run is the last one that fits, because the last run has
+# to write an HTML report. To be safe, it assumes that a run takes this many times as long as the average so far.
 RUN_DURATION_MARGIN = 1.2
 
 

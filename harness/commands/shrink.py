@@ -125,8 +125,8 @@ def write_bug_report_and_exit(
     require_writable_results_dir(Path(out) if out else adapter_folder(plan))
     failed_run = find_or_reproduce_failed_run(source, results, make_progress_reporter())
     if only_measure and not source.scenario_path.is_file():
-        # The scenario is only rerun here, not shrunk, so it keeps all of its operations. They can be generated again
-        # from the run's seed, so there is no need to store them.
+        # Do not store the clients' operations in the saved scenario. It is not being shrunk, so its operations are
+        # those of the original run, and they can be generated again from that run's seed.
         periods = (plan.baseline_ns, plan.faults_end_ns, plan.faults_end_ns)
         scenario = replace_scenario_fields(scenario, operations=None, periods=periods)
     scratch_folder = results.absolute() / f"shrink-{os.getpid()}"

@@ -196,8 +196,8 @@ def _make_known_failure(group: GroupSummary, status: TriageStatus) -> KnownFailu
 
 def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
     """Marks a group of similar failures as new or known, and adds the user's notes from the list of known failures."""
-    # Older Splitbrain releases did not record which build of the store failed in which way. For their results, assume
-    # that every failing build had every failure signature in this group.
+    # List which build of the store failed in which way, as (build, failure signature) pairs. Results from older
+    # Splitbrain releases have only two separate lists, of builds and of signatures, so assume every combination.
     build_signatures = group.build_signatures or list(itertools.product(group.builds, group.all_signatures))
     status, note = (
         classify_failure_as_new_or_known(known, build_signatures),

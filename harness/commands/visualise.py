@@ -37,8 +37,8 @@ def write_run_visualisation(
     folder = find_run_folder(Path(out), run)
     page = folder / VISUALISER_FILE
     if page.is_file() and not any(folder.glob("nodes/*/*")):
-        # The existing page is kept. It was built from the nodes' files, which no longer exist, so a new page would show
-        # less.
+        # Keep the existing animation page. It was generated from the nodes' files, which have since been deleted, so a
+        # new page would show less.
         print_notice(f"the files of the nodes were deleted, so {page.name} stays as it is")
     else:
         try:

@@ -88,8 +88,9 @@ class RunMounts:
             root = self.locate(storage)
             for folder, _, names in os.walk(root):
                 for copy in (Path(folder, name) for name in names):
-                    # Delete the copy only if it still equals the user's original. A file that was created during the
-                    # run has no original. `filecmp.cmp` then raises `OSError`, and the file is kept.
+                    # Delete the run's copy of a mounted file only if it still equals the user's original. A file that
+                    # was created during the run has no original. `filecmp.cmp` then raises `OSError`, and the file is
+                    # kept.
                     with suppress(OSError):
                         if filecmp.cmp(copy, storage.original / copy.relative_to(root)):
                             copy.unlink()

@@ -1,4 +1,7 @@
-"""Guesses from a Compose file how to test its services: their kinds, ports and clients, and which ones run only once.
+"""Guesses what each service in a Compose file is for.
+
+For example, it guesses which services form one cluster, which port receives the clients' requests, and which services
+run once and exit.
 
 `splitbrain new` writes the guesses into a new adapter, where the user can correct them. Test runs use only what the
 adapter says, and make no guesses of their own.

@@ -1,11 +1,11 @@
 """Decides where on the host a run keeps the volumes and bind mounts of a Compose project.
 
-Each run gets new volumes, and its own copy of each host path that a service may write to. The class `Storage` describes
-such a volume or copy.
+A run must not change the user's data. So it gets new volumes, and a private copy of each host path that a service may
+write to. Each volume or copy (a `Storage`) goes into one of two places:
 
-A writable volume that only one node uses goes into that node's data folder, where disk faults can damage it. All other
-volumes go into a temporary folder, so that a simulated power cut of one node cannot destroy another node's files. The
-same rules apply to the copies.
+- If it is writable and only one node uses it, it goes into that node's data folder, where disk faults can damage it.
+- Otherwise it goes into a temporary folder, so that a simulated power cut of one node cannot destroy another node's
+  files.
 """
 
 from __future__ import annotations
@@ -65,9 +65,10 @@ def choose_host_paths_for_volumes(deployment: Deployment) -> MountPlan:
     storages: dict[StorageKey, Storage] = {}
     for key, key_uses in uses.items():
         owner = _find_owner(key, key_uses)
-        # Name the volume's host folder after its mount point, not after the volume. For example, if two nodes mount the
-        # volumes `db1` and `db2` at /data, both folders are called "data". The paths must match across nodes, because
-        # the harness identifies the crash points that it has tested by their file paths.
+        # Name the volume's host folder after its mount point. For example, if one node mounts the volume `db1` at /data
+        # and another mounts `db2` there, both folders are called "data". The same file then has the same relative path
+        # on every node. That matters because the harness crashes nodes during file operations, and uses the path to
+        # remember which operations it has already tested.
         target = next(mount.target for instance, mount in key_uses if not owner or instance.name == owner)
         name = _choose_storage_name(target, {storage.name for storage in storages.values() if storage.owner == owner})
         storages[key] = Storage(name, owner, key if isinstance(key, Path) else None)
@@ -101,10 +102,13 @@ def _list_declared_mounts(deployment: Deployment, instance: Instance) -> list[Mo
 
 
 def _find_storage_key(mount: Mount, copied_paths: set[Path]) -> StorageKey | None:
-    """Returns the name of the volume, or the copied host path, that holds a mount's files.
+    """Identifies the volume, or the copy of a host path, that holds a mount's files.
 
-    To keep the user's files unchanged, a run copies the host paths that services may write to (`copied_paths`). For a
-    bind mount, the result is the copied path that contains the mount's source, or None if the source is not copied.
+    For a volume, returns the volume's name.
+
+    For a bind mount, returns the entry of `copied_paths` that contains the mounted path, or None if there is none.
+    `copied_paths` are the host paths that services may write to. A run works on copies of them, to protect the user's
+    files.
     """
     if mount.type == "volume":
         return mount.source
@@ -122,13 +126,13 @@ def _choose_storage_name(target: str, taken_names: set[str]) -> str:
 
 
 def _find_owner(key: StorageKey, uses: list[tuple[Instance, Mount]]) -> str:
-    # A single mounted file, such as a configuration or a script, is kept out of the node's data folder. A simulated
-    # power cut replaces files in that folder with saved copies, but the container would still have the old inode
-    # mounted.
+    # A file that is mounted on its own, such as a script, must not be stored in a node's data folder. To simulate a
+    # power cut, the harness replaces the files in that folder with saved copies. A bind mount of a single file would
+    # not follow that replacement, because it stays attached to the old inode.
     if isinstance(key, Path) and key.is_file():
         return ""
-    # A volume belongs to a node if no other node uses it. Services that run only once, for set-up, may use it too,
-    # because they finish before the first fault.
+    # A node owns a volume if it can write to the volume and no other node mounts it. One-off set-up jobs that also
+    # mount the volume are ignored, because they finish before the first fault.
     nodes = {instance.name for instance, _ in uses if instance.is_node}
     is_written_by_node = any(instance.is_node and not mount.read_only for instance, mount in uses)
     return nodes.pop() if len(nodes) == 1 and is_written_by_node else ""
@@ -153,9 +157,9 @@ def _plan_instance_mounts(
             planned[mount.target] = PlannedMount(
                 mount.target, storages[key], str(source.relative_to(key)), mount.read_only
             )
-        # Suppose that this container mounts ./data, and another service writes to ./data/db. To protect the user's
-        # files, those writes go to a copy of ./data/db, so this container would not see them. The copy is therefore
-        # mounted into this container too, where it hides the original ./data/db.
+        # Let this container see what other services write inside the folder that it mounts. Suppose that it mounts
+        # ./data, and another service writes to ./data/db. To protect the user's files, those writes go to a copy of
+        # ./data/db. So mount that copy into this container too, on top of the original ./data/db.
         for inner_path in copied_paths:
             storage = storages[inner_path]
             is_visible = not instance.is_node or storage.owner in {"", instance.name}

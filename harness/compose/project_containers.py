@@ -10,8 +10,8 @@ import msgspec
 from splitbrain.harness.compose.project_model import Project, Service
 from splitbrain.harness.compose.service_images import ServiceImage
 
-# The maximum number of files per mounted folder whose sizes and mtimes are hashed to detect changes to a Compose
-# project. The limit keeps the hashing fast.
+# To detect edits to a Compose project, Splitbrain hashes the sizes and mtimes of the mounted files. To keep that fast,
+# it includes at most this many files from each mounted folder.
 MAX_DIGESTED_FILES_PER_MOUNT = 200
 
 
@@ -52,8 +52,8 @@ class Deployment(msgspec.Struct, frozen=True):
 def list_mounted_files(project: Project, service: Service, *, with_data_folders: bool = True) -> list[Path]:
     """Returns the host files that a service mounts. For a mounted folder, only its top-level files are returned.
 
-    With `with_data_folders=False`, the folders that the service may write to are skipped. Use this to detect edits to
-    the Compose project: files in those folders change whenever the project runs, even without any edit.
+    `with_data_folders=False` skips the folders that the service may write to. Pass it when checking whether the user
+    has edited the project, because the service's own writes would look like edits.
     """
     sources = [
         mount.source

@@ -60,8 +60,8 @@ def ensure_service_images(
     Raises `ClusterError` if an image is missing or cannot be built.
     """
     tags = _build_service_images(source, project, report_progress)
-    # Maps the tag that the Compose file gives a built image to the new tag that Splitbrain uses instead. This is needed
-    # because one service may refer to an image that another service builds.
+    # One service may use an image that another service builds, and refer to it by its tag in the Compose file. But
+    # Splitbrain builds images under new tags. So map each tag in the Compose file to the new tag.
     tags_by_user_tag = {_add_default_tag(project.services[name].image): tag for name, tag in tags.items()}
     images = {}
     missing = []

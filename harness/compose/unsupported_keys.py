@@ -77,8 +77,8 @@ def find_unsupported_keys(document: Mapping[str, Any], project: Project) -> Unsu
 
 def _list_unapplied_keys(definition: Mapping[str, Any], service: Service) -> set[str]:
     keys = set(_find_missing_keys(definition, msgspec.to_builtins(service), ""))
-    # Add the settings that have no effect in a test but that `_find_missing_keys` misses, so that the user is told
-    # about them too. For example, it misses `ports` because `Service` has a field with that name.
+    # The user should be told about every Compose setting that a test ignores, so add those that the search above has
+    # missed. For example, it treats `ports` as supported, because Splitbrain parses that key without applying it.
     keys = {key for key in keys if not key.startswith("ports.")}
     if service.ports:
         keys.add("ports")
@@ -95,8 +95,8 @@ def _find_missing_keys(given: Any, supported: Any, path: str) -> Iterator[str]:
             yield from _find_missing_keys(given_item, supported_item, path)
     elif isinstance(given, dict) and path in MAPPINGS_BY_NAME:
         for name, settings in given.items():
-            # Skip `depends_on` entries for services that are left out of the test. They are missing from `supported`,
-            # but they are not unsupported settings.
+            # `name` is missing from `supported` if it is a `depends_on` entry for a service that is left out of the
+            # test. Do not report such an entry as an unsupported setting.
             if isinstance(settings, dict) and name in supported:
                 yield from (f"{path}.{key}" for key in _find_missing_keys(settings, supported[name], ""))
     elif isinstance(given, dict):

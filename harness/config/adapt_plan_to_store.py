@@ -222,8 +222,8 @@ def _choose_workloads(
 def _choose_default_workloads(supported: Sequence[str], consistency_model: str) -> tuple[str, ...]:
     """Returns one workload for each data type that the adapter supports, and one workload that deletes keys."""
     groups = list(DEFAULT_WORKLOAD_GROUPS)
-    # Session guarantees can be checked only if each read identifies the update that it saw.
-    # A read of a deleted key does not show which delete it saw, so session guarantees are tested without deletes.
+    # Leave out the workload that deletes keys if only session guarantees, such as read-your-writes, are checked. That
+    # check must know which update each read saw, and a "not found" response does not show which delete caused it.
     delete_workload = WORKLOADS[WORKLOADS_WITH_DELETES[0]]
     if choose_consistency_model_to_check(consistency_model, delete_workload) in {LINEARIZABLE, STALE_READS}:
         groups.append(WORKLOADS_WITH_DELETES)

@@ -1,8 +1,8 @@
 """Finds the user-defined workloads that an adapter lists in its attribute `workloads`.
 
 Each item of that list is the name of a built-in workload, a workload object, or the path of a Python file. A workload's
-code runs in the harness process, so the harness has to import the file that defines the workload. The adapter's own
-file is imported only if a workload may be defined there.
+code runs in the harness process, so the harness has to import the file that defines the workload. Adapters run in
+separate processes, so the harness imports the adapter's file only if a workload may be defined there.
 """
 
 from __future__ import annotations

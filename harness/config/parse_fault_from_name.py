@@ -19,8 +19,8 @@ def build_fault_from_name(
 ) -> Fault:
     """Builds a fault from a name such as `kill` or `kill:leader`. Raises `UsageError` if there is no such fault.
 
-    If the name allows several variants, the first one is used. `number` makes the fault's id unique, and seeds the
-    fault's random choices.
+    A general name such as `partition` covers several variants of the fault, and the first variant is used. `number`
+    makes the fault's id unique, and seeds the fault's random choices.
     """
     full_name = expand_short_fault_name(name)
     fault_type, _, rest = full_name.partition(":")

@@ -148,8 +148,8 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The kinds of node (roles) that the store has, such as "app" and "db", each with the names of its nodes. This is
     # empty unless the adapter declares roles. `nodes` counts the nodes of all roles.
     roles: tuple[RoleLayout, ...] = ()
-    # Which of the fields `nodes`, `rate` and `concurrency` Splitbrain has chosen automatically. It does so for a store
-    # with several kinds of node, unless the user has set them.
+    # For a store with several kinds of node, Splitbrain chooses `nodes`, `rate` and `concurrency` automatically, unless
+    # the user has set them. These are the names of the fields that it has chosen.
     fields_set_by_roles: tuple[str, ...] = ()
     # The names of the faults that the adapter defines.
     custom_faults: tuple[str, ...] = ()
@@ -215,7 +215,8 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def baseline_ns(self) -> int:
         """Returns the length of the fault-free period at the start of the run, which is 0 with `--faults chaos`.
 
-        The store's behaviour during the rest of the run is compared with this period to decide whether the run passes.
+        This period measures how the healthy store performs. The measurement determines how many operations must
+        succeed during the faults for the run to pass.
         """
         if CHAOS in self.faults:
             return 0
@@ -274,8 +275,9 @@ def record_settings_given_by_user(plan: Plan, fields_set_by_user: Collection[str
     changeable = list(FIELDS_DRAWN_BY_CHAOS) if CHAOS in plan.faults else []
     if plan.system != BUILTIN and CHAOS not in plan.faults:
         changeable.append("faults")
-        # The adapter may later change the number of nodes, the rate and the concurrency, but only if they have their
-        # default values. So a user's value needs protection only if it equals the default, as in `--nodes 5`.
+        # Protect an option such as `--nodes 5`, where the user's value happens to be the default. It would otherwise
+        # look unset, and could be replaced with a value that suits the store. A non-default number of nodes, rate or
+        # concurrency is never replaced, so it need not be recorded.
         changeable += [name for name in FIELDS_SET_BY_ROLES if getattr(plan, name) == getattr(Plan(), name)]
     changeable.append("promises")
     if plan.system != BUILTIN or CHAOS in plan.faults:

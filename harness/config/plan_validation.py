@@ -144,8 +144,9 @@ def _validate_named_faults(plan: Plan) -> None:
                 _validate_aimed_fault(plan, name)
             continue
         raise_if_name_is_unknown("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
-        # Users may omit the fault type, and write `isolate-leader` for `partition:isolate-leader`. An earlier step has
-        # expanded every short name that belongs to only one fault type, so any short name that is left is ambiguous.
+        # Reject an ambiguous short name. Users may shorten `partition:isolate-leader` to `isolate-leader`. All
+        # unambiguous short names were expanded before this function was called, so one that is still short matches
+        # several fault types.
         if name not in SCHEDULABLE_TYPES:
             choices = " or ".join(FAULT_NAMES_BY_KIND[name])
             raise UsageError(f"several fault types have the kind {name!r}; choose {choices}")

@@ -1,9 +1,9 @@
 """Randomly chooses the Raft settings and the network, disk and clock parameters of a simulated run.
 
-The Raft settings (`Limits`) are timeouts, batch sizes and thresholds, and get extreme values. Networks and disks range
-from fast to slow.
+The Raft settings, such as timeouts and batch sizes, deliberately get extreme values. Networks and disks range from fast
+to slow.
 
-The order of the random draws in this module must not change, because that would change the run of every seed.
+Do not change the order of the random draws in this module, or existing seeds would no longer reproduce their runs.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from splitbrain.raftnode.messages import Limits
 # turns them on, and is the clock drift that the leases must tolerate, in parts per million.
 LEASE_DRIFT_WEIGHTS = {0: 0.8, 110_000: 0.1, 600_000: 0.1}
 COMPACTION_PROBABILITY = 0.5
-# The upper limit for the mean duration of a slow sync. A simulated disk has occasional slow syncs even when no fault is
-# active. If they took longer, a correct cluster could fail the liveness check at the end of the run.
+# A simulated disk has an occasional slow fsync even when no fault is active. This is the upper limit for the mean
+# duration of those fsyncs. With a higher limit, a correct cluster could fail the liveness check at the end of the run.
 MAX_MEAN_LATE_SYNC_NS = 200 * MILLISECOND
 # Two probabilities for runs in which the Raft settings may differ between nodes. The first is the chance that a node
 # uses the cluster-wide settings instead of getting its own. The second is the chance that a node with its own settings

@@ -23,8 +23,8 @@ The kind is a variant of the type, such as "halves" for a partition. It is empty
 """
 FaultSampler = Callable[[Random, NodeIds], FaultSpec]
 
-# The largest gap between triggered faults, counted in Raft events of each kind. For example, `"vote-granted": 2` means
-# that a fault follows either every vote or every second vote. The actual gap is chosen at random.
+# A series of faults can be triggered by every Nth Raft event of one kind, where N is random. This is the largest N for
+# each kind. For example, `"vote-granted": 2` allows a fault after every vote or after every second vote.
 TRIGGER_EVENT_STRIDES = {
     "leader-elected": 1,
     "vote-granted": 2,

@@ -50,7 +50,7 @@ from splitbrain.harness.util.units import MILLISECOND
 TRANSFER_EVENT = "transfer-begun"
 SNAPSHOT_EVENTS = ("snapshot-begun", "snapshot-taken", "snapshot-installed")
 
-# The strategies for generating random runs that may also turn on optional features, such as membership changes.
+# A random run may get optional features, such as membership changes, only if one of these strategies generated it.
 STRATEGIES_WITH_EXTRAS = ("storm", "swarm")
 MEMBERSHIP_CHANGE_PROBABILITY = 0.25
 SMALL_APPLY_BATCH_PROBABILITY = 0.25
@@ -65,9 +65,9 @@ LIMITS_CHANGE_AT_RESTART_PROBABILITY = 0.4
 QUORUM_LOSS_PROBABILITY = 0.4
 # In a run with lease reads, this is the probability that a node's clock runs too fast or too slow throughout.
 CLOCK_RATE_FAULT_PROBABILITY = 0.5
-# Maps the clock drift that leases tolerate to the clock speeds that a fault may set. Larger deviations would make even
-# correct lease reads unsafe. All values are in parts per million: 50_000 is a clock that runs 5 % fast. The speeds
-# leave room for the small drift that every simulated clock has anyway.
+# Even correct lease reads are unsafe if clocks drift more than the leases are configured to tolerate. So for each
+# configured tolerance, this lists the drifts that a clock fault may safely inject. They leave room for the small drift
+# that every simulated clock has anyway. All numbers are in parts per million: 50_000 is a clock that runs 5 % fast.
 CLOCK_RATES_BY_LEASE_DRIFT = {110_000: (-50_000, 50_000), 600_000: (-500_000, -500_000, -50_000, 50_000)}
 
 ChaosOverrides = Mapping[str, Any]

@@ -114,9 +114,9 @@ def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
     if source is None:
         may_replace = workload.name in REPLACEABLE_BUILT_IN_WORKLOADS
     else:
-        # A user's workload of this name is already registered. Replacing it is allowed if the old or the new workload
-        # is defined in an adapter's file. One process can test several adapters that use the same workload name, and
-        # each run then registers the workload of its own adapter.
+        # A user-defined workload with this name is already registered. That is normally an error, unless the same file
+        # is being loaded again. But one process may test several adapters in turn, and their workloads may share a
+        # name. So the new workload may also replace the old one if either is defined in an adapter's file.
         may_replace = source == str(path) or bool({source, str(path)} & _adapter_files)
     if workload.name in WORKLOADS and not may_replace:
         raise UserWorkloadError(f"{file} has a workload {workload.name!r}, but that name is taken: choose another one")

@@ -63,8 +63,9 @@ def build_container_launch_settings(
     if disk_socket_folder:
         binds[str(disk_socket_folder)] = {"bind": SOCKET_MOUNT_POINT, "mode": "ro,z"}
         socket_path = f"{SOCKET_MOUNT_POINT}/{SOCKET_FILE_NAME}"
-    # LD_PRELOAD is cleared for the launcher script, and passed on only to the store's program. The launcher uses the
-    # host's C library, but a preloaded library such as jemalloc is built for the image's C library.
+    # Keep LD_PRELOAD from affecting the launcher script that starts the store. A preloaded library such as jemalloc is
+    # built for the image's C library, but the launcher runs with a copy of the host's C library. The launcher sets the
+    # variable again for the store's program.
     ld_preload = environment.get("LD_PRELOAD", "")
     launcher_environment = dict(environment)
     if ld_preload:

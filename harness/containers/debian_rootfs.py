@@ -115,8 +115,8 @@ def _download_with_dependencies(packages: Sequence[str], apt_options: Sequence[s
         # do. So try again without the fake entries.
         status_file.write_text("", encoding="utf-8")
         simulation = _run_apt(apt_options, simulate_install, work_folder)
-    # To keep unwanted packages out of the image, the status file may claim that they are installed, with made-up
-    # versions. Empty the file before the download, so that apt does not look for those versions.
+    # `status_file` is apt's list of installed packages. It may still have fake entries, which kept unwanted packages
+    # out of the list of dependencies. Remove them, so that apt does not try to download their made-up versions.
     status_file.write_text("", encoding="utf-8")
     needed_packages = [line.split()[1] for line in simulation.splitlines() if line.startswith("Inst ")]
     _run_apt(apt_options, ["download", "-qq", *needed_packages], work_folder / "packages")

@@ -136,9 +136,9 @@ def _is_owner_dead(labels: dict[str, str]) -> bool:
     except ProcessLookupError:
         return True
     except PermissionError:
-        # Another user's process has this pid. If /proc shows its start time, the check above has already found that it
-        # is not the process that created the resource. So the creator has exited, and its pid was reused. If /proc
-        # hides the start time, the creator may still be alive, so return False.
+        # The pid now belongs to another user's process. If /proc hides that process, it may be the one that created the
+        # Docker resource, so return False. If /proc shows it, then it is not the creator, or the comparison of start
+        # times above would have matched. The creator has then exited, and its pid was reused.
         return bool(format_owner_process_label(int(pid)))
     return True
 

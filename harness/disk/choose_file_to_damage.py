@@ -35,9 +35,8 @@ SPARED_SUFFIXES = frozenset(
     {".cfg", ".cnf", ".conf", ".config", ".env", ".ini", ".properties", ".toml", ".yaml", ".yml"}
     | {".cookie", ".crt", ".pem", ".lock", ".pid", ".py", ".sh"}
 )
-# The minimum amount of data for a file to count as large. Even a correct store may mistake a flipped bit near the end
-# of a file for an unfinished write, and drop the data. The first half of a large file is assumed to be far enough from
-# the end to rule that out.
+# Some bit flips must stay away from the end of a file, where even a correct store may mistake them for an unfinished
+# write and drop the data. Those flips go into the first half of a file that has at least this much data.
 LARGE_FILE_BYTES = 4096
 MAX_PLACE_BEFORE_TAIL = 0.5
 BITS_PER_BYTE = 8
@@ -49,8 +48,10 @@ class DamageRequest(msgspec.Struct, frozen=True):
     kind: DamageKind
     # `file` says which files may be damaged. It is a glob such as `wal/*.wal`, and must match the end of a file's path.
     file: str
-    # The position of the damage, from 0 (the start of the file's data) to 1 (the end). If the damage reverts a block to
-    # its old content (`OLD_BLOCK`), only changed blocks count: 0 is the first of them, and 1 the last.
+    # The position of the damage, from 0 (the start of the file's data) to 1 (the end).
+    #
+    # `OLD_BLOCK` damage reverts a block to its earlier content, so it needs a block that has changed. There, 0 selects
+    # the first changed block, and 1 the last.
     place: float
     # `seed` determines the random choices, such as which file to damage and which bit to flip.
     seed: int

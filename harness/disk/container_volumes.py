@@ -42,11 +42,12 @@ def _unescape_mountinfo_field(field: bytes) -> str:
 
 
 def _find_in_data_folder(mounted_path: Path, source: str, data_folder: Path) -> str | None:
-    """Returns where in the data folder a container's mount comes from, or None if it comes from elsewhere.
+    """Returns which path in the node's data folder is mounted at `mounted_path`, or None for any other mount.
 
-    The kernel reports `source` relative to the root of its file system, so `source` may not be a valid host path. This
-    function therefore guesses. For the source /a/b, it tries DATA_FOLDER, DATA_FOLDER/b and DATA_FOLDER/a/b. The first
-    guess with the same inode as the mount is returned, as a relative path.
+    `source` is the mount's origin according to /proc/PID/mountinfo. It is relative to the root of its file system, so
+    it may not be a valid host path. This function therefore guesses. For the source /a/b, it tries DATA_FOLDER,
+    DATA_FOLDER/b and DATA_FOLDER/a/b. The first guess with the same inode as the mount is returned, relative to the
+    data folder.
     """
     names = PurePosixPath(source).parts[1:]
     for start in reversed(range(len(names) + 1)):
@@ -83,8 +84,8 @@ class ContainerVolumes:
             existing_path = proc_path if Path(proc_path).exists() else str(Path(proc_path).parent)
             return self._translate(_read_container_path(existing_path)) is None
         except OSError:
-            # If in doubt, report the file as inside a volume, so that its syncs are recorded. A simulated power cut
-            # treats data without a recorded sync as unsynced, and could discard data that the store did sync.
+            # The file's location is unknown. The safe answer is "inside a volume", because only the syncs of such files
+            # are recorded. If a sync went unrecorded, a simulated power cut could discard data that the store did sync.
             return False
 
     def _translate(self, path: PurePosixPath) -> PurePosixPath | None:

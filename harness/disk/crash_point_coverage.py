@@ -44,10 +44,11 @@ KILLING_FAULT_KINDS = frozenset({"kill", "power"})
 WRITE_CALL = "write"
 CALL_KINDS = ("rename", "create", "unlink", "truncate", "allocate", "sync", WRITE_CALL)
 
-# Ranks the ways to crash a node, with one column for each system call in `CALL_KINDS`. Low numbers are tried first.
+# Decides which crashes are tested first: the lower the cost, the earlier. Each row is a way to crash a node, and each
+# column is a system call from `CALL_KINDS`.
 #
-# Renames, unlinks and creates are tested early, because a crash there can leave a change to several files half done. At
-# a sync, a power cut is tried before a kill, because a kill does not lose unsynced data.
+# Renames, unlinks and creates are tested early, because a crash there can interrupt an update that spans several files.
+# At a sync, a power cut is tried before a kill, because a kill does not lose unsynced data.
 METHOD_COSTS = {
     method: dict(zip(CALL_KINDS, costs, strict=True))
     for method, costs in {
@@ -59,15 +60,15 @@ METHOD_COSTS = {
         "error in": (1, 1, 2, 2, 1, 0, 0),
     }.items()
 }
-# The penalty for crashing a node at a routine system call during a special activity, such as at a log sync during a
-# compaction. Log syncs are already tested during normal operation, so the compaction's own calls should be tested
-# first.
+# Lowers the priority of crashing a node at a system call that gets tested at other times anyway. For example, a node
+# syncs its log all the time. So during a compaction, it should be crashed at the compaction's own calls first, and not
+# at yet another log sync.
 INHERITED_POINT_COST = 2
 # Lowers the priority of crashing a node while it creates or removes a short-lived temporary file.
 SCRATCH_FILE_COST = 3
-# The penalty for crashing a node at a system call where a different kill or power cut has already been tested. For
-# example, once a node has been killed just before a rename, untested calls take priority over a kill just after that
-# rename.
+# Lowers the priority of crashing a node at a system call where it has already been crashed in another way. For example,
+# once a kill just before a rename has been tested, a kill just after that rename is less urgent than a crash at an
+# untested call.
 OTHER_METHOD_TRIED_COST = 5
 # Lowers the priority of a crash each time that it is tried, so that untried crashes come first.
 REPEAT_COST = 12
@@ -78,34 +79,34 @@ VIOLATION_COST = 4 * REPEAT_COST
 # crashing the leader at a rename has exposed a bug. The penalty then applies to the system calls just before and after
 # that rename, and to the same rename on a follower.
 RELATED_VIOLATION_COST = REPEAT_COST
-# The penalty for a system call that the harness waited for in vain: it planned to crash a node at that call, but the
-# node never made it. The penalty is added for each such wait, and is cleared as soon as a node makes the call.
+# The harness may plan to crash a node at a system call that the node then never makes. Each time this happens, the
+# call's priority is lowered by this amount. The priority is restored as soon as a node does make the call.
 MISS_COST = 6
-# Crashes with a cost up to this value are considered likely to find a bug. (Crashes with lower costs are tried first.)
-# From time to time, the harness holds back crashes so that it can discover a serving node's rarer system calls. Except
-# for the first time, it puts that off while one of these promising crashes is available.
+# The harness sometimes lets a node run longer before crashing it, in order to discover rare system calls. After doing
+# this once, it does not do it again while a crash that is likely to find a bug is still available. A crash counts as
+# likely to find a bug if its cost (its rank; lower is better) is at most this value.
 PROMISING_COST = 2
-# The highest cost (that is, the lowest priority) of a crash that is allowed while the harness is discovering which
-# system calls a node makes. A crash hides all later calls, so by default only the top-priority crashes are allowed.
+# To discover which system calls a node makes, the harness must let the node run. During that time, it allows only the
+# crashes with the very best rank (the lowest cost).
 #
-# The limit is higher during an admin command such as a compaction. The command is repeated after a crash, so its
-# remaining calls are still discovered.
+# This table allows crashes up to a higher cost during an admin command such as a compaction. The command is repeated
+# after a crash, so its remaining calls are still discovered.
 EXPLORATION_COST_LIMITS = {NodePhase.MAINTENANCE: 1}
-# How often the harness waits for a rare system call before it crashes a node: 4 means about every fourth attempt. A
-# busy node syncs its log so often that nearly every crash would otherwise happen at a log sync.
+# A busy node syncs its log so often that nearly every injected crash would happen at a log sync. So in about one out of
+# this many attempts, the harness waits for a rarer system call at which to crash the node.
 ATTEMPTS_PER_EXPLORATION = 4
 # How common a system call must be to count as typical of an activity, such as restarting. With 1/4, the call must have
 # occurred in at least a quarter of the observed restarts.
 TYPICAL_POINT_FRACTION = 1 / 4
 
-# Controls how often a node is crashed during each activity (phase). A phase with half the weight is chosen twice as
-# often.
+# Controls how the injected crashes are divided among a node's phases, such as restarting or following a leader. A lower
+# number means more crashes: a phase with 1.5 is chosen twice as often as one with 3.0.
 PHASE_WEIGHTS = {
     # Crashing a node while it catches up on missed updates gets a high priority. That code rarely runs, so it tends to
     # have the most bugs.
     NodePhase.CATCH_UP: 0.7,
-    # The highest priority goes to crashing a restarting node that the cluster needs for its majority. This test must
-    # run more often because it crashes the node only once, whereas a catch-up test crashes it several times.
+    # In this test, a node is crashed while it restarts and the cluster needs it for a majority. The test is chosen most
+    # often because it yields only one crash each time. The catch-up test above yields several.
     NodePhase.QUORUM: 0.45,
     NodePhase.FOLLOWER: 3.0,
     # A plain restart is chosen rarely, because restarts get tested anyway: after most crashes, the harness crashes the
@@ -113,21 +114,23 @@ PHASE_WEIGHTS = {
     NodePhase.RESTART: 3.0,
 }
 DEFAULT_PHASE_WEIGHT = 1.5
-# The situations that take a long time to set up before a node can be crashed in them. For `CATCH_UP`, the node must
-# first miss many updates. For `QUORUM`, other nodes must first be taken down, so that a majority depends on this node.
+# To crash a node in one of these phases, the harness needs a slow set-up first. For `CATCH_UP`, it keeps the node down
+# until the node has missed many updates. For `QUORUM`, it takes other nodes down until the cluster needs this node for
+# a majority.
 SLOW_PHASES = frozenset({NodePhase.CATCH_UP, NodePhase.QUORUM})
-# Makes minor faults rarer, by this factor, in situations that are slow to set up, such as a node that has missed many
-# updates. The set-up time is better spent on kills and power cuts. The minor faults are blocked system calls, I/O
-# errors, and crashes at write(2).
+# Some crash tests need a slow set-up, such as keeping a node down until it has missed many updates. That time is best
+# spent on kills and power cuts. So for less valuable faults (stalled calls, I/O errors, and any fault at write(2)),
+# these tests are chosen this many times less often.
 SLOW_PHASE_WEIGHT_FACTOR = 8
-# Reduces the crashes during an activity, such as restarting, once all of its system calls have been tested. More
-# crashes there are unlikely to find anything new. With 2, the activity is chosen half as often.
+# Once a node has been crashed at every system call of a phase, such as restarting, more crashes in that phase are
+# unlikely to find anything new. The phase is then chosen this many times less often.
 EXHAUSTED_PHASE_WEIGHT_FACTOR = 2
-# Reduces the crashes during an activity, such as restarting, if every crash there would probably just expose a known
-# bug again. With 8, the activity is chosen one eighth as often.
+# If every crash in a phase, such as restarting, would probably just expose a known bug again, the harness crashes nodes
+# in that phase this many times less often.
 FAILING_PHASE_WEIGHT_FACTOR = 8
-# An attempt that fails to crash a node counts as this number of attempts. The harness prefers to crash nodes during the
-# activities (such as restarting) with the fewest attempts, so a failed attempt makes it move on to other activities.
+# The harness spreads its attempts to crash a node over phases such as restarting and leading, and prefers the phases
+# with few attempts so far. An attempt that caused no crash is counted this many times, so that the harness moves on to
+# other phases.
 SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH = 3
 
 
@@ -195,12 +198,11 @@ class PhaseRecord(msgspec.Struct):
     """Holds the crash statistics of all file system calls that nodes make in one phase, such as restarting."""
 
     attempt_count: int = msgspec.field(default=0, name="visits")
-    # The number of crash attempts in which the node crashed later than planned, or not at all. In these attempts, the
-    # node ran long enough for the harness to learn which system calls it makes.
+    # How often the harness has watched a node long enough to learn which system calls it makes in this phase. That
+    # happens whenever a planned crash comes late or not at all.
     exploration_count: int = msgspec.field(default=0, name="empty_visits")
-    # `selection_counts` says how often each fault type has tried to crash a node in this phase, such as restarting. An
-    # example is {"kill": 3, "power": 1}. Crashes at write(2) and similar calls are counted under "write", whatever
-    # their fault type.
+    # How often the harness has tried to crash a node in this phase (such as restarting), by fault type, as in {"kill":
+    # 3, "power": 1}. Attempts at write(2) and similar calls are counted separately, under the key "write".
     selection_counts: dict[str, int] = msgspec.field(default_factory=dict, name="turns")
     points: dict[str, PointRecord] = {}
 
@@ -240,11 +242,11 @@ class PhaseRecord(msgspec.Struct):
 
 
 class CoverageRecord(msgspec.Struct):
-    """Records at which file system calls a store has been crashed so far. This record is saved between runs."""
+    """Lists the file system calls that crash tests of a store have covered so far. It is saved between runs."""
 
     version: int = 1
     phases: dict[NodePhase, PhaseRecord] = {}
-    # Each role has its own crash statistics, because nodes of different roles run different programs on different
+    # Each kind of node, such as "app" or "db", has its own crash statistics, because it runs its own program on its own
     # files.
     roles: dict[str, CoverageRecord] = {}
     # Counts the corrupted files by type of damage and by file name pattern, as in {"truncate": {"wal/*.wal": 2}}.
@@ -254,9 +256,9 @@ class CoverageRecord(msgspec.Struct):
         return self.roles.setdefault(role, CoverageRecord()) if role else self
 
     def list_phases(self) -> list[tuple[str, NodePhase, PhaseRecord]]:
-        """Lists the crash statistics for each node role and each activity (such as restarting) seen so far.
+        """Lists all crash statistics as tuples of (kind of node, phase, statistics).
 
-        Each item is a tuple of the role, the activity and the statistics.
+        For example, one tuple covers the crashes of "db" nodes while they restart.
         """
         return [
             (role, phase, record.phases[phase])
@@ -368,15 +370,15 @@ class PricedMethod(NamedTuple):
 
 
 class CrashCoverage:
-    """Chooses the file system calls at which a run crashes nodes, and records each attempt. It is thread-safe."""
+    """Decides where to crash a node next, such as at a rename, and records each attempt. It is thread-safe."""
 
     def __init__(self) -> None:
         self.attempts: list[CrashAttempt] = []
         self._record_of_all_roles = CoverageRecord()
         self.role = ""
-        # The system calls that the harness has given up waiting for, by kind of node and activity (such as restarting).
-        # A call that was seen in an earlier run may never occur in this one, for example because the store's settings
-        # differ. Waiting to crash a node at that call would waste time.
+        # To crash a node at a system call, the harness has to wait for that call. But a call that is known from an
+        # earlier run may never occur in this one, for example because the store's settings differ. These are the calls
+        # that the harness has stopped waiting for, by kind of node and by phase (such as restarting).
         self._unreachable_points: dict[tuple[str, NodePhase], set[str]] = defaultdict(set)
         self._lock = threading.Lock()
 
@@ -423,10 +425,10 @@ class CrashCoverage:
     def choose_next_crash(
         self, phases: Sequence[NodePhase], methods: Sequence[str], *, writes: bool = False
     ) -> CrashChoice:
-        """Returns a plan that says when, and at which file system calls, to crash a node next.
+        """Plans the next crash of a node.
 
-        The crash happens in one of `phases`, such as restarting or leading, chosen by weighted round robin. Within that
-        phase, the plan prefers untested system calls that are likely to expose a bug.
+        First, one of `phases`, such as restarting or leading, is chosen by weighted round robin. Then the file system
+        calls that will trigger the crash are chosen. Untested calls that are likely to expose a bug are preferred.
 
         If `writes` is True, only write(2) and similar calls are chosen. Otherwise they are never chosen.
         """
@@ -486,10 +488,10 @@ class CrashCoverage:
         return (record.selection_counts.get(fault_kind, 0) + 0.5) * weight
 
     def _should_explore_phase(self, phase: NodePhase, cheapest_known_cost: int) -> bool:
-        """Returns whether to hold back most crashes in the next attempt, to learn which system calls the node makes.
+        """Returns whether to let the node run longer before its next crash, to discover more of its system calls.
 
-        A crash hides all calls that would have followed it. So the result is True until the harness has watched one
-        node go through `phase`, such as a restart, without crashing early.
+        If a node always crashed early, the harness would never see its later calls. So the result is True until the
+        harness has watched one node go through `phase`, such as a restart, without crashing early.
 
         For a node that serves clients, the result is also True at regular intervals. Otherwise the node would always
         crash at a frequent log sync, and never get as far as a compaction.
@@ -513,14 +515,15 @@ class CrashCoverage:
             return set()
         typical_points = {point for serving in SERVING_PHASES for point in self._phase_record(serving).typical_points}
         if phase == NodePhase.CATCH_UP:
-            # Catching up has two steps: the node restarts, and then stores the updates that it has missed. Plain
-            # restarts already test the first step, so its system calls get a low priority. Routine calls such as log
-            # syncs keep their priority, because they make up the second step.
+            # A node that catches up first restarts, and then stores the updates that it has missed. Crashes should
+            # focus on the second step, because the tests of plain restarts already cover the first. So lower the
+            # priority of the system calls of a restart, except for those that also occur in normal operation, such as
+            # log syncs. The second step consists of those calls.
             typical_points = self._phase_record(NodePhase.RESTART).typical_points - typical_points
         known_points = self._phase_record(phase).points
-        # A routine system call keeps its normal priority if it directly follows a call that is specific to this phase.
-        # For example, a sync right after a compaction's rename is part of the compaction, so it is worth testing even
-        # though syncs are also tested elsewhere.
+        # Routine system calls, such as log syncs, get a low priority for crash tests. Make an exception for one that
+        # directly follows a non-routine call. For example, a sync right after a compaction's rename is part of the
+        # compaction, so a crash there tests something new.
         specific_points = known_points.keys() - typical_points
         return {
             point

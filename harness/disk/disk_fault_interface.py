@@ -46,8 +46,8 @@ class TrapMode(enum.StrEnum):
 class TrapSpec(msgspec.Struct, frozen=True):
     """Describes a breakpoint (trap) on file system calls: at which calls it stops the node, and in which way."""
 
-    # The default action at an intercepted system call, such as stopping the node before the call. `modes` overrides it
-    # for specific calls. If the default is None, all other calls run normally.
+    # What to do at an intercepted system call that has no entry in `modes`, such as stopping the node before the call.
+    # With None, those calls run normally.
     mode: TrapMode | None
     avoid: frozenset[str] = frozenset()
     only: str | None = None
@@ -89,7 +89,7 @@ class TrapState(msgspec.Struct, frozen=True):
     fired_at: str | None
     # `seen` lists the distinct file system calls that the node has made, in order.
     seen: tuple[str, ...]
-    # `repeats` counts the file system calls that the node has made since it last made a new kind of call.
+    # How many file system calls in a row the node has made that were already listed in `seen`.
     repeats: int = 0
     # `has_stopped` is used when a breakpoint stops the node just after a system call (`TrapMode.AFTER`). It becomes
     # True once that call has completed and the process has stopped.
@@ -126,8 +126,9 @@ class Disks(Protocol):
     def prepare_power_cut(self, node: str) -> None:
         """Makes sure that the next simulated power cut will know exactly which data was synced.
 
-        A power cut is simulated by restoring a backup of each file. Backups slow the node down, so normally not every
-        sync gets one. From this call until the power cut, every sync does.
+        To simulate a power cut, the harness backs up files when they are synced, and later restores the backups. It
+        normally postpones some backups, because they slow the node down. From this call until the power cut, it
+        postpones none.
         """
         ...
 

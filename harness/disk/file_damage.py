@@ -17,8 +17,8 @@ import msgspec
 
 from splitbrain.harness.disk.sparse_files import BLOCK_BYTES, iter_data_block_offsets
 
-# How many bytes on each side of a damaged range are saved along with it. They are compared later to detect whether the
-# store has rewritten that part of the file, in which case the damage is not undone.
+# Damage to a file is undone later only if the store has not rewritten that part of the file. To detect a rewrite, the
+# damaged bytes are saved for comparison, together with this many bytes on each side.
 CONTEXT_BYTES = 32
 
 

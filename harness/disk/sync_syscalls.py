@@ -36,7 +36,7 @@ UIO_MAXIOV = 1024
 
 POINTER = struct.Struct("=Q")
 MAX_AIO_REQUESTS = 1 << 16
-# The smallest unsigned 64-bit value that stands for a negative file offset. System call arguments are read as unsigned.
+# System call arguments are read as unsigned 64-bit numbers, so a negative file offset appears as this value or higher.
 FIRST_NEGATIVE_OFFSET = 1 << 63
 
 

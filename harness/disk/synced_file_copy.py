@@ -24,17 +24,17 @@ from splitbrain.harness.disk.sparse_files import (
     open_or_create_file,
 )
 
-# The largest fraction of wall-clock time that may be spent on backing up one file. Files are backed up when the store
-# syncs them, so that a power cut can be simulated, and the store is blocked during each backup.
+# To simulate power cuts, the harness backs up a file when the store syncs it. The store is blocked in the meantime, so
+# the backups of one file may take at most this fraction of the wall-clock time.
 MAX_COPY_TIME_FRACTION = 0.01
-# The minimum time between two backups of a file, apart from short bursts. Files are backed up when the store syncs
-# them, so that a power cut can be simulated. Doing that at every sync would slow the store down too much.
+# To simulate power cuts, the harness backs up a file when the store syncs it. A backup at every sync would slow the
+# store down too much, so the backups of one file are on average at least this far apart.
 MIN_COPY_INTERVAL_SECONDS = 0.25
-# The burst allowance of the rate limit on file backups. As in a token bucket, an idle file earns up to this many
-# seconds of credit, so each of its next few syncs can get a backup right away.
+# A file is backed up when the store syncs it, but a token bucket limits how often. This is the size of the bucket. An
+# idle file earns up to this many seconds of credit, so each of its next few syncs can get a backup right away.
 COPY_BURST_SECONDS = 2.0
-# How long a file must go without a sync before its backups resume, once the rate limit has skipped one. During a rapid
-# series of syncs, a backup is of little use, because the next sync would make it out of date right away.
+# Backing up a file during a rapid series of syncs is of little use, because the next sync makes the backup out of date.
+# So once a backup has been postponed, the next one waits until there is a gap of this length between syncs.
 MIN_SYNC_PAUSE_SECONDS = 0.1
 CHANGE_SURVIVAL_PROBABILITY = 0.5
 

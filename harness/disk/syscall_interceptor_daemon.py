@@ -237,8 +237,8 @@ class NodeDisk:
             else:
                 self._durable_state.record_sync(effect.path)
         except (FileNotFoundError, ProcessLookupError):
-            # The file does not exist. For an fsync, there is nothing to record, so return True. But an open() with
-            # O_DSYNC may be about to create the file, so return False to let the caller try again.
+            # The file does not exist. For an fsync, that leaves nothing to record, so return True (done). For a call
+            # such as open() with O_DSYNC, which may be about to create the file, return False (try again later).
             return not effect.is_sync_write
         except OSError as error:
             self._tracking_error = f"the synced data could not be copied: {error}"

@@ -69,7 +69,8 @@ class DurableState:
         self._journaled_names: dict[Path, os.stat_result] = {}
         self._symlink_targets: dict[Path, Path] = {}
         # The mtime of each directory when the data folder was last listed. If no mtime has changed, the folder need not
-        # be listed again. A very recent mtime is stored as 0, because another change could get the same mtime.
+        # be listed again. Timestamps are coarse, so a very recent mtime could stay the same despite another change.
+        # Such an mtime is stored as 0, which forces a new listing.
         self._directory_mtimes_ns: dict[str, int] = {}
         self._strict_names = DurableNames(data_folder)
         # `_files` includes removed files, which a power cut can bring back if their directory was not synced.
@@ -95,8 +96,8 @@ class DurableState:
     def prepare_power_cut(self) -> None:
         """Makes sure that a simulated power cut will know exactly which data was synced.
 
-        Normally, a file is not backed up at every sync, to save time. This method makes the missing backups, and from
-        now on a backup is made at every sync.
+        A power cut restores each file from a backup that is made when the file is synced. To save time, some backups
+        are normally postponed. This method makes them now, and stops postponing new ones.
         """
         if not self.is_tracking:
             self.start_tracking()
@@ -120,11 +121,10 @@ class DurableState:
         return True
 
     def record_deferred_names(self) -> None:
-        """Catches up on a skipped scan of the data folder, so that its file names survive a simulated power cut.
+        """Records the current file names as durable, if that work was postponed at an earlier fsync.
 
-        Every fsync makes earlier creations, renames and removals durable, so the folder is normally scanned at each
-        fsync. To save time, that scan is skipped when fsyncs are frequent. This method does nothing if no scan was
-        skipped.
+        As on ext4, every fsync makes all earlier creations, renames and removals survive a power cut. Recording them
+        requires a scan of the data folder. When fsyncs are frequent, that scan is postponed to save time.
 
         Because the scan happens late, files that were created or renamed after the fsync count as durable too.
         """

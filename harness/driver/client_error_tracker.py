@@ -18,8 +18,8 @@ class ErrorTracker:
     def __init__(self, log: RunLog) -> None:
         self._log = log
         self._detector = PersistentErrorDetector(round(log.plan.time_scale * SECOND))
-        # At the end of a run, all keys are read from all nodes. If a bug in the adapter makes such a read fail, this
-        # maps the pair (read, node) to the adapter's exception.
+        # The exceptions that bugs in the adapter have raised during the reads at the end of the run, keyed by (read,
+        # node).
         self._final_read_errors: dict[tuple[Hashable, str], str] = {}
 
     def record_completion(self, op: Op, completion: Completion, now_ns: int) -> None:

@@ -31,8 +31,8 @@ def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
             loop.cluster.inject(fault)
         loop.kills_awaiting_leader.clear()
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
-        # The cluster is not ready for another fault, so postpone all remaining faults by one retry interval. If the
-        # next fault is already overdue, postpone them by that much more, so that it is due one retry interval from now.
+        # The cluster is not ready for another fault. Shift all remaining faults to a later time, so that the next one
+        # is due no sooner than one retry interval from now.
         scheduler.suspend_schedule(min(now_ns, scheduler.next_due_ns), now_ns + RETRY_INTERVAL_NS)
         loop.log.faults_delayed = True
     for action in scheduler.pop_due_actions(now_ns):
@@ -49,10 +49,10 @@ def end_or_cancel_remaining_faults(loop: LoopState) -> None:
 
 
 def inject_extra_fault_for_coverage(loop: LoopState, name: str) -> None:
-    """Starts an additional fault now, in a run that has been extended because it has tested too little to pass.
+    """Starts one more fault now, because the run has not yet tested enough to pass.
 
-    `name` is either a fault type such as `kill`, or a type with a kind of node such as `kill:cache`. For a plain type,
-    the fault is one of the variants of that type that `--faults` allows.
+    `name` is a fault type such as `kill`, optionally with the kind of node to hit, as in `kill:cache`. If it is only a
+    type, the fault is any variant of that type that `--faults` allows.
 
     Does nothing if the run would end before the fault is half over.
     """
@@ -76,8 +76,8 @@ def _apply_scheduler_action(loop: LoopState, action: SchedulerAction, now_ns: in
         case StartFault():
             _start_fault(loop, action)
         case EndFault():
-            # A fault that kills the leader waits until there is a leader, so it may still be waiting when it is due to
-            # end. In that case inject it first, because `heal` can only end a fault that was injected.
+            # A fault that kills the leader is held back while there is no leader. If it is still held back at its
+            # scheduled end, inject it now, because `heal` can only end a fault that was injected.
             if waiting_kill := loop.kills_awaiting_leader.pop(action.fault_id, None):
                 loop.cluster.inject(waiting_kill)
             loop.cluster.heal(action.fault_id)
@@ -89,9 +89,9 @@ def _apply_scheduler_action(loop: LoopState, action: SchedulerAction, now_ns: in
 def _start_fault(loop: LoopState, action: StartFault) -> None:
     fault = action.fault
     if loop.fault_timing.would_exceed_outage_limit(fault, loop.unrecovered_faults):
-        # Skip this fault, because too many nodes would be down at once. Most faults are postponed in this situation,
-        # and never get here. The exceptions are faults that start on an event such as an election, and faults that are
-        # due at the same moment as another fault.
+        # Skip this fault, because it would take too many nodes down at once. Normally the scheduler avoids that by
+        # postponing the fault. It cannot do so if the fault is triggered by an event such as an election, or is due at
+        # the same moment as another fault.
         del loop.fault_scheduler.active_faults[fault.id]
         evidence = {"reason": "another fault had taken down as many nodes of its role as `at_most_down` allows"}
         record_fault_phase_change(

@@ -28,10 +28,12 @@ class PendingFinalRead(NamedTuple):
 
 
 def await_convergence(loop: LoopState) -> set[str]:
-    """Waits for the nodes of a weakly consistent store to converge after the faults. A later step checks that they did.
+    """Gives the nodes of a weakly consistent store time to converge after the faults.
 
-    Returns the nodes that have not served a read of each weakly consistent workload within the recovery timeout. If
-    some key could not be read from any node, the result also contains the placeholder `ANY_NODE`.
+    This function only waits. Whether the nodes really agree is checked later.
+
+    Returns the nodes that were still failing to serve some workload's reads when the recovery timeout expired. If some
+    key could not be read from any node, the result also contains the placeholder `ANY_NODE`.
     """
     reads = [op for op in loop.load.final_ops() if _may_return_stale_state(op, loop.plan.promises)]
     if not reads or loop.log.has_node_failure:
@@ -63,8 +65,8 @@ def _await_recovering_nodes(loop: LoopState, reads: list[Op], deadline_ns: int) 
     This comes before the wait for convergence, because a node that has just come back may still need time to catch up.
     """
     if loop.introspection is not None:
-        # No need to wait here. If the harness can inspect the nodes, as in the simulator, `check_recovery` waits for
-        # them to recover.
+        # The harness can inspect these nodes' internal state, as in the simulator. In that case `check_recovery` waits
+        # for them to recover, so there is no need to wait here.
         return set()
     served = loop.served_convergence_reads
     missing = _list_missing_reads(loop, reads, served)
@@ -135,8 +137,9 @@ def _invoke_next_read(loop: LoopState, pending: list[PendingFinalRead], timeout_
 def _find_idle_worker_for_node(loop: LoopState, node: str) -> int | None:
     """Returns an idle client worker that may send a read to `node`, or None if there is none.
 
-    If the store is not linearizable, only the workers that normally use `node` qualify. Another worker may have read
-    newer data from its own node, so moving it could break its session guarantees, such as monotonic reads.
+    If the store is not linearizable, only the workers that normally use `node` qualify. Any other worker may already
+    have seen newer data on its usual node. Reading from `node` could then violate monotonic reads even in a correct
+    store.
     """
     candidates = loop.idle_workers
     if node != ANY_NODE and loop.plan.promises != LINEARIZABLE and len(loop.workers) >= len(loop.client_nodes):

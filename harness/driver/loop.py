@@ -70,10 +70,10 @@ def create_run_loop_state(
         load = _create_generated_load(plan, cluster.timing, timeouts)
     else:
         load = ScriptedLoad(operations, timeouts)
-    # If too few operations or faults have succeeded by the planned end, the run continues for up to twice its planned
-    # length. Three kinds of runs never get this extra time:
+    # A run that has tested too little by its planned end, for example because few operations succeeded, may continue
+    # for up to twice its planned length. Three kinds of runs never get this extra time:
     # - A replay of recorded operations, because it must end when the recording does.
-    # - A run that starts its faults at once, because it is a quick search for bugs and must stay short.
+    # - A run with no fault-free period at its start (`--faults chaos`), because it is meant to be a quick search.
     # - A rerun of a run that got extra time, because its length already includes that time.
     may_extend = not is_replay and log.baseline_end_ns > 0 and not log.planned_faults_end_ns
     latest_end_ns = plan.end_ns * 2 if may_extend else plan.end_ns

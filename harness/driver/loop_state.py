@@ -88,8 +88,9 @@ class LoopState:
     newest_revisions: dict[str, int] = field(default_factory=dict)
     last_watch_result: dict[str, Any] | None = None
     has_watch_delivered_change: bool = False
-    # After the faults, an eventually consistent store is read repeatedly until all nodes agree. During that time, this
-    # maps each read to the set of values that the nodes have returned for it. At other times it is None.
+    # After the faults, the harness sends the same read requests to all nodes, round after round, until the nodes agree.
+    # For each request, such as "read key x", this holds the distinct values that were returned in the current round. It
+    # is None during the rest of the run.
     convergence_results: dict[ReadId, set[str]] | None = None
     # The reads that succeeded while the harness waited for the replicas to converge, each with the node that served it.
     served_convergence_reads: set[tuple[ReadId, str]] = field(default_factory=set)

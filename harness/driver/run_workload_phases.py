@@ -111,8 +111,8 @@ def extend_run_if_coverage_too_low(loop: LoopState) -> None:
     if not _can_extend_run(loop):
         return
     if log.faults_delayed:
-        # Some faults were delayed because the cluster was slow to recover. Cancel any that are still waiting, so that
-        # the next line sees how many faults really ran.
+        # Some faults were postponed because the cluster was slow to recover. Cancel any that have still not started, so
+        # that only the faults that really ran count when deciding whether the run has tested enough.
         end_or_cancel_remaining_faults(loop)
     unmet = find_criteria_needing_longer_run(log)
     if not unmet:

@@ -50,14 +50,15 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # If `black_box` is set, the checks use only the history and the nodes' events, and not the nodes' internal state.
     black_box: bool = msgspec.field(default=False, name="by_lines")
     failure: Failure | None = None  # `failure` is the failure that this scenario is known to produce.
-    # How reliably the scenario fails: (3, 5) means that 3 of 5 reruns failed. Only reruns after the scenario was
-    # selected are counted. It was selected from several candidates because it failed, perhaps by luck, so the earlier
-    # runs would inflate the rate.
+    # How reliably the scenario fails: (3, 5) means that 3 of 5 reruns failed. The reruns take place after shrinking has
+    # finished. Runs during shrinking would inflate the rate, because the shrinker keeps the scenarios that happened to
+    # fail.
     recurrence: tuple[int, int] = msgspec.field(default=(0, 0), name="recurs")
     # `summary` explains the failure to a human reader, line by line.
     summary: tuple[str, ...] = msgspec.field(default=(), name="story")
-    # Three times from the original run: when its faults started, when they actually ended, and when they were planned
-    # to end. If that run lasted longer than planned, these let its replay do the same.
+    # A run can last longer than planned. So that a replay can follow the same timeline, this holds three timestamps of
+    # the original run: the start of its period of faults, the actual end of that period, and the planned end. The
+    # planned end is 0 unless the period was extended.
     periods: tuple[int, int, int] = (0, 0, 0)
 
 

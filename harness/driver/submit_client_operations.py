@@ -179,9 +179,9 @@ def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str
 
     These are the node that served the read, and any nodes that redirected the client on the way.
     """
-    # In some stores only the leader serves reads, and a healthy follower responds "unavailable" instead of redirecting
-    # the client. That response then shows that the follower is working. Assume that this store behaves like that,
-    # unless every node served reads before the first fault.
+    # Decide whether the response "unavailable" shows that a node is working. It does in a store where only the leader
+    # serves reads, because a healthy follower may give that response instead of a redirect. Assume such a store if some
+    # node served no reads even before the first fault.
     unavailable_means_redirect = len(loop.baseline_read_nodes) < len(loop.client_nodes)
     redirecting_nodes = [
         attempt.node

@@ -66,9 +66,9 @@ def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
         if result is not None and result["next"] > result["start"]:
             deadline_ns = loop.new_recovery_deadline()
         elif result is not None and result["next"] <= op.value["until"]:
-            # The watch was reopened, but still delivers no changes. On a healthy node that is a violation, which the
-            # checker finds in the history. A node with damaged files may stop serving, so it is only recorded as
-            # unresponsive.
+            # The watch was reopened, but still delivers no changes. If the node is healthy, nothing needs to be
+            # recorded here, because the checker will find this violation in the history. If a fault has damaged the
+            # node's files, the node is allowed to stop serving, so just record it as unresponsive.
             if is_damaged:
                 _report_unresponsive_node(loop, worker, op)
             return False
@@ -78,9 +78,9 @@ def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
 def _resume_and_wait(loop: LoopState, worker: Worker, op: Op, *, may_stall: bool) -> dict[str, Any] | None:
     """Reopens a watch, and waits for it to deliver changes. Returns the result, or None if either step failed.
 
-    Normally both steps are recorded as one operation, and the checker reports a violation if that operation delivers
-    nothing. With `may_stall`, they are recorded as two operations, which avoids the violation. Use this for a node with
-    damaged files, which is allowed to stop delivering changes.
+    Pass `may_stall` for a node that is allowed to deliver nothing, because its files are damaged. The checker reports a
+    violation if a single operation both reopens a watch and waits in vain. So with `may_stall`, the two steps are
+    recorded in the history as separate operations.
     """
     timeout_ns = loop.recovery_timeout_ns
     if not may_stall:

@@ -19,9 +19,9 @@ class AcceptanceRule:
 
     def __init__(self, required_rates: Sequence[FailureRate], salt_order: Sequence[int] = ()) -> None:
         self._required_rates = required_rates
-        # The order in which the random seeds are simulated. To save time, the caller may put the seeds that are likely
-        # to fail first, as long as the decision stays the same. For example, if 7 of the seeds 1 to 12 must fail, those
-        # twelve may be in any order, but must all come before seed 13.
+        # The order in which the random seeds are simulated. The caller can speed up the decision by starting with the
+        # seeds that are likely to reproduce the failure. But a requirement such as "7 of the first 12 runs must fail"
+        # is meant for the seeds 1 to 12, so those must still come before all others.
         self._salt_order = salt_order or range(1, max((rate.tried for rate in required_rates), default=0) + 1)
         self._failure_count = 0
         self.run_count = 0

@@ -127,9 +127,9 @@ def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Fa
             return True
         invariants = {expected.kind, REAL_INVARIANT_BY_SIMULATED.get(expected.kind, expected.kind)}
         return any(failure.check == Check.INVARIANT and failure.kind in invariants for failure in actual_failures)
-    # Any invalid history counts as reproducing an invalid history, because it is a matter of chance which workload
-    # exposes a bug. Likewise, any liveness failure matches any other, because on a real cluster they all look the same:
-    # reads get no response.
+    # For two kinds of failure, the details need not match:
+    # - An invalid history, because it is a matter of chance which workload exposes a bug.
+    # - A liveness failure, because on a real cluster they all look the same: reads get no response.
     if expected.check in {Check.HISTORY, Check.LIVENESS}:
         return expected.check in actual_checks
     return expected in actual_failures

@@ -48,9 +48,8 @@ MEASUREMENT_SALTS = range(1, 21)
 NODE_START_NS = {"local": 600 * MILLISECOND, "docker": 2_700 * MILLISECOND}
 # The time that is added to a simulated run when it is converted for real nodes, which are slower.
 EXTRA_RUN_SECONDS = {"local": 2.0, "docker": 5.0}
-# The maximum number of faults for which the export searches for the timing that best reproduces a failure. The search
-# simulates several timings per fault, so it is too slow for larger scenarios. In those, each fault just gets its most
-# promising timing.
+# The export simulates several timings of each fault, to find those that reproduce the failure best. That is too slow
+# for a scenario with more than this many faults. Each fault then gets its most promising timing, without a search.
 MAX_FAULTS_TO_OPTIMIZE = 8
 
 

@@ -67,9 +67,9 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
             continue
         end_ns = scenario.plan.faults_end_ns if span.end_ns is None else span.end_ns
         if is_scripted_fault(fault):
-            # Make the fault end no later than the violation does. A multi-step fault waits for the cluster after
-            # each step, so it can take very long once the cluster is broken, and reusing that duration would make
-            # reruns slow. No step is lost, because a rerun lets the fault finish even after its planned end.
+            # To keep reruns short, move the fault's planned end to the end of the violation at the latest. This fault
+            # has several steps and waits for the cluster after each one, so it may have dragged on once the cluster was
+            # broken. The earlier end drops no steps, because a rerun always lets such a fault finish.
             end_ns = min(end_ns, max(violation_end_ns, span.start_ns + 1))
         targets = fault.targets
         if any(target == "actor" or target.startswith("$") for target in targets):
@@ -79,8 +79,8 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
             targets = tuple(span.nodes)
         suspects.append(replace(fault, at=span.start_ns, until=end_ns, targets=targets))
 
-    # The most likely cause is a fault that took down a backend, such as a database, during the violation: for example,
-    # between a write and the read that missed it. If there is such a fault, it is ranked first.
+    # In a system such as an application with a database behind it, the main suspect is a fault that took the database
+    # down during the violation: for example, between a write and the read that missed it. Rank such a fault first.
     outage = find_fault_that_took_backend_down(run, violation_start_ns, violation_end_ns)
 
     def nearest_then_latest_first(fault: Fault) -> tuple[int, int]:
@@ -119,9 +119,9 @@ def shorten_scenario_around_faults(
     faults_end_ns = moved_end_ns + extra_run_time_for_slow_faults_ns(moved_faults)
 
     load_end_ns = faults_end_ns
-    # In the original run, the violation may have come a few seconds after the last fault. The short copy must then keep
-    # its clients running for those seconds too. A violation in the final reads needs no extra time, because every run
-    # ends with those reads.
+    # Keep the clients of the shortened run going until the violation is expected, which may be a few seconds after the
+    # last fault. That is unnecessary if the original violation appeared in the reads at the very end of the run,
+    # because every run performs those reads.
     if violation_ns < scenario.plan.end_ns:
         expected_violation_ns = violation_ns - (original_end_ns - moved_end_ns)
         latest_violation_ns = faults_end_ns + round(MAX_VIOLATION_DELAY_NS * max(1.0, scenario.plan.time_scale))
@@ -143,8 +143,8 @@ def shorten_scenario_around_faults(
 def _name_fault_in_plan(fault: Fault, plan: Plan) -> str:
     """Returns the `--faults` name for a fault, such as `kill`, or `kill:db:one` for killing one `db` node.
 
-    The kind of node is included because a run that is extended generates more faults from this name. Those faults
-    should hit the same kind of node.
+    If a run has tested too little by its planned end, the harness generates more faults from this name. The name
+    includes the kind of node, so that those faults hit the same kind as the original fault.
     """
     variant = str(fault.parameters.get(VARIANT_PARAMETER, ""))
     return f"{fault.family}:{variant}" if plan.roles and ":" in variant else fault.family

@@ -1,10 +1,10 @@
 """Adapts faults with several steps ("scripted faults"), so that a failed run can be replayed and minimized.
 
-An example is a crash at a chosen system call. No other fault runs at the same time as a scripted fault (see
-`FaultType.exclusive`).
+For example, the `crash` fault waits for a chosen system call, kills the node there, and restarts it. No other fault
+runs at the same time as a scripted fault (see `FaultType.exclusive`).
 
-Between its steps, a scripted fault waits for writes, elections and restarts. So it takes a different time in each run,
-and may delay all later faults. A replay therefore needs extra time, and its clients must keep running until the last
+Between its steps, a scripted fault waits for writes, elections and restarts. So its duration differs from run to run,
+and it may delay all later faults. A replay therefore needs extra time, and its clients must keep running until the last
 fault has ended.
 """
 
@@ -70,9 +70,9 @@ def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Coll
     # End the replay shortly after its faults. The original run's duration is not reused, because that run may have
     # spent a long time waiting for a node that could not start.
     plan = replace(plan, seconds=round((faults_end_ns + LOAD_AFTER_FAULTS_NS) / SECOND, 1))
-    # The harness normally extends a run that has tested too little, but a replay must not be extended. `periods` holds
-    # the start, the actual end and the planned end of the faults. Setting the planned end marks the run as already
-    # extended.
+    # Keep the harness from extending this replay, as it would extend a normal run that has tested too little. `periods`
+    # is (start of the faults, actual end, planned end). The third value is normally 0 until a run gets extended, and a
+    # run is extended only once. So filling in that value prevents an extension.
     periods = baseline_end_ns, faults_end_ns, faults_end_ns
     return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
 
@@ -122,15 +122,16 @@ def disable_torn_writes(fault: Fault) -> Fault:
 def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
     """Yields simpler versions of a `crash` fault, for the shrinker to try.
 
-    Suppose that the fault crashes a node three times and then makes it the leader. The first versions keep just one
-    crash: the third, then the second, then the first. The other versions each leave out one thing, such as making the
-    node the leader.
+    Suppose that the fault crashes a node three times and then makes it the leader. This function first yields three
+    faults with a single crash each, starting with the last crash. It then yields faults that each omit just one step,
+    such as making the node the leader.
     """
     if fault.family != CRASH.name:
         return
     first_crash_only = _override_active_parameters(fault, SINGLE_CRASH_PARAMETERS)
-    # The fault may crash a node several times. Build one variant for each crash after the first, which performs only
-    # that crash. Leave out the parameters that describe the first crash, such as its system call.
+    # The fault may crash a node several times, and each crash should also be tried alone. `first_crash_only` already
+    # covers the first crash. For each later crash, copy that fault and replace the parameters that describe the crash,
+    # such as its system call.
     shared_parameters = {
         name: value for name, value in first_crash_only.parameters.items() if name not in Crash.__struct_fields__
     }

@@ -24,9 +24,9 @@ from splitbrain.harness.util.units import MILLISECOND
 
 MAX_TRIGGER_DELAY_NS = 50 * MILLISECOND
 PORTABLE_NODE_EVENTS = frozenset({"leader-elected", "vote-granted", "started", "resigned", "cut"})
-# Events that make unreliable fault triggers on a real cluster. How many commits, appends and syncs occur depends on
-# batching, and on when clients open their sessions. So a simulated fault that waits for one of them gets a different
-# trigger for real nodes.
+# A fault can be triggered by an event, as in "after the 10th commit". On a real cluster, the events listed here are
+# unreliable triggers, because their number depends on batching and on when clients open their sessions. So a simulated
+# fault that waits for one of them gets a different trigger for real nodes.
 #
 # In measurements on local clusters, a fault that waited for the 10th commit never started. A fault that waited for the
 # 2nd leader started in every run.

@@ -43,8 +43,8 @@ TRIGGER_EVENT_KINDS = (
     *("leader-elected", "resigned", "started", "cut", "vote-granted"),
     *("committed", "appended", "op-ok", "op-invoked"),
 )
-# The maximum time between an event and a fault for which the event may serve as the fault's trigger. Older events are
-# considered unrelated.
+# The shrinker may replace a fault's fixed start time with a delay after an event, such as "3 ms after the 2nd
+# election". This is the longest such delay. Earlier events are considered unrelated to the fault.
 MAX_TRIGGER_DELAY_NS = SECOND
 
 
@@ -98,10 +98,10 @@ def prune_unused_scenario_data(scenario: Scenario) -> Scenario:
 
 
 def _renumber_workers(scenario: Scenario, node_index_by_worker: dict[int, int]) -> Scenario:
-    """Renumbers the clients with the smallest numbers that connect them to the nodes in `node_index_by_worker`.
+    """Renumbers the clients so that each one connects to the node that `node_index_by_worker` gives for it.
 
-    In a cluster of N nodes, client W always connects to node W mod N. For example, with 3 nodes, two clients of node 1
-    get the numbers 1 and 4.
+    A client's number determines its node: with N nodes, client W connects to node W mod N. The smallest possible
+    numbers are used. For example, with 3 nodes, two clients of node 1 get the numbers 1 and 4.
     """
     new_numbers: dict[int, int] = {}
     for worker, node_index in node_index_by_worker.items():

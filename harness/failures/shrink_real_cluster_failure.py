@@ -65,8 +65,8 @@ from splitbrain.workloads.replay_recorded_operations import extract_operations_t
 SMALL_CLIENT_COUNT = 6
 SMALL_NODE_COUNT = 3
 MAX_TOP_SUSPECTS = 3
-# The maximum number of faults from around the time of a lost update that are each rerun alone. A read may notice the
-# loss only much later, so the cause may be a fault near the update rather than near the read.
+# A read may notice a lost update long after the fault that caused the loss. So the shrinker also tries the faults from
+# around the time of the update, one per run. It tries at most this many of them.
 MAX_EARLY_SUSPECTS = 2
 FAULT_REPETITIONS = 3
 LONG_RUN_SECONDS = 30.0
@@ -175,9 +175,9 @@ def find_or_reproduce_failed_run(source: ReplaySource, results_folder: Path, pro
 def _is_same_violation(expected: Finding, actual: Finding) -> bool:
     """Returns whether two violations probably come from the same bug.
 
-    Both must break the same rule. Two stale reads must also have been served by nodes in related roles, as listed in
-    `EXPLAINED_ROLES`. For example, a bug that lets followers serve stale reads can also affect a deposed leader, but
-    not an established leader.
+    Both must break the same rule. For stale reads, it also matters whether a leader or a follower served the read (see
+    `EXPLAINED_ROLES`). For example, a stale read from a follower can have the same cause as one from a deposed leader,
+    but not as one from an established leader.
     """
     if error_signature := node_error_signature(expected):
         return node_error_signature(actual) == error_signature
@@ -225,9 +225,8 @@ class _RealShrinker:
         self._fallback_rate = 0.0
         self._tried_digests: set[bytes] = set()
         self._overhead_seconds = ESTIMATED_OVERHEAD_SECONDS
-        # Trial runs normally stop at their first violation, to save time. But if the failure being shrunk is data loss,
-        # they must run to the end, because only the final reads can prove a loss. Data loss is the worst kind of
-        # violation, which `rules.severity` ranks as 0.
+        # To save time, trial runs normally stop at their first violation. But if the failure being shrunk is data loss
+        # (severity 0), they must run to the end, because only the final reads can prove a loss.
         self._stops_at_violation = self._violation.check != Check.HISTORY or rules.severity(self._violation.rule) > 0
 
     def run_all_passes(self) -> None:
@@ -440,8 +439,8 @@ class _RealShrinker:
             quick_candidate = self._shorten_recovery_timeout(candidate)
             failed += self._reproduces_violation(quick_candidate, status, 1 - MEASUREMENT_BUDGET_SHARE)
             tried += 1
-            # Dividing by `tried + 1` favors candidates with more evidence: 1 failure in 1 run scores 0.5, and 4 in 5
-            # score 0.67. Otherwise a single lucky run could never be beaten.
+            # Estimate how often this scenario fails. Dividing by `tried + 1` keeps a single lucky run from scoring an
+            # unbeatable 100 %: 1 failure in 1 run gives 0.5, whereas 4 failures in 5 runs give 0.67.
             estimated_rate = failed / (tried + 1)
             if estimated_rate > self._fallback_rate:
                 self._fallback = _FailingCandidate(candidate, self.last_failed_run)

@@ -47,9 +47,9 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
-# A smaller scenario is tested in two stages, and these are the total numbers of random seeds after each stage. Each
-# seed gives a different timing, and the scenario must fail with at least as many seeds as the original did. The first
-# stage rejects most scenarios cheaply. The second guards against accepting a scenario by luck.
+# The shrinker keeps a smaller scenario only if it fails at least as often as the original. The two are compared first
+# on 12 random seeds, which rejects most scenarios cheaply. They are then compared on 36 seeds (including the first 12),
+# so that a scenario is not accepted by luck.
 #
 # 12 seeds alone are too few. In one measurement, shrinking with 12 seeds lowered the failure rate from 25 % to 6 %.
 # With 36 seeds, the rate stayed at 25 %.
@@ -266,16 +266,16 @@ class _SimulatedShrinker:
     def run_all_passes(self) -> None:
         """Shrinks the scenario repeatedly, until no further reduction works.
 
-        A smaller scenario is kept only if it fails often enough across many random seeds. To be fast, the first round
-        simulates each scenario with the original seed first, and drops it at once if that run passes. Later rounds give
-        those scenarios a chance with the other seeds too.
+        A smaller scenario is kept only if it fails often enough across many random seeds. The first round takes a
+        shortcut: it rejects a scenario at once if the original seed does not make it fail. That can reject useful
+        scenarios, so later rounds do not take the shortcut.
         """
         status = "measuring how often it fails with other delays and disks"
         results = self._simulate_salts(self.best, ACCEPTANCE_SALTS, status)
         self.required_rates = tuple(FailureRate(sum(results[:count]), count) for count in SALT_COUNTS)
-        # Choose the order in which random seeds are tried on each smaller scenario. Seeds 1 to 12 come first, because
-        # the first comparison with the original scenario uses exactly those seeds. The other seeds follow. Within both
-        # groups, start with the seeds that made the original fail, so that fewer simulations are needed to decide.
+        # To accept a smaller scenario after as few simulations as possible, start with the random seeds that made the
+        # original scenario fail. But keep the seeds 1 to 12 ahead of all others, because the two scenarios' failure
+        # counts are first compared on exactly those seeds.
         self._salt_order = sorted(ACCEPTANCE_SALTS, key=lambda salt: (salt > SALT_COUNTS[0], not results[salt - 1]))
         self._accept_first_candidate([prune_unused_scenario_data(self.best)])
         self._run_removal_passes()
