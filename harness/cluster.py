@@ -37,15 +37,15 @@ class OperationRequest(msgspec.Struct, frozen=True):
     idempotency key.
     """
 
-    # The number of the worker that submits the operation. Workers are assigned to the nodes in turn, so the home node
-    # of worker i is `client_nodes[i % len(client_nodes)]`.
+    # The number of the worker (client) that submits the operation. Workers are assigned to nodes round-robin: worker i
+    # belongs to the node `client_nodes[i % len(client_nodes)]`.
     worker: int
     op: str  # `op` is the id of the operation in the history.
     f: str  # `f` is the kind of operation, such as read, write, cas or append.
     key: str
     value: Any  # The operation's argument: the new value for a write, [expected, new] for a cas, or None for a read.
-    # The client sends the request to `preferred_node` first.
-    # If no node is preferred, reads go to the worker's own node, and updates go to the last known leader.
+    # The client sends the request to `preferred_node` first. If no node is preferred, reads go to the node to which the
+    # client is assigned, and updates go to the last known leader.
     preferred_node: str = msgspec.field(name="prefer")
     # The client gives up on the operation this many nanoseconds after it was submitted.
     deadline_ns: int = msgspec.field(name="deadline")
@@ -53,8 +53,8 @@ class OperationRequest(msgspec.Struct, frozen=True):
     # `keys_hold_lists` is True for a transaction whose keys hold lists rather than single values.
     keys_hold_lists: bool = msgspec.field(default=False, name="lists")
     # If True, the client gives up when a node refuses the request or is unreachable, instead of trying another node.
-    # The check of an adapter uses this to verify that a refused update really had no effect. With retries, it could not
-    # tell which attempt had changed the store.
+    # The harness uses this when it validates an adapter, to verify that a refused update leaves the data unchanged. A
+    # successful retry would change the data and spoil that check.
     stop_at_refusal: bool = False
     # True for workloads with user-defined invariants. The operation's `value` is then a dict of keyword arguments for
     # the adapter's method. The method's return value goes into the history as JSON, without further conversion.
@@ -71,8 +71,10 @@ class OperationAttempt(msgspec.Struct, frozen=True):
     status: int = STATUS_NO_RESPONSE
     # The error is the store's error code, or a transport error such as connect-failed. It is empty on success.
     error: str = ""
-    # False only if the request certainly had no effect: it was never sent, as after a refused connection, or the
-    # adapter reported it as not done, or it cannot change any data.
+    # `sent` is False only if the request certainly had no effect, for one of these reasons:
+    # - The request was never sent, for example because the connection was refused.
+    # - The adapter reported that the request was not carried out.
+    # - The request cannot change any data.
     sent: bool = True
     definite: bool = False  # True if the node's response guarantees that the operation had no effect.
     body: Any = None  # `body` is the decoded JSON body of the response.
@@ -102,7 +104,7 @@ class OperationAttempt(msgspec.Struct, frozen=True):
 
     @property
     def was_unavailable(self) -> bool:
-        """Returns whether the node responded with HTTP 503 and the adapter raised. The outcome is then unknown."""
+        """Returns whether an HTTP 503 response made the adapter raise an exception, leaving the outcome unknown."""
         return not self.definite and self._status_before_adapter_error == STATUS_UNAVAILABLE
 
     @property
@@ -115,8 +117,8 @@ class OperationAttempt(msgspec.Struct, frozen=True):
     @property
     def adapter_error(self) -> str | None:
         """Returns the exception and its location if a bug in the adapter made this attempt fail, or else None."""
-        # The error is stored in `body` instead of in a new field. A simulated run is identified by a hash that includes
-        # all fields of this class, so a new field would change the hash of every run.
+        # The adapter's error is stored in `body`, because this class must not get new fields. All its fields go into
+        # the hash that identifies a simulated run, so a new field would change the hash of every run.
         if self.has_response or not isinstance(self.body, dict):
             return None
         return self.body.get("adapter_error")
@@ -146,8 +148,9 @@ class Trigger(msgspec.Struct, frozen=True):
     """
 
     on: str
-    # Which occurrence of the event fires the trigger, counted from the start of the run. If the trigger ends a fault,
-    # and that occurrence came before the fault started, the first occurrence after the fault's start is used instead.
+    # The trigger fires at the nth occurrence of the event, counted from the start of the run. One exception keeps a
+    # fault from ending before it starts: if the trigger ends a fault, and the nth occurrence is already past when the
+    # fault starts, the next occurrence fires the trigger.
     nth: int = 1  # For example, with `nth=2` the trigger fires the second time that the event occurs.
     after: int = 0  # `after` is the delay after the event, in nanoseconds.
     # The deadline for the event, in nanoseconds since the start of the run. With 0, the trigger waits for as long as
@@ -382,8 +385,9 @@ class Cluster(Protocol):
         Every client is assigned to one node, and stays on that node's side of every partition. So both sides of a
         partition receive requests.
         """
-        # A client that is redirected to the leader uses only the leader's name from the response, and ignores the
-        # address. Connecting to that address could use a different network link, and so bypass a partition.
+        # When a response redirects a client to the leader, the client must look the leader up by name, and ignore the
+        # address in the response. Connecting to that address could use a different network link, and so bypass a
+        # partition.
 
     def inject(self, fault: Fault) -> None:
         """Chooses the nodes that a fault hits, and starts the fault without blocking. `poll` reports its progress."""

@@ -77,8 +77,8 @@ class EventStream:
         self.events: list[Change | Progress] = []
         self.taken_count = 0
         self.error: Exception | None = None
-        # Setting this flag stops the stream. The adapter's `watch_changes` generator cannot be interrupted while it
-        # waits, so it is closed only when its next event arrives.
+        # Set this flag to stop the stream. The stream does not stop until its next event arrives, because the adapter's
+        # `watch_changes` generator cannot be interrupted while it waits for an event.
         self.is_abandoned = False
 
     def read_to_end(self, system: Any, nodes: Sequence[Node], prefix: str, await_result: AwaitResult) -> None:

@@ -59,9 +59,8 @@ class FaultTiming:
             return True
         if any(self.would_exceed_outage_limit(fault, unrecovered) for fault in scheduler.timed_faults_due_by(now_ns)):
             return True
-        # The checks below give the cluster time to recover between faults. A run that has been extended past its
-        # planned end (`planned_faults_end_ns` is set) does not need them, because it already waits for recovery before
-        # adding each fault.
+        # The checks below give the cluster time to recover between faults. Skip them if the run is being extended with
+        # extra faults (`planned_faults_end_ns` is set). The code that adds an extra fault waits for recovery itself.
         if not self._paces_faults() or self._is_replay or log.planned_faults_end_ns:
             return False
         # Delay new faults while an earlier fault has not been applied yet. For example, a power cut may be waiting for

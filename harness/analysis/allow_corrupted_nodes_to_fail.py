@@ -32,10 +32,11 @@ MAX_LISTED_DAMAGE = 8
 
 
 def find_corrupted_nodes(log: RunLog, at_ns: float = math.inf) -> set[str]:
-    """Returns the nodes whose disks a bit-rot fault may have corrupted by the time `at_ns`.
+    """Returns the nodes that are allowed to fail, because a bit-rot fault has corrupted their files.
 
-    Normally, this is every node that a bit-rot fault has hit. But some clusters can tell when a node refuses to start
-    because of corrupted data (`reports_corrupted_nodes`). For those clusters, only the nodes that refused are returned.
+    Normally, these are all nodes that a bit-rot fault has hit by the time `at_ns`. But some clusters report when a node
+    refuses to start because of corrupted data (`reports_corrupted_nodes`). On such a cluster, only the nodes that
+    refused to start are returned.
     """
     if log.capabilities.reports_corrupted_nodes:
         return set(log.refused_starts)

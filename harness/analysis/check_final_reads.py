@@ -28,7 +28,8 @@ Operation = tuple[Event, Event]  # An invocation and its completion.
 def check_final_state(events: list[Event], check_events: Callable[[list[Event]], Verdict]) -> Verdict:
     """Checks that the reads at the end of a run are consistent with a workload's updates.
 
-    `check_events` is the checker to use. Earlier reads are allowed to be stale.
+    Reads from before all faults had healed are allowed to be stale. `check_events` is a function that checks a history
+    and returns the verdict.
     """
     updates_and_final_reads = drop_reads_before_heal(events)
     verdict = check_events(updates_and_final_reads)
@@ -41,15 +42,17 @@ def check_final_state(events: list[Event], check_events: Callable[[list[Event]],
     if not repeats:
         return verdict
 
-    # An update may have taken effect during the final reads. A node that still returns its previous result may just not
-    # have seen that update yet. Drop those reads, and check that the rest of the history is valid.
+    # The history looks invalid, but there may be a harmless reason. An update that timed out may have taken effect
+    # during the final reads, and not have reached all nodes yet. So drop the final reads in which a node still returns
+    # its old result, and check the history again.
     remaining = [event for event in updates_and_final_reads if id(event) not in repeats]
     remaining_verdict = check_events(remaining)
     if remaining_verdict.verdict == "invalid":
         return remaining_verdict
-    # A late update explains the failure only if two more checks pass. First, the state that all nodes returned just
-    # before the final reads must include every acknowledged update. Second, any final read that differs from that state
-    # must show a newer state.
+    # Some nodes returned an old value in the final reads. They may only be lagging behind an update that timed out and
+    # took effect late. Before accepting that excuse, check two things:
+    # 1. The old value includes every acknowledged update.
+    # 2. Every final read with a different result shows a newer value.
     agreed = {id(event) for read in agreed_reads for event in read}
     updates = [event for op in _pair_events(events) if not _is_read(op[0]) for event in op]
     reason = (
@@ -76,7 +79,7 @@ def find_incomplete_final_read(events: list[Event], check_events: Callable[[list
     that has passed set-full, and checks each final read separately against the updates.
     """
     operations = list(_pair_events(events))
-    # Groups the final reads by request, and then by result. Of several identical reads, only one is kept.
+    # Collect the distinct results of the final reads, as {request: {result: one read that returned this result}}.
     reads_by_request: dict[str, dict[str, Operation]] = {}
     for invocation, completion in operations:
         if invocation.get("final") and _is_read(invocation) and completion["type"] == "ok":
@@ -107,11 +110,13 @@ def _explain_incomplete_final_read(completion: Event, verdict: Verdict) -> str:
 
 
 def _find_keys_with_new_final_result(events: list[Event]) -> set[Any]:
-    """Returns the keys on which an update with an unknown outcome may have taken effect at the very end of the run.
+    """Returns the keys that an indeterminate (`info`) update may have changed at the very end of the run.
 
-    The sign of this is that a final read returns a value that no earlier read returned. Reads from before the key's
-    first such update are ignored, because the update may restore an old value. For example, a delete makes a key nil,
-    just as it was at the start of the run.
+    A key is returned if it had an indeterminate update, and a final read shows a new value. "New" means that no read
+    returned the value between the key's first indeterminate update and the final reads.
+
+    Reads from before that update do not count, because the update may bring back an old value. For example, a delete
+    makes a key nil, just as it was at the start of the run.
     """
     operations = list(_pair_events(events))
     first_unknown_update_ns: dict[Any, int] = {}
@@ -136,10 +141,11 @@ def _find_keys_with_new_final_result(events: list[Event]) -> set[Any]:
 
 
 def _find_agreed_reads(events: list[Event]) -> list[Operation]:
-    """Returns the reads that show that the nodes agreed on a key just before the run's final reads began.
+    """Finds the values on which the nodes agreed just before the final reads at the end of the run.
 
-    This function takes each node's latest read of each key, and drops the keys on which the nodes differ. It considers
-    a read only if it began after the last update had completed, and if one of the final reads makes the same request.
+    Returns each node's last read of each key in the period between the last update and the final reads. A key is left
+    out if the nodes returned different values for it. A read is left out if no final read makes the same request,
+    because there would be nothing to compare it with.
     """
     final_requests = {_describe_request(event) for event in events if event["type"] == "invoke" and event.get("final")}
     last_reads: dict[tuple[str, Any], Operation] = {}
@@ -163,11 +169,12 @@ def _find_agreed_reads(events: list[Event]) -> list[Operation]:
 
 
 def _find_repeated_results(events: list[Event], agreed_reads: list[Operation], *, is_set: bool) -> Iterator[Operation]:
-    """Yields the reads at the end of the run that may come from a lagging node.
+    """Yields the final reads of the run that still return an old value, and so may come from a lagging node.
 
-    Such a read returns the same result as the node's earlier read in `agreed_reads`. A node that has returned a new
-    result for a key has caught up, so its later reads of that key are not yielded. If `is_set` is true, results are
-    compared regardless of the order of their elements.
+    `agreed_reads` gives the old values: it holds each node's last reads before the final reads began. Once a node has
+    returned a new value for a key, the node has caught up, so its later reads of that key are not yielded.
+
+    If `is_set` is true, values are compared regardless of the order of their elements.
     """
 
     def normalize(result: Any) -> Any:

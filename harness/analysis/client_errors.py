@@ -21,11 +21,7 @@ VARIABLE_NUMBERS = re.compile(r"\d{4,}|(?<=[A-Za-z.:-])\d+")
 
 
 class FailedOperation(msgspec.Struct, frozen=True):
-    """An operation that ended with an error.
-
-    An operation that succeeded on a retry is also represented by this class, if an earlier try hit a bug in the
-    adapter.
-    """
+    """An operation that ended with an error, or that hit a bug in the adapter and then succeeded on a retry."""
 
     at_ns: int
     workload: str

@@ -95,9 +95,8 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
     verdict = check_linearizability(events)
     if consistency == LINEARIZABLE or verdict.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
         return verdict
-    # This store does not promise linearizability, so some anomalies, such as stale reads, may be allowed. Others are
-    # never allowed, such as reading a value that nobody wrote. `verdict` covers only one key, so search the other
-    # non-linearizable keys for such anomalies.
+    # Look for anomalies that even a weak consistency model forbids, such as reading a value that nobody wrote. Several
+    # keys may be non-linearizable, but `verdict` describes the anomaly of only one of them. So check the rest too.
     for other in explain_other_invalid_keys(workload, events, verdict):
         if other.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
             return msgspec.structs.replace(other, operations=verdict.operations, per_key=verdict.per_key)
@@ -194,10 +193,11 @@ def _drop_read_steps_of_update(event: dict[str, Any]) -> dict[str, Any]:
 
 
 def _drop_overwritten_writes(events: Events) -> Events:
-    """Removes overwritten writes from a history. The reads at the end of the run show which writes survived.
+    """Removes overwritten writes from a history, so that the checker does not report them as lost.
 
-    A totally available store accepts writes on both sides of a partition, and later keeps only one of them. That is
-    correct as long as all nodes end up with the same value. So the other writes must not be reported as lost.
+    A totally available store accepts writes to a key on both sides of a partition, and later keeps only one of them.
+    That is correct as long as all nodes end up with the same value. A write counts as overwritten if the reads at the
+    end of the run return only other values for its key.
     """
     values_read: dict[Any, set[Any]] = {}
     for event in events:
@@ -218,9 +218,10 @@ def _drop_overwritten_writes(events: Events) -> Events:
 
 
 def explain_other_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
-    """Yields a verdict for each additional key whose history is invalid. `verdict` itself explains only one key.
+    """Explains why keys other than `verdict.key` have invalid histories, by yielding one verdict per key.
 
-    Different keys may reveal different bugs. At most `MAX_OTHER_KEYS` keys are checked.
+    `verdict` may list many invalid keys, but it explains the anomaly of only one. The others may reveal different bugs.
+    At most `MAX_OTHER_KEYS` of them are checked.
     """
     keys = [row["key"] for row in verdict.per_key if row["verdict"] == "invalid" and row["key"] != verdict.key]
     if not keys:

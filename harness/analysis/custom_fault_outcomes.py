@@ -32,10 +32,10 @@ def find_interrupted_custom_faults(log: RunLog) -> set[str]:
 
 
 def count_effective_faults_of_interrupted_types(log: RunLog) -> dict[str, int]:
-    """Counts how many user-defined faults of each type took effect, for the types that were interrupted at least once.
+    """Returns {type of user-defined fault: number of faults of that type that took effect}.
 
-    A fault is allowed to have no effect if another fault interrupts it. But the run can pass only if at least one fault
-    of the same type did take effect.
+    A type is included only if one of its faults had no effect and overlapped with another fault. For example, a kill
+    may have interrupted a backup. That is acceptable, but the run can then pass only if another backup took effect.
     """
     interrupted_ids = find_interrupted_custom_faults(log)
     effective_ids = {step.fault for step in log.fault_steps if step.phase == FaultPhase.TOOK_EFFECT}

@@ -40,11 +40,11 @@ VALUE_PATTERNS = (
 
 
 def compute_violation_signatures(findings: Sequence[Finding]) -> tuple[str, ...]:
-    """Returns a short label (signature) for each distinct violation in a run, such as `stale-read/follower`.
+    """Returns short labels (signatures) for the bugs that a run has found, such as `stale-read/follower`.
 
-    Likely root causes come first. If nodes broke protocol invariants, only the first label is returned, because the
-    other violations are taken to be its consequences. Anomalies that only the clients saw may have several causes, so
-    each gets its own label.
+    If a node broke a protocol invariant, the result is a single label for the likely root cause. All other violations
+    are assumed to follow from that cause. Otherwise, the violations may have separate causes, so each distinct
+    violation gets a label. Likely root causes come first.
     """
     violations = [finding for finding in sort_root_causes_first(findings) if finding.is_store_failure]
     if violations and violations[0].check == Check.INVARIANT:

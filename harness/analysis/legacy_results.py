@@ -88,9 +88,10 @@ CAUSE_BY_PHRASE = {
     "knows to have lost its own": "follows",
     "and lost what was committed": "lost",
 }
-# The invariants whose old failure labels may name a specific cause, in the form "<invariant>: <cause>". When an old
-# label is converted, unrecognized text after the colon is normally dropped. For these invariants it is kept. Otherwise,
-# a label that the user has listed as one known failure would match every violation of the invariant.
+# In old releases, a failure label had the form "<invariant>: <text>". For the invariants in this set, the text names
+# one specific bug. So the text must not be dropped when the label is converted to the current format, even if the text
+# is not recognized. Users list labels as known failures, and a bare "<invariant>" in that list would hide every bug
+# that breaks the invariant.
 RULES_SIGNED_BY_CAUSE = {
     "commit-on-quorum",
     "configuration-in-force",
@@ -109,9 +110,9 @@ HISTORY_REASON = re.compile(
     re.DOTALL,
 )
 INVARIANT_REASON = re.compile(r"safety: (?P<rule>[a-z-]+): (?P<evidence>.*)", re.DOTALL)
-# The prefixes of current failure labels that quote a node's output, as in "etcd: log/disk is full". Such a label
-# resembles the old format, "name: some text". The prefix after the colon shows that the label is current and must not
-# be converted.
+# These prefixes help to tell current failure labels from old ones, which need converting. An old label has the form
+# "name: some text". A current label can look the same if it quotes a node's output, as in "etcd: log/disk is full". If
+# the text after the colon starts with one of these prefixes, the label is current.
 PREFIXES_THAT_QUOTE_NODES = ("assertion/", "exit/", "log/", "liveness/")
 RULE_NAME = re.compile(r"[a-z]+(?:-[a-z]+)*")
 # This pattern matches a number, or the ellipsis that old releases put in place of a variable value. Both are replaced
@@ -239,9 +240,10 @@ def migrate_legacy_failure_signature(signature: str) -> str:
         return prefix
     if cause := _find_cause_in_message(rest):
         return f"{prefix}/{cause}"
-    # The old label has the form "<invariant>: <text>". If the text is only a general description, drop it. If it
-    # describes a specific cause that is not recognized, keep the whole label, which then matches no failure. Dropping
-    # that text would make the label match every violation of the invariant, and could hide unrelated bugs.
+    # The old label has the form "<invariant>: <text>", and the text has no equivalent in the current format.
+    # - If the text merely describes the invariant, return "<invariant>".
+    # - If the text describes one specific bug, return the label unchanged, so that it matches no failure. In a list of
+    #   known failures, a bare "<invariant>" would also hide unrelated bugs that break the same invariant.
     return signature if _names_a_cause(prefix, rest) else prefix
 
 

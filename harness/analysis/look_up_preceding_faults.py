@@ -60,8 +60,8 @@ def _can_excuse_exit(fault: Fault, steps: list[FaultProgress], node: str) -> boo
         return fault.family in EXCUSING_FAULT_TYPES and any(_step_targets_node(step, node) for step in steps)
     if not steps or fault.kind not in COMPOUND_FAULTS:
         return False
-    # A compound fault is a sequence of faults that choose their targets as they run, so it may have hit any node. The
-    # node's exit is therefore excused if any fault in the sequence is of a type in EXCUSING_FAULT_TYPES.
+    # A compound fault is a sequence of simpler faults. It excuses the node's exit if one of those faults can make a
+    # correct node exit. Assume that they hit this node, because their targets are not known in advance.
     return not EXCUSING_FAULT_TYPES.isdisjoint(COMPOUND_FAULTS[fault.kind].fault_types)
 
 
@@ -113,8 +113,8 @@ def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
         and step.at <= at_ns
         and _step_targets_node(step, node)
     ]
-    # One fault may cut the power several times, for example again while the node restarts. So collect the lost files
-    # from all power cuts of the last fault.
+    # Collect the files that lost data in the last fault that killed this node. That one fault may have cut the power
+    # several times, for example again during the node's restart, so include all of its power cuts.
     losses = [_data_lost_by_node(step, node) for step in kills if step.fault == kills[-1].fault]
     paths = sorted({path for loss in losses for path in loss.get("paths", ())})
     if not paths:
@@ -131,8 +131,8 @@ def _data_lost_by_node(step: FaultProgress, node: str) -> dict[str, Any]:
     In the record, `files` is the number of these files. `paths` names them, but is truncated if there are many.
     """
     lost: dict[str, Any] = step.evidence.get("lost") or {}
-    # A `crash` fault hits one node, and records that node's losses directly. A `power` fault can hit several nodes, and
-    # records the losses by node.
+    # `lost` says which files lost data, in one of two formats. For a `crash` fault, which hits one node, it is
+    # {"files": ..., "paths": ...}. For a `power` fault, which can hit several nodes, it maps each node to such a dict.
     is_crash_fault = "point" in step.evidence  # Only a `crash` fault records the system call at which the node died.
     return lost if is_crash_fault else lost.get(node, {})
 

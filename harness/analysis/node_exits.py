@@ -57,8 +57,8 @@ def record_node_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
         log.crashes.setdefault(event.node, node_exit)
         log.crash_times.setdefault(event.node, []).append(now_ns)
     else:
-        # If a node repeatedly fails to start with the same error, keep the first failure. It happened soonest after the
-        # fault that caused it.
+        # If a node repeatedly fails to start with the same error, record only the first failure. Its time is the best
+        # clue to which fault caused the error.
         earlier_exit = log.failed_starts.get(event.node)
         if earlier_exit is None or _exit_signature(earlier_exit) != _exit_signature(node_exit):
             log.failed_starts[event.node] = node_exit
@@ -132,8 +132,8 @@ def _is_exit_caused_by_host(event: NodeEvent) -> bool:
     if event.fields.get("code") in SIGKILL_EXIT_CODES:
         return True
     lines = event.fields.get("last_lines", [])[-3:]
-    # After a panic, the node's last log lines hold only the end of the stack trace. The error message is on the panic's
-    # first line, so search that line too.
+    # Also search the first line of a panic, which holds the error message. The last lines of the node's log would show
+    # only the end of the stack trace.
     if CRASH_LINE.search(first_error := event.fields.get("first_error", "")):
         lines = [first_error, *lines]
     return any(HOST_ERROR.search(line) for line in lines)

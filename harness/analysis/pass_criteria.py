@@ -71,8 +71,8 @@ MIN_SUCCESSES_PER_KIND = 5
 # The minimum throughput during faults for a run to pass, as a fraction of the throughput before the faults.
 MIN_RATE_SHARE_UNDER_FAULTS = 0.10
 MIN_READ_RATE_SHARE_IN_PARTITIONS = 0.05
-# The time limit for electing a new leader after the old one was killed. It is counted from the killed node's restart,
-# and is scaled up for a slow store.
+# After a leader is killed, a new leader must be elected no later than this long after the killed node's restart. A slow
+# store gets proportionally more time.
 ELECTION_GRACE_NS = 3 * SECOND
 # The longest tolerated stall of the harness itself. A longer stall means that the test machine is overloaded, so the
 # store is not blamed for responding too late.
@@ -195,7 +195,7 @@ def _unscheduled_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
     """Checks that at least one scheduled fault of each type has started.
 
-    To keep the report short, the result lists only the types for which some fault did not start.
+    Returns {fault type: result of the check}. To keep the report short, a type is left out if all its faults started.
     """
     started_ids = {fault.id for fault in list_started_faults(log)}
     missed_by_type: dict[str, list[Fault]] = {}
@@ -219,12 +219,11 @@ def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _explain_skipped_fault(log: RunLog, fault: Fault) -> str | None:
-    """Returns the reason why a user-defined fault or a file corruption was abandoned after it had started.
+    """Returns the reason why the harness gave up on a fault, for use as advice in the report.
 
-    Returns None if the fault was not abandoned, or is of another type.
-
-    The reason replaces the usual advice to run the test for longer. Whether these two types of fault can take effect
-    depends on the store, so more time would not help.
+    The usual advice for a skipped fault is to run the test for longer. That does not help if the harness tried a
+    user-defined fault or a file corruption and then gave up, because whether those work depends on the store. This
+    function returns a reason only in that case, and otherwise None.
     """
     steps = log.steps_by_phase(fault.id)
     depends_on_store = fault.family not in FAULT_TYPES or fault.family == BIT_ROT.name
@@ -254,10 +253,10 @@ def _aimed_fault_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _interrupted_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """Checks that each type of user-defined fault took effect at least once, if other faults have interrupted it.
+    """Checks that other faults have not interrupted every attempt at a user-defined fault.
 
-    For example, a user may define a fault that takes a backup. If a kill interrupts one backup, another backup must
-    succeed.
+    For example, a user may define a fault that takes a backup. If a kill interrupts one backup, at least one other
+    backup must succeed.
     """
     return {
         name: _minimum_count_criterion(f"{name} faults that took effect", 1, count, "use fewer --faults")
@@ -291,8 +290,8 @@ def _fault_phase_criterion(log: RunLog, fault: Fault, phase: FaultPhase, phase_l
 def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
     """Checks that at least one `crash` fault has killed a node at a file system call.
 
-    To crash a node during startup, the fault first has to restart the node. That restart alone does not count, because
-    it tests nothing that an ordinary kill does not.
+    Some `crash` faults aim at a call that a node makes during startup, so they first kill and restart the node. That
+    first kill does not count, because it tests no more than an ordinary `kill` fault does.
     """
     if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or CHAOS in log.plan.faults:
         return []
@@ -350,17 +349,17 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
     planned_duration_ns = max(0, planned_end_ns - start_ns)
     in_baseline = _count_successes(log, BEFORE_RUN_NS, log.baseline_end_ns)
     under_planned_faults = _count_successes(log, start_ns, planned_end_ns)
-    # Normally, an operation counts toward MIN_SUCCESSES_PER_KIND only if it succeeded before the faults ended. But a
-    # store with several kinds of nodes (roles) may be completely unavailable during a fault, for example while its only
-    # database is down. A short run could then never pass. So for such a store, count successes up to the end of the
-    # run.
+    # Choose when to stop counting successful operations toward MIN_SUCCESSES_PER_KIND. Normally, stop when the faults
+    # end. But if the store has several kinds of nodes (`roles`), count until the end of the run. Such a store may
+    # rightly serve nothing during a fault, for example while its only database is down. A short run could otherwise
+    # never pass.
     last_counted_ns = NEVER_NS if log.plan.roles else log.faults_end_ns
     under_all_faults = _count_successes(log, start_ns, last_counted_ns)
     for kind in log.operation_kinds:
         share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.baseline_end_ns)
-        # `share` is the number of successes to require during the faults, based on the throughput before them. Ignore
-        # it if this run compares the speed of two builds (`plan.side` is set). In such a run, clients go at full speed
-        # before the faults and then slow down, so `share` would be far too high.
+        # `share` is the number of successes to require during the faults, based on the throughput before the faults. Do
+        # not use it in a benchmark of two versions of the store (`plan.side` is set). There, the clients run at full
+        # speed before the faults and are throttled afterwards, so they could never reach `share`.
         is_frequent = share > MIN_SUCCESSES_PER_KIND and not log.plan.side
         if is_frequent:
             # Count only the successes during the planned faults, even if the run was extended. A store that rejected
@@ -466,9 +465,9 @@ def _partition_periods(log: RunLog) -> list[tuple[int, int]]:
     """
     periods = []
     for fault in log.schedule:
-        # Skip partitions during which a correct store might serve no reads, because they may cut off a node that every
-        # read needs, such as the only database. That can happen if the user has chosen which node to cut off, or if the
-        # store has several kinds of nodes (roles).
+        # Skip a partition if it might cut off a node that every read needs, such as the only database. Even a correct
+        # store would then serve no reads. This risk exists if the user has chosen which node to cut off, or if the
+        # store has several kinds of nodes (`roles`).
         if fault.family != PARTITION.name or ":" in fault.parameters.get(VARIANT_PARAMETER, "") or log.plan.roles:
             continue
         steps = log.steps_by_phase(fault.id)
@@ -530,9 +529,9 @@ def _election_criteria(log: RunLog) -> list[PassCriterion]:
     kills need one election, and four kills need two.
     """
     started_ids = {fault.id for fault in list_started_faults(log)}
-    # List the scheduled leader kills, including those that a slow run had no time for. Otherwise the list could be
-    # empty, and the run would pass without a single election. The only kills left out are those whose triggering event
-    # never happened.
+    # List the scheduled faults that kill the leader. Include a kill even if the run was too slow to get to it.
+    # Otherwise the list could be empty, and the run would pass without a single election. Leave a kill out only if it
+    # was waiting for an event (its trigger) that never happened.
     kills = [
         fault
         for fault in log.schedule
@@ -562,8 +561,8 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
     kill = steps.get(FaultPhase.INSTALLED)
     if kill is None:
         return None
-    # Look for elections from the moment at which the signal was sent, which is `signal_seconds` before the `stop` fault
-    # was logged. A leader that gets SIGTERM can hand over leadership within those few milliseconds.
+    # Start looking for an election at the moment when the leader was signalled. The kill may have been logged a few
+    # milliseconds later (`signal_seconds`). By then, a leader that got SIGTERM may already have handed over leadership.
     start_ns = kill.at - round(kill.evidence.get("signal_seconds", 0) * SECOND)
     role = log.role_of_fault(fault)
     old_term, old_leader = log.leader_before(start_ns, role)

@@ -33,11 +33,11 @@ MIN_SAMPLES_PER_THIRD_OF_PROCESS = 8
 # The fraction by which a node's median memory usage may grow without counting as a leak. Some growth is normal, because
 # the clients keep adding data.
 MAX_MEMORY_GROWTH = 0.10
-# The fraction by which disk usage may grow in the last third of a run without counting as a leak. A steady leak would
-# exceed this limit: it would take usage from, say, 200 MB to 300 MB, an increase of 50 %.
+# The fraction by which disk usage may grow in the last third of a run without counting as a leak. For comparison, a
+# steady leak that starts from zero grows by 50 % in that time, such as from 200 MB to 300 MB.
 MAX_DISK_GROWTH = 0.25
-# Extra growth that the leak check tolerates. Raft logs are compacted a whole segment at a time, so their size
-# fluctuates.
+# The leak check tolerates this many bytes of growth on top of its percentage limit. The size of a Raft log fluctuates
+# even without a leak, because compaction deletes a whole segment file at a time.
 SLACK_BYTES = 2 * SHORT_LOG_LIMITS["segment_bytes"]
 MEGABYTE = 1_000_000
 

@@ -67,8 +67,9 @@ class RunLog(msgspec.Struct):
     # The clients run without any faults until this time. With `--faults chaos` there is no such period, and this is 0.
     baseline_end_ns: int
     faults_end_ns: int
-    # If the run was extended with extra faults, this is the originally planned `faults_end_ns`. Otherwise it is
-    # normally 0. `splitbrain shrink` sets this field in advance, which prevents its runs from being extended.
+    # The harness may extend a run with extra faults, which moves `faults_end_ns`. This field then keeps the original
+    # value. 0 means that the run has not been extended. Setting the field before the run forbids an extension, as
+    # `splitbrain shrink` does.
     planned_faults_end_ns: int = 0
     fault_types: tuple[str, ...] = ()  # The fault types that must each occur at least once for the run to pass.
     # The fault types that `--faults chaos` has left out, because they do not work on this machine.
@@ -124,8 +125,8 @@ class RunLog(msgspec.Struct):
 
     # The following fields are filled in after the run has ended, for the analysis to use.
     history: list[dict[str, Any]] = []
-    # Maps an operation's id to the node that really responded, or to "" if that node is unknown. It covers only
-    # operations for which the history may name the wrong node, because the client library sent the request elsewhere.
+    # The history may name the wrong node for an operation, because a client library can reroute requests. This dict
+    # maps the id of each such operation to the node that really responded, or to "" if that node is unknown.
     responders: dict[str, str] = {}
     # Each node's log of Raft events. It is empty if Raft's invariants are not checked in this run.
     node_events: Mapping[str, EventSource] = {}
@@ -143,8 +144,8 @@ class RunLog(msgspec.Struct):
     def time_scale(self) -> float:
         """Returns the factor by which timeouts are multiplied for a slow store. It is at least 1.
 
-        The adapter may declare the factor. Otherwise it is the duration, in seconds, of this run's slowest leader
-        failover.
+        The adapter may declare the factor. Otherwise it is derived from this run's slowest leader failover. For
+        example, a failover of 3 seconds gives a factor of 3.
         """
         if self.plan.time_scale != 1:
             return max(1.0, self.plan.time_scale)
@@ -161,13 +162,13 @@ class RunLog(msgspec.Struct):
         return any(finding.check in NODE_FAILURE_CHECKS for finding in self.findings)
 
     def elections_in(self, role: RoleLayout) -> list[tuple[int, str, int]]:
-        """Returns the elections within one group of nodes (role), such as a shard. Each group has its own terms."""
+        """Returns the elections among `role.nodes`, a group with its own leader and terms, such as a shard."""
         return [(at_ns, node, term) for at_ns, node, term in self.elections if node in role.nodes]
 
     def leader_before(self, at_ns: int, role: RoleLayout) -> tuple[int, str]:
-        """Returns (term, node) for the leader with the highest term that a group of nodes elected before `at_ns`.
+        """Returns (term, node) for the newest leader that was elected before `at_ns`, or (0, "") if there is none.
 
-        `role` is that group. Returns (0, "") if the group had not elected a leader yet.
+        "Newest" means the highest term. Only elections among `role.nodes` count, such as the nodes of one shard.
         """
         elections = self.elections_in(role)
         return max(((term, node) for elected_ns, node, term in elections if elected_ns < at_ns), default=(0, ""))

@@ -16,8 +16,8 @@ from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.util.text import join_with_and
 
-# The approximate number of operations that it takes to get one successful compare-and-set. No other kind of operation
-# succeeds as rarely, so this number determines how many operations a run needs in order to pass.
+# A run passes only if every kind of operation succeeds a few times. This constant is used to estimate how many
+# operations that takes. The rarest success is a compare-and-set, which occurs about once in this many operations.
 OPERATIONS_PER_RAREST_SUCCESS = 10
 
 

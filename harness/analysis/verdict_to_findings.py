@@ -123,8 +123,8 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
         stale_indexes = {index for index in stale_indexes & served.keys() if served[index].invocation.get("final")}
     stale_indexes = stale_indexes or {first_index_by_rule.get(rules.STALE)}
     stale_reads = [served[index] for index in sorted(stale_indexes & served.keys())]
-    # Also report other kinds of anomaly, because they may come from a separate bug. Skip the nonspecific kinds
-    # (`rules.GENERAL`): almost any lost or delayed update causes those as a side effect.
+    # Besides the main anomaly, report each other kind of anomaly in the history, because it may come from a separate
+    # bug. Skip the catch-all kinds in `rules.GENERAL`. Almost any lost or delayed update causes those as a side effect.
     other_rules = [rule for rule in verdict_by_rule if rule not in {main_rule, *rules.GENERAL}]
     if stale_reads:
         other_rules.append(rules.STALE)
@@ -144,9 +144,10 @@ def _violated_rule(verdict: Verdict) -> str:
 
 
 def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdict: Verdict) -> list[Verdict]:
-    """Returns a verdict for each additional key whose history is invalid. `verdict` itself explains only one key.
+    """Explains why keys other than `verdict.key` have invalid histories, by returning one verdict per key.
 
-    Returns an empty list if a node has violated a Raft invariant, because that violation explains all anomalies.
+    `verdict` explains the anomaly of only one key, but other keys may reveal different bugs. Returns [] if a node has
+    violated a Raft invariant, because that violation is assumed to have caused all anomalies.
     """
     if log.findings_of_checks(Check.INVARIANT):
         return []
@@ -167,17 +168,18 @@ def _split_stale_reads_by_role(finding: Finding, stale_reads: list[ServedOperati
     roles = NodeRoles(log)
     read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
     for index, role in enumerate(merge_node_roles_with_same_likely_bug(read_roles or [UNKNOWN_ROLE])):
-        # The first finding reuses the checker's explanation, if there is one. Each other finding describes one stale
-        # read as an example.
+        # Each finding needs a message. The first finding gets the checker's explanation of the history, if there is
+        # one. Otherwise, the message describes one of the stale reads as an example.
         if index == 0 and finding.evidence:
             yield msgspec.structs.replace(finding, part=role)
             continue
         example = stale_reads[read_roles.index(role)]
         described_role = role
         if (responder := log.responders.get(example.invocation.get("op", ""))) is not None:
-            # The history names the wrong node for this read, so show the node that really responded. `role` belongs to
-            # the wrong node too, so omit it from the message. It stays in the finding's `part` field, because users'
-            # lists of known failures match on that field.
+            # The client library may have rerouted this read, so name the node that really responded. Do not call that
+            # node a leader or a follower in the message, because `role` describes the node to which the read was
+            # addressed. Still store `role` in the finding's `part` field, because users' lists of known failures match
+            # on that field.
             example, described_role = example._replace(node=responder), UNKNOWN_ROLE
         evidence = _describe_stale_read(example, described_role, read_roles.count(role), is_additional=index > 0)
         yield msgspec.structs.replace(finding, part=role, node=example.node, evidence=evidence)

@@ -30,9 +30,10 @@ from splitbrain.harness.util.text import format_count
 
 # The maximum number of distinct error messages to keep, per configuration, from runs that ended without a verdict.
 MAX_NO_RESULT_REASONS = 20
-# The threshold for grouping failures by cause. Two failures go into different groups if the cosine distance between
-# their symptom counts is above this value. A distance of 0 means the same symptoms, and 1 means no symptom in common.
-# `benchmarks/triage.py` measures how well this threshold works.
+# How different two failures may look and still be attributed to the same bug. Each failure is described by a vector
+# that counts its symptoms over repeated simulations. This limit applies to the cosine distance between the vectors: 0
+# means the same mix of symptoms, and 1 means no symptom in common. `benchmarks/triage.py` measures how well the limit
+# works.
 MAX_DISTANCE_WITHIN_CAUSE = 0.7
 
 
@@ -57,9 +58,9 @@ class FailureBucket(msgspec.Struct):
     cell: int
     example: FailureExample
     runs: int = 0
-    # In a simulation, each failing run is repeated with different timing, which can produce different symptoms. This
-    # field counts how often each symptom appeared. If two groups of failures show a similar mix of symptoms, they
-    # probably come from the same bug.
+    # How often each symptom, such as `stale-read/follower`, appeared when failing runs were simulated again with
+    # different timing. One bug can cause several symptoms. So failures with a similar mix of symptoms are attributed to
+    # the same bug.
     variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
 
 
@@ -98,15 +99,15 @@ class FailureGroup(msgspec.Struct):
 
     @property
     def build_signatures(self) -> list[tuple[str, str]]:
-        """Returns which builds showed which symptoms in this group of failures, as (build, failure signature) pairs."""
+        """Returns the distinct pairs of (tested build of the store, failure label) in this group of failures."""
         return sorted({(bucket.example.build, bucket.signature) for bucket in self.buckets})
 
     @property
     def best_bucket(self) -> FailureBucket:
-        """Returns the subgroup of these failures (`FailureBucket`) that has the best example run to show to the user.
+        """Chooses the example run to show for this group of failures, and returns the `FailureBucket` holding it.
 
-        In order of priority, the best example has a results folder, shows the group's most frequent symptom, and has
-        few operations.
+        A run with a results folder is preferred. Ties go to a run that shows the group's most frequent symptom, and
+        then to the run with the fewest operations.
         """
         usual_signature = self.signatures[0]
         return min(
@@ -164,7 +165,8 @@ class CampaignResults:
         self.buckets: dict[tuple[int, str], FailureBucket] = {}
         self.records: list[RunResult] = []
         self.records_by_cell: list[list[RunResult]] = [[] for _ in cells]
-        # For each rare Raft situation that the simulator tracks (a probe), the number of runs that reached it.
+        # The simulator measures coverage with named probes, each of which detects a rare event in Raft. This counter
+        # says in how many runs each probe fired.
         self.probe_counts: Counter[str] = Counter()
         self.elapsed_seconds = 0.0
 
@@ -227,8 +229,8 @@ class CampaignResults:
         )
         bucket = self.buckets.setdefault((result.cell, signature), FailureBucket(signature, result.cell, example))
         bucket.runs += 1
-        # Count the kinds of failure that appeared when this run was simulated again with other random timing. These
-        # counts are later used to group failures by cause. If the run was not repeated, count just its own failure.
+        # Collect the symptom counts that are later used to group failures by cause. If this failure was simulated again
+        # with different timing, add the symptoms of all those simulations. Otherwise add just this run's symptom.
         bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {signature: 1}))
         if run_folder and (not bucket.example.run or example.operation_count < bucket.example.operation_count):
             bucket.example = example
@@ -267,8 +269,9 @@ class CampaignResults:
             if len(bucket.variant_signatures) > 1:
                 signature_counts.append(bucket.variant_signatures)
             elif general_signature in all_signatures:
-                # If both "stale-read" and "stale-read/restarted" occurred, group them together. The first label shows
-                # that the failure also happens without a restart.
+                # Group "stale-read/restarted" (a stale read from a restarted node) with plain "stale-read" if both
+                # occurred. The failure evidently happens without a restart too, so the restart does not point to a
+                # separate bug.
                 signature_counts.append({general_signature: 1})
             else:
                 signature_counts.append({bucket.signature: 1})
@@ -291,8 +294,8 @@ class CampaignResults:
 def group_failures_by_similar_symptoms(failures: Sequence[Mapping[str, int]]) -> list[int]:
     """Groups failures that have similar symptoms, and returns the group number of each failure.
 
-    Each failure is a count of its symptoms, such as {"stale-read/follower": 3}. The method is hierarchical clustering
-    with average linkage and cosine distance.
+    Each item of `failures` says how often one failure showed each symptom, as in {"stale-read/follower": 3}. The method
+    is hierarchical clustering with average linkage and cosine distance.
     """
     if len(failures) < 2:
         return [0] * len(failures)

@@ -100,11 +100,11 @@ class CommitPosterior:
         return indexes
 
     def _compute_joint_posterior(self) -> NDArray[np.float64]:
-        """Returns a table of probabilities for which commit is the first bad one, and how often bad commits fail.
+        """Returns the joint probability distribution of two unknowns: the first bad commit and the failure rate.
 
-        Entry [i, j] is the probability, given the runs so far, that commit i is the first bad one and that all bad
-        commits fail at `FAILURE_RATES[j]`. An extra last column covers the case that bad commits fail at different
-        rates.
+        Entry [i, j] is the probability, given the runs so far, that commit i is the first bad one and that each run of
+        a bad commit fails with probability `FAILURE_RATES[j]`. An extra last column covers the case that bad commits
+        fail at different rates.
         """
         if_bad = np.column_stack([self._log_likelihood_by_rate(0), self._log_likelihood_any_rate(0)])
         if_good = self.failures[:, None] * np.log(GOOD_COMMIT_FAILURE_RATE)

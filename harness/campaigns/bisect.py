@@ -198,7 +198,8 @@ def _format_bisect_message(suspects: list[TestedCommit], certainty: float, *, in
     if interrupted:
         return f"interrupted: the likeliest commit so far is {likeliest}, with {suspects[0].probability:.0%}"
     if len(suspects) == 1:
-        # The bound is printed in steps of 0.1 %. Add 0.05 %, so that it is always rounded up.
+        # Do not understate the chance that the result is wrong. It is printed to the nearest 0.1 %, so adding 0.05 %
+        # rounds it up.
         error_bound = 1 - certainty + 0.0005
         return f"{likeliest} introduced the failure; such a result is wrong in less than {error_bound:.1%} of searches"
     others = ", ".join(suspect.commit[:12] for suspect in suspects[1:])

@@ -50,11 +50,12 @@ class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     nodes: int
     lines: int
     minimal: bool
-    # A failure may occur in only some simulations, so shrinking tests each smaller scenario several times. A pair (k,
-    # n) means that a smaller scenario was accepted if it showed the failure in k of n simulations.
+    # How reliably a smaller scenario had to fail for the minimizer to accept it. Failures depend on random timing, so
+    # each candidate is simulated several times. A pair (k, n) means that k of n simulations had to show the failure.
     thresholds: tuple[tuple[int, int], ...] = msgspec.field(name="asked")
-    # How reliably the minimized scenario shows the failure, as (failing simulations, all simulations). This is measured
-    # with new random timing. Reusing the timing from the minimization would overstate the rate.
+    # How reliably the minimized scenario shows the failure, as (failing simulations, all simulations). These
+    # simulations use new random timing. The timing used during minimization would overstate the rate, because the
+    # scenario was chosen for failing under that timing.
     recurs: tuple[int, int]
     wall_seconds: float = msgspec.field(name="wall")  # The elapsed time of the minimization, which used all CPU cores.
     revision: str

@@ -43,8 +43,8 @@ def create_or_resume_campaign_folder(
     known_failures_file = format_path_as_valid_unicode((file.parent / campaign.known).absolute())
     budget_seconds = parse_duration_seconds(campaign.time, "time")
     if not fresh and (metadata := _lock_resumable_campaign(link.resolve(), digest, progress, locks)):
-        # Unlike the other settings, the time budget and the path of the list of known failures may change before a
-        # campaign is resumed. So their current values replace the stored ones.
+        # The user may have changed two settings before resuming the campaign: the time budget and the path of the
+        # known-failures file. Store their current values.
         metadata = replace(metadata, known_failures_file=known_failures_file, budget_seconds=budget_seconds)
         write_campaign_metadata(link.resolve(), metadata)
         return link.resolve(), metadata

@@ -46,8 +46,8 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     nodes: int | str | UnsetType = UNSET  # A store with roles takes text such as "app=3,cache=2".
     rate: float | UnsetType = UNSET
     concurrency: int | UnsetType = UNSET
-    # The number of seeds per job, for simulated runs with random faults (`chaos`). Only the seeds that fail get a
-    # results folder.
+    # How many seeds one worker process simulates as a batch. This applies to simulated runs with random faults
+    # (`chaos`). In a batch, only failing seeds can get a results folder.
     block: Annotated[int, msgspec.Meta(ge=1)] = DEFAULT_PLAN.block
     # Configurations share the time budget in proportion to their weights.
     weight: Annotated[float, msgspec.Meta(gt=0)] = 1.0

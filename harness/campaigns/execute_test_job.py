@@ -44,11 +44,12 @@ from splitbrain.harness.util.text import format_count
 
 logger = logging.getLogger("splitbrain")
 
-# The number of failure messages to keep per seed, so that the result of a job with many seeds stays small. The limit is
-# exceeded if necessary to keep one message for each distinct violation.
+# How many failure messages to keep per seed, so that the result of a job with many seeds stays small. If a seed has
+# more distinct violations than this, one message is kept for each of them.
 MAX_REASONS_PER_SEED = 3
-# The extra random seeds (salts) for repeating a failed simulation, to see which other symptoms its bug can cause. A
-# salt changes the random behaviour of the network, disks and clocks, but not the operations or faults.
+# A failed simulation is repeated once for each of these numbers, to see which other symptoms its bug can cause. The
+# number (a salt) changes the random behaviour of the network, disks and clocks. The operations and faults stay the
+# same.
 VARIANT_SALTS = range(1, 7)
 
 JobKey = tuple[int, int, bool]
@@ -108,7 +109,8 @@ class JobResult(msgspec.Struct, frozen=True):
     number: int
     record: RunResult
     rows: list[SeedResult]
-    # For each rare Raft situation that the simulator tracks (a probe), the number of runs that reached it.
+    # The simulator measures coverage with named probes, each of which detects a rare event in Raft. This dict says in
+    # how many runs each probe fired.
     probe_counts: dict[str, int] = msgspec.field(default_factory=dict, name="seen")
     # One bug can show different symptoms, so a failing seed is simulated again with different timing. This field maps
     # the original symptom to a count of all symptoms seen. For example, {"A": {"A": 5, "B": 2}} says that a seed first

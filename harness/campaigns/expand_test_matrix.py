@@ -37,8 +37,8 @@ from splitbrain.harness.runner.simulate_git_revision import is_build_from_other_
 from splitbrain.harness.util.errors import UsageError
 
 MAX_JOBS = 100_000
-# The size of the range of consecutive seeds that a configuration gets with `seeds = "fresh"`. Each range starts at a
-# pseudo-random multiple of this size, so two different ranges never overlap.
+# With `seeds = "fresh"`, a test configuration gets a new range of consecutive seeds in every campaign. This is the size
+# of that range. Each range starts at a pseudo-random multiple of the size, so two different ranges never overlap.
 MAX_FRESH_SEEDS = 10_000_000
 FRESH_SEEDS_PATTERN = re.compile(r"fresh(?:\s+(\d+))?")
 # A comma separates two settings only if NAME= follows it, because a value may contain commas.
@@ -132,9 +132,9 @@ def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
         if cell.regression or cell.scenario:
             continue
         earlier_seeds = seeds_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), set())
-        # With `seeds = "fresh"`, the seeds are derived from the settings, so two such entries with equal settings would
-        # repeat the same runs. Give these entries the placeholder seed -1, so that the loop below detects the
-        # duplicate.
+        # Two configurations with equal settings are also duplicates if both have `seeds = "fresh"`. That option
+        # generates seeds from the settings, so both would get the same seeds. Use -1 to stand for all generated seeds,
+        # so that the loop below detects the duplicate.
         seeds = (-1,) if cell.fresh else cell.all_seeds
         for seed in seeds:
             if seed in earlier_seeds:

@@ -1,7 +1,7 @@
 """Adds up the fault coverage of a campaign's runs, for each store.
 
-The coverage says which faults were injected, which kinds of node they hit, and at which system calls nodes were
-crashed.
+The coverage lists the injected faults, the kinds of node that they hit, and the system calls at which they killed a
+node.
 """
 
 from __future__ import annotations
@@ -57,8 +57,8 @@ def _group_runs_by_store(
 def _name_store(plan: Plan, run: RunResult) -> str:
     """Returns a name for the tested store, such as "etcd, 3 nodes".
 
-    If the store has several kinds of node, all of them are counted. The count then comes from the run's result, because
-    `plan` does not list these nodes.
+    If the store has several kinds of node, such as "app" and "db", the count is their total. That total is taken from
+    `run`, because `plan` does not list those nodes.
     """
     node_count = sum(len(role.nodes) for role in run.roles) or plan.nodes
     name = f"{plan.target_name}, {format_count(node_count, 'node')}"

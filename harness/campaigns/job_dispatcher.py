@@ -54,8 +54,8 @@ class JobDispatcher:
         )
         self._results = CampaignResults(metadata.cells, folder)
         self._known_failures = read_known_failures(Path(metadata.known_failures_file))
-        # The failures for which a rerun has been queued, as (configuration index, failure label). A rerun simulates a
-        # failing seed again to save its logs and history. This set avoids doing that repeatedly for the same failure.
+        # A failing seed is simulated a second time to save its logs and history. Once per kind of failure is enough, so
+        # this set remembers the kinds already handled, as (configuration index, failure label).
         self._rerun_signatures: set[tuple[int, str]] = set()
         self._priority_jobs: list[Job] = []  # Reruns and retries wait here, and start before any new job.
         self._submitted_jobs: dict[JobKey, Job] = {}
@@ -192,8 +192,8 @@ class JobDispatcher:
     def _record_or_retry_job(self, result: JobResult) -> None:
         job = self._submitted_jobs[result.key]
         if result.record.outcome == Outcome.INFRASTRUCTURE and not result.record.run:
-            # The job's process may have recorded a violation before it died. A retry could pass, and the violation
-            # would be lost. So the files that the job left behind are checked first.
+            # The job ended with an infrastructure error. Before retrying it, check the files that it left behind for a
+            # violation. Otherwise the retry could pass, and that violation would never be reported.
             recovered = recover_runs_missing_from_journal(
                 self._folder, self._metadata.cells, self._progress, only=result.key
             )
@@ -227,7 +227,7 @@ class JobDispatcher:
     def _queue_reruns_of_failed_seeds(self, cell: Cell, result: JobResult) -> None:
         """Queues failing seeds to be simulated again, this time with a results folder that the user can inspect.
 
-        Only one seed is rerun for each distinct failure of a configuration.
+        Normally, only one seed is rerun for each distinct failure of a configuration.
         """
         failed_rows = [row for row in result.rows if row.outcome == Outcome.VIOLATION]
         for index, row in enumerate(failed_rows):

@@ -42,10 +42,10 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     signature: str
     also: tuple[str, ...] = ()  # The labels of other symptoms of the same failure.
-    # The builds with a deliberately planted bug to which this entry is limited. These builds are meant to fail, so all
-    # of their failures count as known, whatever the symptoms.
+    # Names builds of the store that contain a deliberately planted bug. The entry then covers every failure of those
+    # builds, because they are meant to fail, and no failure of other builds.
     #
-    # If this is empty, the entry applies to every build, but only to the symptoms that it lists.
+    # If no build is named, the entry covers the symptoms in `signature` and `also`, in every build.
     planted: tuple[str, ...] = ()
     status: TriageStatus = TriageStatus.KNOWN
     since: dt.date | None = None
@@ -71,10 +71,11 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return bool(self.signatures & other.signatures)
 
     def subtract_entry(self, other: KnownFailure) -> KnownFailure | None:
-        """Returns the part of this known-failure entry that `other` does not cover, or None if `other` covers it all.
+        """Returns the part of this known-failure entry that `other` does not cover, or None if nothing is left.
 
-        If this entry lists builds that `other` does not, the result has just those builds, and all of this entry's
-        symptoms. Otherwise, the result has just the symptoms that `other` does not list.
+        An entry lists symptoms, and may be limited to certain builds of the store. Builds are subtracted first: an
+        entry for builds X and Y, minus one for X, leaves Y with all its symptoms. If that leaves no build, symptoms are
+        subtracted instead: A and B, minus A, leaves B.
         """
         if remaining_builds := tuple(build for build in self.planted if build not in other.planted):
             return replace(self, planted=remaining_builds)

@@ -163,8 +163,8 @@ def _rebuild_run_log(folder: Path, plan: Plan) -> RunLog:
         faults = msgspec.json.decode(schedule_file.read_bytes(), type=tuple[Fault, ...])
     log = create_empty_run_log(plan, faults)
     log.history = history
-    # A failure's label says whether the leader or a follower responded, as in `stale-read/follower`. Computing the
-    # label needs the elections and node outages, so they are restored from the run's files.
+    # Restore the elections and faults from the run's files. They show whether a node was a leader, a follower or just
+    # restarted when it responded. That is needed for failure labels such as `stale-read/follower`.
     log.elections = [(election.start_ns, election.node, election.term) for election in list_elections(run)]
     log.resignations = [(event["t"], event["node"]) for event in run.cluster_events if event.get("kind") == "resigned"]
     log.fault_steps = [

@@ -111,9 +111,9 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
     if stored.outcome != Outcome.VIOLATION:
         outcome = stored.outcome or "it was never checked"
         raise UsageError(f"{run.name} did not fail ({outcome}): there is nothing to keep")
-    # The regression test normally consists of just the run's seed and options. But some runs choose their faults based
-    # on what earlier runs have tried, so the same seed would now give different faults. For such a run, the test uses a
-    # scenario file instead.
+    # If possible, save just the run's seed and options. That is not enough for a run that chose its faults based on
+    # what earlier runs had tried, because the same seed would now give different faults. For such a run, save a
+    # scenario file, which lists the faults explicitly.
     if not should_track_faults_across_runs(stored.plan) and (
         matrix := _convert_command_to_matrix(shlex.split(stored.command))
     ):

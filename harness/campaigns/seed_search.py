@@ -103,9 +103,8 @@ class SeedSearchResult(msgspec.Struct):
 def combine_seed_outcomes(seeds: Sequence[tuple[Outcome, bool]]) -> Outcome:
     """Returns the overall outcome of many simulated runs, which is normally the worst one.
 
-    Each item of `seeds` is a run's outcome and a flag. The flag is True if the run was inconclusive only because too
-    little happened in it, which is bound to occur with random faults. Flagged runs are ignored if more than half of all
-    runs were conclusive.
+    With random faults, a few runs are bound to be inconclusive because too little happened in them. These "idle" runs
+    are ignored if more than half of all runs were conclusive. `seeds` holds (outcome, is_idle) for each run.
     """
     conclusive_count = sum(outcome in {Outcome.PASS, Outcome.VIOLATION} for outcome, _ in seeds)
     if 2 * conclusive_count > len(seeds):
@@ -141,7 +140,7 @@ def keep_violation_if_rerun_passed(original: RunResult, rerun: RunResult) -> Run
 
 
 def simulate_seed(plan: Plan, coverage: Coverage | None = None) -> RunResult:
-    """Simulates one seed without writing files. Adds the rare Raft situations that the run reached to `coverage`."""
+    """Simulates one seed without writing files. Records in `coverage` which rare Raft events occurred."""
     started = time.perf_counter()
     scenario = generate_scenario(plan)
     simulation = simulate(scenario, coverage=coverage)

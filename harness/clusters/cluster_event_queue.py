@@ -66,9 +66,9 @@ class ReportQueue:
     def poll(self, until_ns: int) -> list[ClusterReport]:
         """Waits until there is a report or the clock reaches `until_ns`, and returns all queued reports."""
         while True:
-            # Other threads wake up the polling thread only while this flag is set. The flag must be set before the
-            # queue is checked. Otherwise a report could arrive after the check but before the flag is set, and be
-            # overlooked.
+            # Ask other threads to wake this thread when they add a report. Do that before checking the queue. Otherwise
+            # a report could arrive between the check and this request, and this thread would sleep without noticing the
+            # report.
             self._poll_needs_wakeup = True
             timeout_ns = 0 if self._reports or self._errors else max(0, until_ns - self.now())
             readable_fds = _wait_until_readable(self._readers, timeout_ns / SECOND)

@@ -22,12 +22,14 @@ EXCUSE = "the start of the cluster"
 POLL_INTERVAL_SECONDS = 0.02
 RESTART_DELAY_SECONDS = 0.5
 ONE_SHOT_TIMEOUT_SECONDS = 180.0
-# How long to wait for a node's port to open after its health check has passed, before starting the services that depend
-# on the node.
+# How long to wait for a node's port to open after its health check has passed. Services that depend on the node are not
+# started during this wait.
 #
-# PostgreSQL and MySQL images briefly pass their health check too early, while they run a temporary server on a Unix
-# socket. Docker runs health checks so seldom that it usually misses this moment, but Splitbrain runs them much more
-# often. The wait has a limit because the node may itself be waiting for one of the dependent services.
+# The health check alone is not enough. PostgreSQL and MySQL images pass it briefly during their set-up, while a
+# temporary server listens only on a Unix socket. Docker usually misses that moment, but Splitbrain runs health checks
+# much more often.
+#
+# The wait is limited to avoid a deadlock: the node might not open its port until a dependent service is up.
 PORT_WAIT_SECONDS = ROLE_START_TIMEOUT_SECONDS / 2
 
 
@@ -126,8 +128,8 @@ class ComposeStartup:
         # just because they are waiting for it.
         suspects = [instance for instance in running if not instance.is_node] or running
         for instance in suspects:
-            # The start-up timeout is doubled for a container that keeps restarting. `_handle_exit` then has time to
-            # report the repeated exits, which tells the user more than a plain timeout.
+            # Double the start-up timeout for a container that keeps exiting and restarting. That lets `_handle_exit`
+            # report the repeated exits first, which is a more helpful error than a timeout.
             if self._is_overdue(instance, factor=2 if self._nodes[instance].start_count > 1 else 1):
                 raise self._build_error(instance, self._describe_timeout(instance))
 

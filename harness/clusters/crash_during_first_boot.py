@@ -52,17 +52,16 @@ from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.errors import HostError
 
 FAULT_ID = f"{CRASH.name}-0"
-# The crash is a SIGKILL, which loses no unsynced data. A simulated power cut would also discard the files that the
-# adapter's set-up scripts wrote without syncing. The store would be wrongly blamed for that loss.
+# Crash the node with SIGKILL rather than with a simulated power cut. A power cut would discard files that the adapter's
+# set-up scripts wrote without syncing, and the store would be wrongly blamed for that loss.
 CRASH_KIND = "kill"
-# The fraction of runs that still kill a node during its very first start, once such a kill has been tested at every
-# file system call of that start.
+# Each run kills a node at one of the file system calls of its first start, until all those calls have been tested.
+# After that, only this fraction of the runs includes such a kill.
 REPEAT_SHARE = 1 / 4
 POLL_INTERVAL_SECONDS = 0.05
 START_TIMEOUT_SECONDS = 20.0
-# How long a starting node must go without making a new kind of file system call before its start-up counts as finished.
-# Its port must be open too, but that alone proves little: some stores keep setting up their files after opening the
-# port.
+# A node's start-up counts as finished when its port is open and it has made no new kind of file system call for this
+# long. An open port alone is not enough, because some stores keep setting up their files after opening it.
 QUIET_SECONDS = 1.0
 # How many times to try starting a node after its crash. Some stores repair their files, exit, and expect to be
 # restarted.
@@ -79,8 +78,8 @@ class FirstStart:
     """
 
     def __init__(self) -> None:
-        # Records the file system calls at which nodes were crashed. Later crash faults add to this record, so it covers
-        # the whole run.
+        # Tracks the file system calls at which this run has killed a node. The `crash` faults later in the run use this
+        # same object.
         self.crash_coverage = CrashCoverage()
 
     def inspect_program(self, program: NodeProgram) -> None:

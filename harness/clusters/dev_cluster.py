@@ -37,14 +37,13 @@ FOUNDED_MARKER_FILE = "founded"
 
 
 class PortReservation:
-    """Reserves a local port for one node, so that the port stays free while the node is down.
+    """Reserves a local port for one node, so that no other socket takes the port while the node is down.
 
-    Without a reservation, the kernel could give the port to another socket, even as the source port of an outgoing
-    connection. If that connection is meant for the node, its source and destination are equal, and TCP connects the
-    socket to itself.
+    Without a reservation, the kernel could pick the port as the source port of an outgoing connection. A client that
+    tries to reach the stopped node could even get the node's port as its source port, and so connect to itself.
 
     The reservation is a socket that is bound to the port but never listens. The node can still listen on the port,
-    because it sets SO_REUSEADDR.
+    because both sockets set SO_REUSEADDR.
     """
 
     def __init__(self) -> None:

@@ -178,8 +178,9 @@ class DockerBackend(ClusterBackend):
 
     def _wrap_client_module(self, address: str, client_module: str) -> Sequence[str]:
         """Returns the arguments of `python -m` that start a client process."""
-        # If the harness controls the Docker bridge, it has added an IP address there for each client process. The
-        # client is then run under a wrapper that makes its connections come from that address.
+        # Partitions block traffic by IP address, so each client process has its own address on the Docker bridge. Run
+        # the client under a wrapper that makes its connections come from that address. Skip this if the harness does
+        # not control the bridge, because the address then does not exist.
         if self.network:
             return (BIND_SOURCE_MODULE, address, self.bridge.subnet, client_module)
         return (client_module,)

@@ -79,8 +79,8 @@ class ExternalNodeRuntime:
     def send_signal(self, number: signal.Signals) -> None:
         """Kills, pauses or resumes the node through the adapter, for SIGKILL, SIGSTOP or SIGCONT.
 
-        The harness sends SIGTERM to shut nodes down at the end of a run. This node belongs to the user and must keep
-        running. So SIGTERM is ignored, and from then on this method does nothing.
+        SIGTERM means that the run is over and the harness is shutting its nodes down. But this node belongs to the user
+        and must keep running. So SIGTERM and all later signals are ignored.
         """
         if number == signal.SIGTERM:
             self._is_detached = True
@@ -244,10 +244,11 @@ class ExternalBackend(ClusterBackend):
             raise ClusterError(f"{method} of {node}: {error}") from error
 
     def address_of_host(self, last_octet: int) -> str:
-        """Returns the HOST:PORT of a node. The first node has `last_octet == FIRST_NODE_OCTET`, and so on.
+        """Returns the HOST:PORT of a node, or a dummy address such as "clients-101" for a client process.
 
-        Any other `last_octet` stands for a client process. Clients of an external cluster have no IP addresses of their
-        own, so the result is then a dummy address such as "clients-101".
+        Other backends identify a host by the last octet of its IP address. Here, `last_octet` is only an id. The nodes
+        have consecutive ids that start at `FIRST_NODE_OCTET`. Any other id stands for a client process, which has no IP
+        address of its own.
         """
         node_index = last_octet - FIRST_NODE_OCTET
         if 0 <= node_index < len(self._addresses):

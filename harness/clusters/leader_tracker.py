@@ -27,8 +27,8 @@ class LeaderTracker:
         self.leaders = LeaderHistory()
         self._reports = reports
         self._claimed_terms: dict[str, int] = {}
-        # Whether the store numbers its leaders with terms, as Raft does. In a store without terms, every leader reports
-        # the term 1. So this becomes True once any node reports a term above 1.
+        # Whether the store numbers its leaders with terms, as Raft does. If it does not, the adapter reports the
+        # placeholder term 1 for every leader. So the first term above 1 sets this flag.
         self._store_has_terms = False
         self._unresponsive_nodes: set[str] = set()
 
@@ -82,11 +82,12 @@ class LeaderTracker:
 
     def _record_resignation(self, node: str, at_ns: int, *, was_unresponsive: bool) -> None:
         self._reports.add(NodeEvent(node=node, kind="resigned", at=at_ns, fields={"term": self.leaders.term}))
-        # Two nodes may both claim to be the leader. If the store has no terms, the tracker cannot tell which claim is
-        # newer, and may have picked the wrong node. So if that node steps down, record the other one as the new leader.
+        # Correct a wrong guess about the leader. If two nodes claim to lead a store that has no terms, the tracker
+        # cannot tell which claim is newer, and has to pick one. If the picked node now steps down, the other node is
+        # the leader.
         #
-        # Skip this if the node that steps down missed the previous poll, for example because it was restarting or
-        # paused.
+        # Skip this if the picked node missed the previous poll, for example because it was killed. Otherwise the other
+        # node's old claim would wrongly count as a failover.
         other_claimants = [
             other for other, term in self._claimed_terms.items() if term and other not in self._unresponsive_nodes
         ]

@@ -81,9 +81,8 @@ class LocalBackend(ClusterBackend):
             return NamespaceNetwork(daemon_log, self._on_error)
         except HostError as namespace_error:
             self._print_message(f"connections between nodes go through relays, since {namespace_error}")
-            # Without namespaces, connections between nodes are redirected by intercepting connect() with seccomp. Disk
-            # faults would need a second seccomp listener, to intercept fsync(). A process can have only one listener,
-            # so disk faults are turned off.
+            # Disk faults cannot be used with the TCP proxy. The proxy needs a seccomp listener to intercept connect(),
+            # and disk faults need one to intercept fsync(). But a process can have only one such listener.
             self.no_disks_reason = f"disk faults need namespaces, and {namespace_error}"
             try:
                 return ProxyNetwork(daemon_log, self._on_error)
@@ -185,6 +184,7 @@ def _may_drop_root(adapter: PreparedAdapter, node_ids: Sequence[str]) -> bool:
     topology = adapter.capabilities.describe_topology(node_ids)
     if any(topology.role_of(node).run_as for node in node_ids):
         return True
-    # An off-the-shelf store may switch users by itself. A store that prints Raft events was written for Splitbrain, and
-    # is expected to declare its user in `run_as`.
+    # The adapter names no user in `run_as`, but an off-the-shelf store may still switch users by itself. Rule that out
+    # only if the store logs Raft events in Splitbrain's format. Such a store was written for Splitbrain, so it is
+    # expected to declare any switch in `run_as`.
     return not adapter.capabilities.events

@@ -58,8 +58,9 @@ class LogTailer:
         # Look for text logs in the nodes' data folders too, except for the built-in store. Its data folder holds its
         # Raft log, but no text logs.
         self._log_sizes = LogSizeRecorder([node.folder for node in self._nodes], reports.now, with_data=not event_files)
-        # The timestamps of log lines count from the cluster's start, but the HTML report counts from the run's start.
-        # Record one event with both kinds of timestamp, so that the report can compute the offset.
+        # Let the HTML report place log lines on the run's timeline. Log lines are timed from the cluster's start, but
+        # the report counts from the run's start. This event reveals the offset: the main loop converts `at` to the time
+        # since the run's start, and leaves "clock" unchanged.
         now_ns = reports.now()
         reports.add(NodeEvent(node="", kind=LOG_TIMES_START_EVENT, at=now_ns, fields={"clock": now_ns}))
         self._decoder = msgspec.json.Decoder(dict[str, Any])

@@ -64,7 +64,7 @@ class Nemesis:
         try:
             if implementation.needs_sync_tracking:
                 for node in self._context.nodes:
-                    # This call is only a test. It raises an error if the node's fsyncs cannot be intercepted.
+                    # Check that the node's fsyncs can be intercepted. If not, this call raises an error.
                     self._context.disks.sync_counts(node)
             return implementation.unsupported_reason(self._context)
         except INFRASTRUCTURE_ERRORS as error:
@@ -117,8 +117,8 @@ class Nemesis:
             # The last known leader is unavailable and no new leader is known, so an available node is targeted instead.
             leader = available_nodes[0]
             lifecycle.resolved["stands_in_for_leader"] = leader
-        # A fault may be limited to one kind of node (role), so choose its targets among `members`. The affected network
-        # links are computed from all nodes, because a target also has links to other kinds of node.
+        # Choose the targets among `members`, the nodes that this fault may hit, such as only the database nodes. But
+        # use all nodes to list the affected network links, because a target also has links to nodes outside `members`.
         resolved_fault = msgspec.structs.replace(fault, targets=resolve_targets(fault, leader, members))
         edges = list_links_affected_by_fault(resolved_fault, leader, tuple(nodes), leaders.previous)
         target_nodes: tuple[str, ...] = ()

@@ -27,10 +27,10 @@ CRASH_POINT_TIMEOUT_SECONDS = 20.0
 # by its effect, as "create" or "truncate". Plain writes are not intercepted, because that would slow down every
 # request.
 CALL_KINDS = {signature.kind for signature in SYSCALL_SIGNATURES.values()} - {"open", WRITE_CALL}
-# A breakpoint that is never hit: it waits for a file system call with an empty name, and no such call exists. Setting
-# it turns on the recording of a node's calls without ever pausing the node.
+# Used to record a node's file system calls without pausing the node. Calls are recorded only while a breakpoint (trap)
+# is set. This breakpoint is never hit, because it waits for a call with an empty name.
 RECORD_ONLY_TRAP = TrapSpec(TrapMode.BEFORE, only="")
-# The reason that is recorded when a node is allowed to exit because a test has injected an I/O error into it.
+# A node is allowed to exit after a test has injected an I/O error into it. This text is recorded as the reason.
 FAILED_CALL_EXCUSE = "a call that the test has failed"
 
 
@@ -114,8 +114,8 @@ class ObservedNode:
             self.process.mark_down()
         if self.process.await_exit() is None:
             raise ClusterError(f"{self.name} did not exit after SIGKILL")
-        # After a test injects an I/O error, the node may exit without failing the test. That permission ends with this
-        # kill: if the restarted node exits by itself, the test fails.
+        # If the test has injected an I/O error, the old process was allowed to exit because of that error. Withdraw
+        # that permission, so that the test fails if the restarted node exits by itself.
         self.process.forbid_exit(FAILED_CALL_EXCUSE)
         if self.is_held():
             self.release()

@@ -78,9 +78,9 @@ STOP_POLL_SECONDS = 0.01
 EVENT_FILE_LATENCY_NS = MILLISECOND
 LEADER_POLL_LATENCY_NS = 200 * MILLISECOND
 
-# The clients count as stopped once this much time has passed since their last request. Some faults need to know whether
-# the clients are still active. The value must exceed the request timeout, or clients that are waiting for a response
-# would look stopped.
+# Some faults need to know whether the clients are still active. The clients count as stopped if they have sent no
+# request for this long. The value must exceed the request timeout, or clients that are waiting for a response would
+# look stopped.
 LOAD_IDLE_AFTER_NS = 2 * SECOND
 
 
@@ -277,10 +277,10 @@ class RealCluster:
     def build_program(self, node: str, variant: str) -> NodeProgram:
         """Returns the command line and environment with which a node is started.
 
-        `variant` selects one of three commands: run the store's main build, run a second build of it, or join an
-        existing cluster.
+        `variant` says how to start the node: normally, with the second version of the store (--other-build), or as a
+        new member that joins an existing cluster.
 
-        Raises `ClusterError` if the adapter cannot provide them.
+        Raises `ClusterError` if the adapter cannot provide the command line or the environment.
         """
         return self.backend.wrap_program(self._request_program_from_adapter(node, variant))
 

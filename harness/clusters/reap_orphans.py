@@ -30,8 +30,8 @@ from splitbrain.harness.process.clean_up_orphan_processes import (
 def reap_all_orphans() -> list[str]:
     """Removes everything that killed test runs have left behind, and returns a description of each removed item.
 
-    If Docker is unreachable or returns an error, their containers may remain. The files that record those runs are then
-    kept, so that a later run can try again.
+    If Docker is unreachable or returns an error, containers may remain. The files that list the killed runs' resources
+    are then kept, so that a later run can retry the clean-up.
     """
     removed, container_ledgers = kill_orphaned_processes()
     removed += remove_orphaned_temp_folders()

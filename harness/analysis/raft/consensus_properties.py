@@ -343,8 +343,8 @@ def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[st
 def _earliest_heal_start_ns(fault: Fault, healed_ns: int) -> int:
     """Returns the earliest time at which the harness may have begun to heal a fault.
 
-    That is one second before healing finished (`healed_ns`), because healing is assumed to take at most that long. If
-    the fault's planned end is earlier, the planned end is returned.
+    Healing finished at `healed_ns`, and is assumed to take at most one second. The result is therefore one second
+    before `healed_ns`, or the fault's planned end, whichever comes first.
     """
     if isinstance(fault.until, int):
         return min(healed_ns - SECOND, fault.until)

@@ -137,9 +137,9 @@ def _check_leader_completeness(cluster: ReplayedCluster, leader: ReplayedNode, e
             f" in earlier terms {committed_index} was committed",
         )
         return
-    # Check that the leader's log contains the committed entries. A digest is a hash of the whole log up to some index,
-    # so a match at one index implies a match at all lower ones. So compare only at the highest index for which both the
-    # leader's digest and the committed digest are known.
+    # Check that the leader's log contains the committed entries, by comparing hashes. Each hash covers the whole log up
+    # to some index, so one comparison is enough. Use the highest index at which the hash is known for both the leader's
+    # log and the committed log.
     for prefix in reversed(leader.log_prefixes):
         if prefix.index > committed_index:
             continue

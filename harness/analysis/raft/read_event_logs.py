@@ -116,8 +116,7 @@ class ReportedCommits:
                     is_buffering = event.kind == "events-late"
             if is_buffering or has_lost_events:
                 self.nodes_with_gaps.append(node)
-        # Ignore commits with an unknown term. They come from old builds of the node, which do not log the term of a
-        # commit.
+        # Ignore commits with an unknown term. Old versions of the Raft node do not log the term of a commit.
         highest_commit_by_term.pop(UNKNOWN, None)
         self._terms = sorted(highest_commit_by_term)
         self._highest_commits = list(accumulate((highest_commit_by_term[term] for term in self._terms), max))

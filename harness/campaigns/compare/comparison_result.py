@@ -29,8 +29,8 @@ MIN_PAIRS = 8
 # The smallest relative standard deviation that the statistics assume for timings on real clusters. Such timings vary by
 # about 2.5 % between runs, so if a few runs agree more closely than that, it is only luck.
 MIN_REAL_CLUSTER_SPREAD = 0.025
-# The p-value below which one build counts as failing more often than the other, rather than being unlucky. Fisher's
-# exact test is applied to two counts: the runs with a violation, and the runs in which the store hardly responded.
+# One build counts as failing more often than the other if Fisher's exact test gives a p-value below this level. The
+# test is done twice: for runs with a violation, and for runs in which the store hardly responded.
 SIGNIFICANCE_LEVEL = 0.01
 # The minimum fraction of a run's operations that must get a response. Below this fraction, the store counts as
 # unavailable in that run, and the run's timings are ignored because they are meaningless.
@@ -104,8 +104,8 @@ class PairedRuns(msgspec.Struct, frozen=True):
     a: str
     b: str
     runs: Sequence[tuple[str, RunMetrics]]  # Pairs of ("a" or "b", run). The letter says which build was run.
-    # An optional function that returns a run's new failures, meaning those that the user has not marked as known. Any
-    # new failure of the tested build fails the comparison, even if the baseline build has it too.
+    # An optional function that returns those failures of a run that the user has not marked as known. If the tested
+    # build has such a failure, it fails the comparison, even if the baseline build has the same failure.
     find_new_signatures: NewSignatureFinder | None = None
 
     def select_runs_of_side(self, side: str) -> list[RunMetrics]:
@@ -155,11 +155,11 @@ def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]
     is_real_cluster = any(run.record.cluster != "sim" for _, run in pairs.runs)
     ratios = {}
     for key in METRIC_KEYS:
-        # Split the allowed error probability, `ALPHA`, among the metrics, so that the chance of any wrong confidence
-        # interval stays below `ALPHA`. Median latency matters most and gets 1/3. The other metrics share 1/2.
+        # The chance that any metric's confidence interval is wrong must stay below `ALPHA`. So each metric gets only a
+        # share of `ALPHA`. Median latency matters most and gets 1/3. The other metrics share 1/2.
         #
-        # The remaining 1/6 is a safety margin. A comparison stops as soon as its results look precise, so it tends to
-        # stop when the runs happen to agree. Without the margin, the intervals would be too narrow.
+        # The remaining 1/6 is left unused, which widens the intervals a little. That offsets a bias: runs are added
+        # until the results look precise, so a comparison tends to stop when the runs agree by luck.
         alpha = ALPHA / 3 if key == PRIMARY_METRIC else ALPHA / 2 / (len(METRIC_KEYS) - 1)
         is_timing = key not in {"availability", "written"}
         min_spread = MIN_REAL_CLUSTER_SPREAD if is_real_cluster and is_timing else 0.0

@@ -63,9 +63,9 @@ def estimate_paired_ratio(
         return Ratio(estimate.value, pairs=count)
     # `stdtrit` is the quantile function of Student's t-distribution.
     standard_errors_needed = special.stdtrit(count - 1, 1 - alpha / 2) + special.stdtrit(count - 1, POWER)
-    # A small sample usually underestimates the standard deviation. The chi-squared factor corrects this, so that
-    # `spread` is equally likely to be too high or too low. `spread` is still only an estimate, so `min_detectable` is
-    # approximate too.
+    # Estimate the true standard deviation. That of a small sample is usually too low, so scale it up by a chi-squared
+    # factor. The result is equally likely to be too high or too low. It is still only an estimate, so `min_detectable`
+    # is approximate too.
     spread = max(min_spread, float(np.std(logarithms)) * math.sqrt(count / special.chdtri(count - 1, 0.5)))
     min_detectable = math.exp(min(standard_errors_needed * spread / math.sqrt(count), MAX_LOG_FACTOR))
     return Ratio(estimate.value, estimate.low, estimate.high, count, min_detectable)

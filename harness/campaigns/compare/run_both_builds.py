@@ -201,8 +201,8 @@ def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> li
     pool = LocalProcessPool(job_runner=partial(run_job, runner=runner))
     for index, (side, build) in enumerate(zip(COMPARISON_SIDES, (spec.a, spec.b), strict=True)):
         side_plan = _make_plan_for_side(replace(plan, build=build), side)
-        # `is_rerun=True` is passed only to save time. Without it, a failing seed would be simulated several more times
-        # to help group similar failures, which is not needed for comparing two builds.
+        # A job normally simulates a failing seed several more times, to help group similar failures. A comparison of
+        # two builds does not need that. Reruns skip that step, so mark the job as a rerun to save time.
         pool.submit_job(Job(index, 0, side_plan, (plan.seed,), is_rerun=True))
     records: dict[int, RunResult] = {}
     while pool.count_active_jobs():

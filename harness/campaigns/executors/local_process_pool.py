@@ -84,8 +84,8 @@ class _JobProcess(msgspec.Struct):
     reserved_cores: float
     started_at: float
     timeout_seconds: float
-    # The machine's total CPU time at the start of the job, which is used to measure how much CPU the job needs. It is
-    # None if other jobs run at the same time, because they would distort the measurement.
+    # The CPU time that the whole machine had used when the job started. Its increase by the end of the job shows how
+    # much CPU the job needs. It is None if other jobs run at the same time, because they would distort the measurement.
     machine_cpu_seconds_at_start: float | None
     interrupted: bool = False
 
