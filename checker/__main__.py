@@ -153,9 +153,8 @@ def _follow_and_check(args: argparse.Namespace, init: Any, model_options: dict[s
     options = FollowOptions(path, model, args.workload, args.idle, args.parent, args.allow_torn_tail)
     verdict = check_growing_history_file(options, budget)
     if args.parent is not None:
-        # Skip `recheck_whole_file` below. That second check is needed because a model that was guessed from the first
-        # events may turn out to be wrong. But `--parent` means that the caller is Splitbrain's test harness, which
-        # always names the model.
+        # `recheck_whole_file` guards against a wrongly guessed model, and is not needed here. `--parent` means that
+        # Splitbrain's test harness started this process, and the harness always names the model.
         return verdict
     return recheck_whole_file(path, verdict, model, args.workload, budget)
 

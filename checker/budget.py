@@ -25,11 +25,11 @@ import msgspec
 _Number = TypeVar("_Number", int, float)
 _Item = TypeVar("_Item")
 
-# The initial stride, which is the number of search steps between two readings of the clock.
+# A search must read the clock to notice its deadline. That takes about a third of a microsecond, which is too slow to
+# do at every search step. So the clock is read every N steps, and N is called the stride.
 #
-# A search must read the clock to notice its deadline. A reading costs about a third of a microsecond, which is too slow
-# to do at every step. One step can take from a tenth of a microsecond to seconds, so the stride adapts to keep the time
-# between readings within the limits below.
+# One step can take anything from a tenth of a microsecond to seconds. The stride therefore adapts, to keep the time
+# between two readings within the limits below.
 _INITIAL_STRIDE = 16
 _MAX_STRIDE = 1024
 _MIN_CHECK_INTERVAL_SECONDS = 0.005

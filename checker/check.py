@@ -128,7 +128,9 @@ def check(
 
 
 class _InterpretationVerdict(msgspec.Struct):
-    """The verdict under one interpretation of an ambiguous history, such as "an add returns the new value".
+    """The verdict on a history, under one assumption about what its results mean.
+
+    For example, the result of an add could be the counter's old value or its new value. Each gets its own verdict.
 
     `key_checks` holds the result for each key. It is None if the model checks all keys together with its own algorithm.
     """
@@ -172,8 +174,7 @@ class _InterpretationSearch:
         self._meter = meter
         self._workers = workers
         self._progress = progress
-        # Caches the results of `_check_relaxed_interpretation`, keyed by the id() of the interpretation that was
-        # checked.
+        # The cache of `_check_relaxed_interpretation`. It maps the id() of that method's argument to its result.
         self._relaxed_attempts: dict[int, _InterpretationVerdict] = {}
 
     def find_best_attempt(self, interpretations: Sequence[Interpretation]) -> _InterpretationVerdict:
@@ -212,9 +213,9 @@ class _InterpretationSearch:
         """
         attempts: dict[int, _InterpretationVerdict] = {}
         undecided = list(range(len(interpretations)))
-        # An ambiguous history has several interpretations, which are checked in two rounds. The first round is short,
-        # because a wrong interpretation usually fails at once. Those that still have no verdict share the remaining
-        # time in the second round.
+        # Try the possible meanings of the history's results in two rounds, so that one slow check cannot use up all the
+        # time. In round 1, each meaning gets only a little time, because a wrong one usually fails at once. In round 2,
+        # the meanings that still have no verdict share the remaining time.
         for is_final_round in (False, True):
             for position, index in enumerate(undecided):
                 shares = len(undecided) - position
@@ -246,10 +247,10 @@ class _InterpretationSearch:
             attempt.explain(self._meter)
         furthest = max(attempts, key=_InterpretationVerdict.violation_position)
         if furthest.interpretation.is_fallback:
-            # Prefer a simpler report of the same problem. The violation in `furthest` was found under a lenient
-            # assumption, such as "a cas may fail for any reason". A check under another assumption may have rejected
-            # one of the operations in that violation. If so, report the result of that check, which may be earlier and
-            # easier to explain.
+            # If two checks found the same problem, report the one that is easier to explain. The history was checked
+            # under strict rules and under lenient ones, such as "a cas may fail for any reason". `furthest` is the
+            # result of a lenient check. If a strict check failed at an operation in the counterexample of `furthest`,
+            # prefer the strict check. Its violation may be earlier and simpler.
             for attempt in attempts:
                 if furthest.has_in_core(attempt.verdict.first_impossible):
                     return attempt
@@ -279,14 +280,16 @@ class _InterpretationSearch:
         )
 
     def _check_relaxed_interpretation(self, relaxed: Interpretation) -> _InterpretationVerdict:
-        """Checks a copy of the history without its ambiguous data, such as update results or version numbers.
+        """Checks a copy of the history from which ambiguous data has been removed.
 
-        If even this copy is invalid, the history is invalid no matter what the removed data means. The verdict is
-        cached, because the same copy is needed again for each meaning that is tried.
+        For example, the copy omits the result of an add, which could be the old value or the new one. If even the copy
+        is invalid, the history is invalid whatever that result means.
+
+        The verdict is cached, because the caller requests it again for each possible meaning.
         """
         if id(relaxed) not in self._relaxed_attempts:
-            # Give this preliminary check only part of the budget, so that enough is left for the main check. It can be
-            # slow, because it ignores data that would narrow the search, such as version numbers.
+            # Use only part of the budget, so that enough is left to check the full history afterwards. This simplified
+            # copy can be slow to check, because it lacks data that narrows the search, such as version numbers.
             self._relaxed_attempts[id(relaxed)] = self._check_interpretation(
                 relaxed, self._make_budget_share(_RELAXED_SHARES)
             )
@@ -298,9 +301,9 @@ class _InterpretationSearch:
         _mark_keys_interrupted(key_checks)
         verdict = _merge_key_verdicts(history, model, key_checks)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
-        # If `meter` covers only a share of the budget, Ctrl-C interrupted the check of one of several interpretations
-        # of an ambiguous history. Report "unknown" even if that check found a violation, because the history might be
-        # valid under another interpretation.
+        # A history with ambiguous results is checked several times, once for each possible meaning. If Ctrl-C
+        # interrupted such a check, report "unknown" even if it found a violation: the history might be valid under
+        # another meaning. Only these checks have a separate `meter`.
         if meter is not self._meter:
             return Verdict(verdict=UNKNOWN, reason="interrupted", model=model.name, operations=verdict.operations)
         with contextlib.suppress(KeyboardInterrupt):
@@ -373,11 +376,12 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
 
 
 def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
-    """Adds a warning if all keys were checked as one object, because an operation such as "clear" has no key.
+    """Warns the user if the keys could not be checked separately.
 
-    Raises `ModelError` if the history is invalid as one object, but valid when each key is checked alone. The violation
-    may then be false, because the user's model may have been written for a single key. The error asks the user to
-    define `Model.partition`.
+    That happens if an operation such as "clear" has no key. All keys are then checked together, as one object.
+
+    If the user's model was written for a single key, this can produce a false violation. So an invalid history is
+    checked again, key by key. If it is now valid, a `ModelError` asks the user to define `Model.partition`.
     """
     keyless_function = find_keyless_operation_name(history, model)
     if not keyless_function:
@@ -410,8 +414,8 @@ def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> 
         # `rule` tells the user what was violated. For transactions it is the first forbidden anomaly, such as "G1c".
         # Some models, such as the bank, do not classify anomalies. For them `rule` is the name of the model.
         verdict.rule = next((kind for kind, row in verdict.anomalies.items() if row["forbidden"]), model.name)
-        # Skip the warning about mixed value types in tests of watches (change notifications). Their writes return
-        # revision numbers, which could be mistaken for stored values of the wrong type.
+        # Warn if clients seem to write one type and read another, such as "6" and 6. Skip this for tests of watches
+        # (change notifications). There, writes return revision numbers, which could be mistaken for stored values.
         if verdict.way != watch_anomalies.ALGORITHM:
             verdict.warnings = [*verdict.warnings, *collect_type_mismatch_warnings(history)]
     return verdict

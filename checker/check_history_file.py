@@ -120,13 +120,14 @@ def check_file(
 def record_input_dropped_by_conversion(
     verdict: Verdict, original: History, budget: Budget, init: Any, options: Mapping[str, Any] | None
 ) -> None:
-    """Adds to `verdict.ignored` the parts of the user's history file that were dropped when the file was converted.
+    """Adds to `verdict.ignored` the input that was lost when the user's history file was converted.
 
-    An example is a line that is not an event. The checker saw only the converted copy, so it could not report them.
+    The check ran on a converted copy of the file. So the verdict does not yet mention input that the conversion
+    dropped, such as lines that are not events.
 
-    Raises `ModelError` if a counter history may be valid only because the results of its adds were ignored.
+    Raises `ModelError` if the check ignored the results of a counter's adds, and those results might show a violation.
     """
-    # Drop the line numbers: they refer to the converted copy, and would mislead a user who opens the original file.
+    # The check ran on a converted copy of the user's file. Drop the line numbers, which do not match the original.
     ignored_in_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]
     verdict.ignored = [*ignored_in_copy, *original.ignored]
     reject_if_counter_results_are_ambiguous(

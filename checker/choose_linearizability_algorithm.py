@@ -104,9 +104,8 @@ def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, wi
     If `witness` is true, a `Valid` outcome includes its linearization.
     """
     yield from _iter_data_type_algorithms(problem, meter)
-    # Try a plain breadth-first search first for small histories of set elements. Each element of a set is checked
-    # separately, so there are many tiny searches. Setting up the faster algorithms below for each would cost more time
-    # than it saves.
+    # Each element of a set is checked as a separate history, so there are many tiny histories. Try plain breadth-first
+    # search on them first. The algorithms below search faster, but their setup would cost more time than they save.
     if isinstance(problem.model, ElementSet) and len(problem.input_operations) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
     search = _prepare_search(problem, meter, witness=witness)
@@ -150,9 +149,9 @@ def iter_exhaustive_linearizability_searches(
     if search.has_info_ops:
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 11, relaxed=True)
         if not search.compiled:
-            # In plain Python, depth-first search can spend minutes guessing which indeterminate operations took effect.
-            # Beam search prefers orders with few indeterminate operations, and often succeeds quickly, so try it first.
-            # It gets a low size limit, because with many clients it can take minutes too.
+            # Try beam search before depth-first search. Without numba, depth-first search can spend minutes guessing
+            # which indeterminate operations took effect. Beam search assumes that few of them did, and often succeeds
+            # quickly. With many clients it can take minutes too, so it gets a low size limit.
             yield "beam of 32", lambda: search.run_sweep(meter, 1 << 11, width=32)
     else:
         # Breadth-first search goes first: it stops at a violation, whereas depth-first search keeps backtracking.

@@ -214,8 +214,9 @@ class _LineFeeder:
             self._candidate_models = find_models_supporting_functions(self._functions)
             fits_no_model = not self._candidate_models and not self._functions <= Versioned.functions
             if len(previous_candidates) == 1 and fits_no_model:
-                # The earlier operations fit exactly one model, and that model does not support this new operation.
-                # Choose it anyway, so that the user gets an error that names the unsupported operation.
+                # Stop guessing: only one model fit the earlier operations, and no model fits once this operation is
+                # included. Return the model that fit until now. It will reject this operation with an error that names
+                # it.
                 return previous_candidates[0]
         has_enough_events = self._track_result(event) or len(self._buffered_events) == _MAX_SAMPLE_EVENTS
         candidates = self._candidate_models

@@ -607,9 +607,9 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
     row = (
         process,
         builder.intern_function(op.f),
-        # Store a tuple key such as (1, 2) as the list [1, 2]. `intern` treats the two as the same value, and keeps
-        # whichever it sees first. If it kept the tuple, an operation that returned the list [1, 2] would later appear
-        # to have returned a tuple.
+        # Convert a tuple key such as (1, 2) to a list, so that it cannot change the type of a value. Keys and values
+        # share one table, in which (1, 2) and [1, 2] are the same entry. If the tuple were stored first, a later result
+        # [1, 2] would be read back as a tuple.
         intern(thaw(op.key)),
         intern(op.value),
         intern(op.result),

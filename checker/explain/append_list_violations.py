@@ -42,7 +42,7 @@ def diagnose_impossible_list_read(
 
 
 def remove_unrelated_elements_from_reads(model: Model, counterexample: Sequence[Op], prefix: Sequence[Op]) -> list[Op]:
-    """Shortens the results of the list reads in a counterexample (`counterexample`) to the elements that matter.
+    """Shortens the lists that the reads in a counterexample returned, keeping only the elements that matter.
 
     For example, suppose that a read returned [1, 2, 3], but the counterexample leaves out append(2). The result then
     becomes [1, 3].
@@ -185,7 +185,8 @@ def diagnose_missing_elements(
 
 def _diagnose_wrong_order(elements: _Elements, impossible: Op, appends: _Appends) -> Diagnosis | None:
     """Looks for two elements whose order in the list contradicts the real-time order of their appends."""
-    # Of the appends of all elements visited so far, `latest` is the one that was invoked last.
+    # An element is out of order if its append finished before the append of an element to its left began. It is enough
+    # to compare with `latest`: of the appends to the left, the one that began last.
     latest: Op | None = None
     for element in elements:
         append = _find_first_append(appends, element)

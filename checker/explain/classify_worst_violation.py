@@ -187,8 +187,8 @@ class _ReadAnalysis:
         if (
             self._can_prove_loss(late_reads)
             and isinstance(self._check_updates_with_reads(late_reads), Invalid)
-            # Confirm that a lost update explains these reads: they must become linearizable when the check may skip
-            # acknowledged updates.
+            # Confirm that a lost update is the cause. If it is, the reads become linearizable once the checker is
+            # allowed to leave out acknowledged updates.
             and isinstance(self._check_with_optional_updates(late_reads), Valid)
         ):
             return final_run

@@ -87,8 +87,8 @@ def _diagnose_queue_or_stack(
     takes = {freeze(op.result): op for op in evidence if op.f == model.takes and not model.is_empty_response(op)}
     has_indeterminate_take = any(op.f == model.takes and op.returned is None for op in prefix)
     if has_indeterminate_take and any(freeze(op.value) not in takes for op in puts):
-        # Give up, because the message below would say that an element was "never taken". That may be false: a dequeue
-        # or pop with an unknown outcome could have removed it.
+        # Do not explain this violation. The message below would claim that an element was never removed, but a dequeue
+        # or pop with an unknown outcome may have removed it.
         return None
 
     contents = text_formatting.join_and_truncate_list(
@@ -174,13 +174,13 @@ def _describe_fifo_violation(puts: Sequence[Op], takes: dict[Hashable, Op]) -> s
 
 
 def _was_dequeued_out_of_order(first: Op, second: Op, takes: dict[Hashable, Op]) -> bool:
-    """Checks whether the element enqueued by `second` overtook the element enqueued by `first`.
+    """Returns True if the element of the enqueue `second` overtook the element of the enqueue `first`.
 
-    The caller knows that one of the two overtook the other, but not which. The result is True if `second` began after
-    the other element was known to be enqueued, and a dequeue returned the element of `second`.
+    The caller already knows that one element overtook the other, and needs to know which. It was the element of
+    `second` if that element was dequeued, and was certainly enqueued later than the other.
     """
-    # Two events can prove that the element of `first` has been enqueued: the enqueue returns, or a dequeue returns that
-    # element. Either may come first.
+    # Find out whether the enqueue `first` took effect before the enqueue `second` began. It certainly did if, by then,
+    # `first` had returned or a dequeue had returned its element.
     first_ops = (first, takes.get(freeze(first.value)))
     returns = [op.returned for op in first_ops if op is not None and op.returned is not None]
     return any(end < second.invoked for end in returns) and freeze(second.value) in takes

@@ -183,8 +183,8 @@ def _explain_worst_object(
 
     ops_by_key = {other_key: invalid_object.operations for other_key, invalid_object in invalid.items()}
     if violations[key].operations is ops_by_key[key]:
-        # Use the copy of this key's operations that was made while locating the violation. It may already be a list of
-        # `Op` objects, which would be slow to create again for a large history.
+        # To save time, reuse `location.operations`. It holds the same operations, but may already have been converted
+        # from arrays to `Op` objects, which is slow for a large history.
         ops_by_key[key] = location.operations
     verdict.rule = violations[key].rule or ""
     verdict.key = key
@@ -343,8 +343,8 @@ def _core_from_diagnosis(
 
 
 def _core_from_evidence(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    # Start the counterexample with the conflicting operations, and add the write of each value that they read. This is
-    # possible only if the model declares what every operation reads and writes (`Model.effect`).
+    # Build a counterexample from the operations that the checker blamed, plus the writes of the values that they read.
+    # To find those writes, the model must declare what every operation reads and writes (`Model.effect`).
     if not failure.evidence or any(model.effect(op) is None for op in failure.prefix):
         return None
     candidates = minimal_counterexample.add_writes_observed_by_reads(model, failure, failure.evidence)
@@ -381,8 +381,9 @@ def _store_analysis_in_verdict(
         diagnosis = diagnosis._replace(reason="; ".join(filter(None, [diagnosis.reason, mismatch])))
     verdict.explanation = compose_violation_message(model, failure.impossible, analysis._replace(diagnosis=diagnosis))
 
-    # If the counterexample contains a failed update, the store probably applied that update despite reporting a
-    # failure. That explains the unexpected value, so do not suggest that the user gave the wrong initial value.
+    # A read of an unexpected value can mean that the user gave the wrong initial value, and the hint below says so.
+    # Skip the hint if the counterexample contains a failed update. The likelier cause is then that the store applied
+    # the update although it reported a failure.
     if core is not None and any(op.type == FAIL and not model.observes(op) for op in core.operations):
         return
     hint = initial_value_hint.suggest_initial_value(model, failure, ops_by_key, meter)

@@ -73,8 +73,9 @@ def truncate_history_at(model: Model, operations: Sequence[Op], end_position: in
             prefix.append(op)
         elif op.type != FAIL:
             pending = make_op_indeterminate(op)
-            # The response is still unknown at this point, so classify the operation by its request alone. For example,
-            # a running dequeue counts as an update, even if it later finds the queue empty.
+            # Keep an unfinished operation only if it might change the state. Decide that from the request alone,
+            # because the response comes after the cut. For example, keep a dequeue even if it later finds the queue
+            # empty.
             if not model.readonly(pending):
                 prefix.append(pending)
     return prefix
@@ -121,14 +122,15 @@ def find_shortest_nonlinearizable_prefix(
 def bisect_first_non_linearizable_return(
     returns: Sequence[int], evidence_end: int, refute_prefix: Callable[[int], int | None]
 ) -> int:
-    """Finds the first response that makes the history non-linearizable, by bisecting over prefixes.
+    """Finds the first response that makes the history non-linearizable, and returns its index in `returns`.
 
-    The list `returns` holds the event numbers of all responses, in order. The result is an index into this list.
+    `returns` holds the event numbers of all responses, in order.
 
-    `evidence_end` is a guess at the event number of the violation, or -1 if there is no guess.
+    The search bisects over prefixes of the history, but tries a guess first. `evidence_end` is the guessed event number
+    of the violation, or -1 if there is no guess.
 
-    `refute_prefix(n)` checks the history up to event n. If that prefix is invalid, it must return a new value for
-    `evidence_end`. Otherwise it must return None.
+    `refute_prefix(n)` must check the history up to event n. It returns a new guess if that prefix is invalid, and None
+    otherwise.
     """
     low, high = 0, len(returns) - 1
     steps_back = 0
@@ -170,8 +172,8 @@ def _build_failure(
     prefix = truncate_history_at(model, relevant, end)
     in_prefix = {op.invoked for op in prefix}
     if not all(op.invoked in in_prefix and (op.returned or 0) <= end for op in evidence):
-        # `evidence` holds the operations that the checking algorithm found to conflict. Some of them lie outside the
-        # history up to the first violation, so they may show a later violation. Discard them.
+        # Only the first violation is being explained. The operations that the checker blamed (`evidence`) extend beyond
+        # it, so they may show a later violation instead. Do not use any of them.
         evidence = ()
     return FirstFailure(key, relevant, impossible, prefix, tuple(evidence), outcome_before)
 

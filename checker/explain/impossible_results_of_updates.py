@@ -51,8 +51,8 @@ def _diagnose_versioned_key(model: Versioned, impossible: Op, prefix: Sequence[O
     if impossible.f in READS or not any(map(model.is_exclusive, call.conditions)):
         return None
     if any(op.f in DELETES for op in prefix):
-        # The history contains a delete, so do not look for two successful writes with the same condition. For example,
-        # two writes may both require that the key does not exist, and both are legal if the key was deleted in between.
+        # The loop below reports two conditional writes that both succeeded although only one could, such as two "create
+        # if absent". Skip it if the history has a delete, because a delete between them makes both legal.
         return None
     for op in prefix:
         other = model.layout.parse_call(op)

@@ -97,8 +97,9 @@ def _make_model_with_unknown_initial_value(
     """
     if isinstance(model, Versioned):
         return model.with_unknown_start()
-    # Do not suggest another initial value if the violation is a refused update, such as a cas that returned false. A
-    # model with an unknown initial value accepts every refusal, so passing its check would prove nothing.
+    # Give no hint about the initial value if the violation is a refused update, such as a cas that returned false. The
+    # hint is tested by checking the history again with an unknown initial value. That check accepts every refusal, so
+    # it would prove nothing.
     if not isinstance(model.model, Counter | Register) or model.is_refusal(failure.impossible):
         return None
     if any(op.f == "append" for op in failure.prefix):
@@ -134,9 +135,8 @@ def _guess_initial_values(model: Model, failure: FirstFailure, invalid: _OpsByKe
     elif isinstance(model, OwnerLock) and impossible.f == "release":
         yield get_lock_client_id(impossible)
     elif isinstance(model, ElementSet):
-        # Guess that every element with a violation was in the set from the start, along with the initial elements that
-        # the user gave. Each element is checked as a separate key, so `invalid` has one entry per element with a
-        # violation.
+        # A set is checked one element at a time, and `invalid` has an entry for each element that failed its check.
+        # Guess that the set initially held those elements, in addition to the ones that the user specified.
         yield [thaw(element) for element in model.init] + [operations[0].value for operations in invalid.values()]
     elif isinstance(model, ElementContainer):
         all_ops = invalid[failure.key]

@@ -135,9 +135,9 @@ class EncodedFailure(NamedTuple):
 
     @property
     def prefix_length(self) -> int:
-        """The length of a linearization of the history before the violation.
+        """The number of operations that were linearized before the violation.
 
-        Such a linearization always exists, but the search for it has a size limit. If that search gave up, this is 0.
+        This is 0 if the search for their order reached its size limit and gave up.
         """
         if self.order is None:
             return 0
@@ -228,8 +228,8 @@ def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: B
     if len(evidence) == 1 and evidence[0].returned is not None:
         suspect = next(iter(np.flatnonzero(encoded.invoked == evidence[0].invoked).tolist()), None)
     for _ in range(_MAX_SWEEPS):
-        # Turn off the `merging` optimization, which treats values as equal if no later operation needs them. To find
-        # the first violation, the search must not depend on later events.
+        # To find the first violation, the search must not look ahead in the history. So turn off `merging`, an
+        # optimization that looks ahead to find values that are never needed again, and treats them as one value.
         sweep = CompiledSweep(encoded, None, meter, _MAX_SWEEP_WIDTH, reductions=Reductions(merging=False))
         possible = None
         if suspect is not None:
@@ -330,11 +330,12 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
         old_ops += producers[latest].tolist()
         producers = np.delete(producers, latest)
 
-    # Besides the operations near the violation, keep two kinds of older reads:
+    # The explanation uses only an excerpt of the history, near the violation. Add older reads that prove that a value
+    # was written long ago. Take the first read of each of these values:
     #
-    # - The first read of the value that the non-linearizable operation saw.
-    # - The first read of a value whose write was not acknowledged before the violation. This read proves that the write
-    #   took effect long ago. Without it, the write would seem free to take effect much later.
+    # - The value that the non-linearizable operation saw.
+    # - Any value whose write was still unacknowledged at the violation. Without the read, such a write would seem free
+    #   to take effect much later than it did.
     indeterminate = recent[encoded.returned[recent] > end]
     states = np.append(encoded.produces[indeterminate], encoded.requires[failure.impossible_index])
     observers = np.flatnonzero(is_old & np.isin(encoded.requires, states[states != NONE]))
@@ -360,8 +361,8 @@ def find_possible_states_at_failure(
     for op, effect in zip(window.prefix, effects, strict=True):
         is_old_cas = op.f == "cas" and op.type == OK and (op.returned or 0) <= window.window_start
         if is_old_cas and effect and effect.requires not in produced:
-            # Replace this cas with a plain write of its new value. The write of the value that it expected lies outside
-            # this excerpt of the history, so the cas would wrongly look like a violation.
+            # Only an excerpt of the history is checked here. If it contains cas(1, 2) but not the earlier write(1), the
+            # cas would wrongly look like a violation. So replace cas(1, 2) with write(2).
             prefix.append(msgspec.structs.replace(op, f="write", value=op.value[1]))
         else:
             prefix.append(op)

@@ -212,10 +212,8 @@ def _search_core_in_recent_operations(model: Model, failure: FirstFailure, meter
     The search starts with the last few operations before the violation, and keeps doubling their number. Returns None
     if it finds no counterexample.
 
-    The state before these operations is unknown. So they count as a counterexample only if they are invalid from every
-    possible starting state. If the whole history were valid, at least one starting state would work.
-
-    The starting states to try come from `Model.effect`, which must say what each operation reads and writes.
+    The state before these operations is unknown. So they prove a violation only if they are invalid from every possible
+    starting state. To list those states, the model must declare what each operation reads and writes (`Model.effect`).
     """
     is_invalid = _make_invalidity_check(model, meter, from_any_state=True)
     all_returns = (op.returned for op in failure.prefix if op.returned is not None)

@@ -10,13 +10,13 @@ FORCED = "forced"
 
 
 def build_counterexample_graph(counterexample: Sequence[Mapping[str, Any]]) -> Any:
-    """Returns the operations of a minimal counterexample (`counterexample`) as a `networkx.MultiDiGraph`.
+    """Returns a `networkx.MultiDiGraph` that shows which operations of a counterexample must precede which.
 
-    Node i stands for `core[i]`, and has that operation's fields as attributes. An edge from A to B has one of two
-    values in its `kind` attribute:
+    Node i stands for `counterexample[i]`, and has that operation's fields as attributes. An edge from A to B has one of
+    two values in its `kind` attribute:
 
     - "real time": A returned before B was invoked. Edges that follow by transitivity are omitted.
-    - "forced": B saw a value that no operation in the counterexample but A wrote.
+    - "forced": B saw a value that A wrote, and no other operation in the counterexample wrote that value.
 
     Raises `ImportError` if networkx is not installed.
     """

@@ -179,8 +179,8 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
     if write is None:
         block.first_return = BEFORE_ALL
     producer = write
-    # The values that the register takes in turn, such as 1 and 2 for write(1), cas(1, 2). Each is paired with the
-    # number of the first event at which a write or read of that value returned.
+    # The values that the register holds in turn, such as 1 and 2 for write(1), cas(1, 2). Each entry is (value, number
+    # of the event by which it was certainly written). That event is the first response to a write or read of the value.
     chain: list[tuple[State, int]] = []
     while True:
         members = [op for op in lifetimes.lifetime_of(state).observers if not lifetimes.is_replacement(op)]
@@ -221,19 +221,19 @@ def find_legal_read_values(
     2. Values that it may never have held, because their updates are indeterminate and no read has seen them.
     """
     unobserved = _group_unobserved_updates(lifetimes)
-    # `extra_values` maps values from indeterminate updates to the earliest event at which the added read can see them.
+    # A read may also return the value of an indeterminate update that no other read has seen. `extra_values` maps each
+    # such value to the earliest event at which it can be read.
     #
-    # Start with the indeterminate writes that no read has seen. The added read can return any of their values, because
-    # both the write and the read can go at the very end of the linearization. BEFORE_ALL marks these values as
-    # unrestricted.
+    # Start with plain writes. Their values can always be read (marked BEFORE_ALL), because the write and then the read
+    # can be placed at the very end of the linearization.
     extra_values = {
         get_value_written_by_operation(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())
     }
-    # `horizon` is an event number that lets `can_extend` quickly rule out overwritten values.
+    # Compute a cutoff, `horizon`, to quickly rule out values that were overwritten before the read began.
     #
-    # A block is a write plus the operations that depend on it. Consider the blocks in which some operation returned
-    # before the added read began. Their writes took effect before that read. `horizon` is the latest invocation of any
-    # operation in those blocks.
+    # Each block is one write plus the operations that depend on it, and blocks cannot interleave. Take the blocks whose
+    # write certainly preceded the read. `horizon` is the last invocation in any of them. A block that ended before
+    # `horizon` was overwritten by one of those writes.
     horizon = max(
         (block.last_invocation for block in blocks if block.first_return < invoke_position), default=BEFORE_ALL
     )
@@ -241,12 +241,13 @@ def find_legal_read_values(
 
     def can_extend(block: ValueBlock, last_invocation: int) -> bool:
         if block.first_return < horizon and block.last_invocation < horizon:
-            # The read cannot return a value from `block`, because it would be stale. Another write took effect after
-            # all operations in `block` and before the read.
+            # The values written by this group of operations (`block`) are stale. Another write took effect after the
+            # whole group and before the read.
             return False
-        # Check whether the read can join `block`, which is a write plus the reads and cas operations that depend on it.
-        # The read can join unless real time would then force another block to come both before and after this one. The
-        # proof is in `fast/unique_value_registers.py`.
+        # Check whether the read can return a value from `block`, which is one write plus the operations that depend on
+        # it. The read would become part of the block, and blocks cannot interleave. So the answer is no if another
+        # block would then have to come both before and after this one in real time. `fast/unique_value_registers.py`
+        # has the proof.
         return not any(
             other.first_return < last_invocation and block.first_return < other.last_invocation
             for other in blocks
@@ -289,11 +290,10 @@ def _group_unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]
 def _find_values_reachable_by_cas(
     lifetimes: ValueLifetimes, unobserved: dict[State, list[Op]], last_value: State, last_invocation: int
 ) -> dict[State, int]:
-    """Returns the values that can be reached from `last_value` through cas operations with an unknown outcome.
+    """Finds the values that indeterminate cas operations can produce, and the earliest event for each.
 
-    The result maps each value to the earliest event at which it can appear, but never to an event before
-    `last_invocation`. For example, suppose that cas(1, 2) is invoked at event 10 and cas(2, 3) at event 20. With
-    `last_value` 1 and `last_invocation` 15, the result is {2: 15, 3: 20}.
+    The search starts with the value `last_value` at the event number `last_invocation`. For example, start with the
+    value 1 at event 15. If cas(1, 2) was invoked at event 10 and cas(2, 3) at event 20, the result is {2: 15, 3: 20}.
     """
     earliest: dict[State, int] = {}
     stack = [(last_value, last_invocation)]

@@ -214,7 +214,7 @@ def _describe_overwrite(lifetimes: ValueLifetimes, impossible: Op, observed: Sta
 
     finished = text_formatting.describe_op_with_interval(before_impossible)
     if not lifetimes.lifetime_of(observed).producers:
-        # The stale value is the initial value, so the message need not show that it came before the newer value.
+        # Use a shorter message if the overwritten value is the initial value, which obviously came first.
         return f"{new} had overwritten {old}: {finished} completed {deadline}"
     if after_old is before_impossible:
         finished = "that"

@@ -76,9 +76,10 @@ def _changes_any_state(model: Model, op: Op, states: Sequence[State]) -> bool:
 def _drop_unrelated_updates(model: Model, operations: Sequence[Op], impossible: Op, meter: BudgetMeter) -> list[Op]:
     """Shrinks a counterexample by dropping indeterminate updates that have nothing to do with the violation.
 
-    Dropping an indeterminate update cannot make the counterexample valid, because the update was already allowed not to
-    happen. But it can create a new, false violation. For example, if a read returned 5, dropping write(5) would leave a
-    read of a value that nobody wrote. Such updates are kept.
+    An update is kept if dropping it would create a new, false violation. For example, if a read returned 5, dropping
+    write(5) would leave a read of a value that nobody wrote.
+
+    The real violation cannot disappear, because an indeterminate update was already allowed not to happen.
     """
     mentioned = set(_iter_scalars(impossible.result))
     candidates = [op for op in operations if op.returned is None and mentioned.isdisjoint(_iter_scalars(op.value))]

@@ -89,9 +89,9 @@ def _build_levels(
         previous_read = [read]
     if any(len(inserts[element]) > 1 for element in occurrences):
         return GaveUp("an element that was read was inserted by several operations")
-    # If an element was never read, its insert must come after all reads, since a later read would contain it. Leave out
-    # such an insert if its outcome is unknown, because it may never have taken effect.
-    # `search/encode_operations_as_integers.py` justifies this as "reduction 5".
+    # The last group holds the inserts whose element was never read. They must follow all reads, or a read would have
+    # returned the element. Those with an unknown outcome are left out, because they may never have taken effect (see
+    # "reduction 5" in `search/encode_operations_as_integers.py`).
     unread_inserts = [insert for element in inserts.keys() - occurrences.keys() for insert in inserts[element]]
     levels.append([insert for insert in unread_inserts if problem.returned[insert] != NEVER])
     return levels

@@ -1,8 +1,8 @@
 """Checks the linearizability of a counter: first with bounds on each read, and then with a search.
 
-The bounds are those of Jepsen's counter checker. A read must include every add that returned before the read began. It
-cannot include an add that began after the read returned. For increments, these two sums are the lower and the upper
-bound. For decrements, they swap roles.
+The bounds are those of Jepsen's counter checker. With only increments, a read is at least the sum of the adds that
+returned before it began. It is at most the sum of the adds that began before it returned. For decrements, it is the
+other way around.
 
 The bounds miss some violations, even if every add is +1. For example:
 
@@ -11,7 +11,7 @@ The bounds miss some violations, even if every add is +1. For example:
     add Y    runs from time 40 to 60
     read B   runs from time 61 to 62, and returns 1 (the bounds allow 1 or 2)
 
-Read A shows that X took effect by time 12, and Y took effect by time 60. So read B should have returned 2.
+Read A saw X, and Y finished before read B began. So read B should have returned 2.
 
 If all adds have the same amount, one greedy pass finds such violations. Otherwise a breadth-first search is needed. The
 general problem is NP-complete: explaining one read by a choice of concurrent adds is the subset sum problem.
@@ -134,10 +134,11 @@ def _find_first_read_out_of_bounds(problem: Problem, initial: int) -> int | None
 def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum: Mapping[int, int]) -> Valid | Invalid:
     """Checks the linearizability of a counter whose nonzero adds all have the same amount, such as +1.
 
-    Equal adds are interchangeable, so no search is needed: each add is simply applied as late as possible.
+    No search is needed, because there is a simple rule for when to apply each add:
 
-    The exception is an add that returned the counter's value, which determines when that add took effect. For these
-    adds, `add_by_old_sum` maps the counter's value before the add to the add's operation index.
+    - If the add returned the counter's value, that value fixes its position. `add_by_old_sum` lists these adds, as
+      {counter value before the add: operation index}.
+    - All other adds are interchangeable, and are applied as late as possible.
     """
     total = problem.model.init
     order: list[int] = []
@@ -232,14 +233,14 @@ class _CounterSweep:
             bit = self._bits[index]
             reached: _Frontier = {}
             for configuration, trail in self._frontier.items():
-                # Operation `index` returns at this event, so it must have taken effect by now. If this search state has
-                # already linearized it, keep the state unchanged. Other running operations are linearized only when a
-                # later return requires it (just-in-time linearization, Lowe 2017).
+                # Operation `index` returns now, so every search state must include it in its linearization. A state
+                # that already does needs no change. Operations that are still running can wait until a later return
+                # needs them (just-in-time linearization, Lowe 2017).
                 if (configuration[1] | configuration[2]) & bit:
                     reached.setdefault(configuration, trail)
                 else:
-                    # This search state has not linearized operation `index` yet. Do so now, possibly after some other
-                    # running operations. Stop there, because the rest can still be linearized later.
+                    # Add the returning operation to this search state's linearization. Some running operations may have
+                    # to go before it. The other running operations can still be added later.
                     self._extend_until_linearized(index, configuration, trail, reached)
             if not reached and self._was_truncated:
                 progress = f"event {position:,} of {last_position:,}"
@@ -288,8 +289,8 @@ class _CounterSweep:
             other_reads = reads_by_adds.setdefault((adds & ~bit, used), [])
             open_reads = reads & ~bit
             if len(reached) > 1 and any(open_reads & ~other == 0 for other in other_reads):
-                # Skip this search state, because it is redundant. A state that was already kept has linearized the same
-                # adds, and every read that this state has linearized.
+                # Skip this redundant search state. Another state is at least as far along: it has linearized the same
+                # adds, and the same reads or more.
                 continue
             other_reads.append(open_reads)
             frontier[total, adds & ~bit, open_reads, used] = trail
@@ -322,9 +323,9 @@ class _CounterSweep:
                 )
                 if successor is not None:
                     reached.setdefault(*successor)
-            # Decide which other adds take effect before `target`. Adds commute, so this matters only if a read sees
-            # them. For example, if the counter is 3 and the only read in progress will return 5, try only sets of adds
-            # that sum to 2.
+            # Try linearizing other adds before the operation `target`. Adds commute, so this is useful only if it lets
+            # a running read return its result. For example, if the counter is 3 and the only running read will return
+            # 5, try only sets of adds that sum to 2.
             wanted_sums = {result for read, result in self._open_reads.items() if not reads & self._bits[read]}
             if not wanted_sums:
                 continue
@@ -332,8 +333,8 @@ class _CounterSweep:
                 # The counter only grows, so the pending read with the smallest result must come next. For example, if
                 # reads of 3 and 5 are pending and the counter goes to 5 first, it can never be 3 again.
                 wanted_sums = {min(wanted_sums)}
-            # For each value that a running read will return, apply only the adds that bring the counter to that value,
-            # and then the read. Postpone all other adds, because they can just as well take effect after `target`.
+            # Try to linearize a running read next. To do so, apply adds that bring the counter exactly to the read's
+            # result. The remaining adds can wait.
             pools = self._group_available_adds_by_amount(adds | target_bit, used)
             for wanted_sum in wanted_sums:
                 subsets = _iter_add_subsets_with_sum(
@@ -404,8 +405,8 @@ class _AddPool(NamedTuple):
     # first. Adds with an unknown outcome come last, because they have no deadline for taking effect.
     indices: list[int]
     completed_count: int
-    # An index into the tuple `used`, in which a search state counts the indeterminate adds that it has applied, with
-    # one entry per amount. It is -1 if no add of this amount is indeterminate.
+    # Each search state has a tuple `used`, which counts the indeterminate adds applied so far, one entry per amount.
+    # This is the index of the entry for `amount`, or -1 if no add of this amount is indeterminate.
     info_group: int
 
 
@@ -434,9 +435,11 @@ class _ReachableSums(NamedTuple):
         if maximum - minimum > _MAX_BITSET_SPAN:
             bitset = 0
         remaining = len(pool.indices)
-        # Each bit of `bitset` stands for one possible sum, so shifting it left by 5 adds 5 to every sum. To save
-        # shifts, equal adds are handled in bundles of 1, 2, 4 and so on. For example, seven adds need only three
-        # shifts, because bundles of 1, 2 and 4 can form every count from 0 to 7.
+        # Extend the set of possible sums with these equal adds. Each bit of `bitset` stands for one sum, so an add of 5
+        # is `bitset |= bitset << 5`.
+        #
+        # To save shifts, apply the adds in bundles of 1, 2, 4 and so on. Seven adds then need only three shifts,
+        # because bundles of 1, 2 and 4 can form every count from 0 to 7.
         bundle_size = 1
         while bitset and remaining:
             bundle_size = min(bundle_size, remaining)
@@ -503,9 +506,9 @@ def _iter_add_subsets_with_sum(
             if count > completed_count:
                 info_count = used_so_far[group] + count - completed_count
                 next_used = (*used_so_far[:group], info_count, *used_so_far[group + 1 :])
-            # Take the `count` adds of this amount that return soonest. Any other `count` of them would give the same
-            # sum, and the adds that return later can wait longer. So no other choice needs to be tried (see reductions
-            # 2 and 4 in `search/encode_operations_as_integers.py`).
+            # Equal adds give the same sum, so there is no need to try every choice of `count` of them. Take those that
+            # return soonest, because the others can still be linearized later. See reductions 2 and 4 in
+            # `search/encode_operations_as_integers.py`.
             yield from choose_from(pool_index + 1, missing - count * amount, next_used, chosen + indices[:count])
 
     if target_sum > 0 or not grows:

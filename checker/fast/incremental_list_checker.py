@@ -48,15 +48,16 @@ class OnlineListChecker:
         self._model = model
         self.chain: list[Hashable] = list(model.init)
         self._appends: dict[Hashable, _InvokedAppend] = {}
-        # The event number of the latest invocation among the appends whose elements have been read. Unread elements
-        # must come after those in the list. So if an unread append returned before this event, the history is invalid.
+        # This is used to detect a skipped append. If append(1) finished before append(2) began, no read may contain 2
+        # without 1. So take the appends whose elements have been read, and store the event number at which the last one
+        # began. Any append that finished before that event must have been read too.
         self._latest_chain_invocation = -1
         self._longest_read = len(model.init)
         # Appends that were acknowledged before any read saw their element, in the order of acknowledgment.
         self._unread_appends: deque[_InvokedAppend] = deque()
-        # These two parallel arrays hold an element's position in the list, and the event at which its append was
-        # acknowledged. Both are sorted, to allow a binary search. They are used to detect stale reads, which lack an
-        # element that was acknowledged before the read began.
+        # These parallel arrays are used to detect stale reads. Entry i says that a read that begins after the event
+        # `_chain_returns[i]` must return at least `_chain_lengths[i]` elements, because the append of the last of those
+        # was acknowledged at that event. Both arrays are sorted, to allow a binary search.
         self._chain_lengths: list[int] = []
         self._chain_returns: list[int] = []
         # Maps each running read, by the event index of its invocation, to the minimum number of elements that it must
@@ -124,9 +125,9 @@ class OnlineListChecker:
             if not self._extend_chain(element, op):
                 return False
 
-        # Check that no acknowledged append was skipped. Take the earliest acknowledged append whose element has never
-        # been read, and call it X. X must take effect after this read, and after every append whose element has been
-        # read. So the history is invalid if X returned before any of those operations began.
+        # Check that no acknowledged append was skipped. If no read has returned X so far, append(X) must take effect
+        # after this read and after the appends of all elements read so far. That is impossible if append(X) returned
+        # before one of those operations began. It is enough to test the X that was acknowledged first.
         unread = self._unread_appends
         while unread and unread[0].chain_length:
             unread.popleft()

@@ -92,9 +92,10 @@ def _split_into_critical_sections(
     for index in holder_ops:
         is_info = problem.returned[index] == NEVER
         if problem.operations[index].f == "acquire":
-            # Skip an indeterminate acquire, as if it never took effect. This cannot cause a false violation. The
-            # acquire is this client's last operation, because it never returns and overlapping operations were rejected
-            # above. So the client has no further use for the lock, and holding it could only block other clients.
+            # Assume that an acquire with an unknown outcome never took effect. This cannot cause a false violation,
+            # because holding the lock could only block other clients. This client does not need the lock either,
+            # because it has no later operation. (That would overlap the unfinished acquire, and the caller gives up on
+            # overlaps.)
             if is_info:
                 continue
             if hold_count and not reentrant:

@@ -117,9 +117,10 @@ def match_removals_with_insertions(problem: Problem, model: ElementContainer) ->
             take_start = max(invoked[take], invoked[put])
             matching.elements.append(Element(put, invoked[put], put_end, take, take_start, returned[take]))
         elif returned[put] != NEVER:
-            # This element was inserted, but no dequeue or pop returned it. Keep it only if the insertion was
-            # acknowledged. An indeterminate insertion can be treated as if it never happened. Even if an indeterminate
-            # removal took its element, a linearization stays legal when both operations are left out.
+            # No dequeue or pop returned this element, but its insertion was acknowledged, so it must be accounted for.
+            #
+            # If the insertion had an unknown outcome instead, the element could be ignored. No client saw it, so any
+            # linearization stays legal without its insertion and its removal, if there was one.
             matching.elements.append(Element(put, invoked[put], returned[put]))
     matching.info_takes.sort(key=invoked.__getitem__)
     return matching
@@ -146,11 +147,11 @@ def assign_elements_to_indeterminate_removals(
 ) -> Matching:
     """Guesses which element each indeterminate dequeue or pop removed, and returns a new `Matching`.
 
-    An element can vanish although no operation returned it. For example, X is enqueued before Y, but only Y is
-    dequeued. An indeterminate dequeue must then have removed X before the dequeue of Y returned. That return is X's
-    deadline. `deadlines` holds these times, keyed by the index of the element's insertion.
+    Some elements must have been removed by a certain deadline, although no operation returned them. For example, X is
+    enqueued before Y, but only Y is dequeued. An indeterminate dequeue must then have removed X by the time Y was
+    returned. `deadlines` holds these times, keyed by the index of the element's insertion.
 
-    The earliest indeterminate removal gets the element with the earliest deadline, and so on.
+    The guess is that the earliest indeterminate removal took the element with the earliest deadline, and so on.
     """
     needing_take = [element for element in matching.elements if element.put in deadlines]
     needing_take.sort(key=lambda element: deadlines[element.put])
@@ -219,8 +220,9 @@ def find_elements_keeping_queue_nonempty(elements: Sequence[Element], start: int
     cover: list[Element] = []
     next_candidate = 0
     while start < end:
-        # Of the elements that are certainly present at `start`, pick the one that stays longest. Then continue from the
-        # moment at which its removal begins. This greedy choice reaches `end` with the fewest elements.
+        # The goal is to show, with as few elements as possible, that the queue or stack was never empty from `start` to
+        # `end`. This is greedy interval covering. Of the elements that are certainly present at `start`, pick the one
+        # that stays longest. Then advance `start` to the moment at which its removal begins.
         longest: Element | None = None
         while next_candidate < len(candidates) and candidates[next_candidate].put_end <= start:
             if longest is None or candidates[next_candidate].take_start > longest.take_start:

@@ -57,15 +57,15 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
     )
     if isinstance(outcome, Valid):
         return outcome
-    # If no dequeue found the queue empty, the failed check above proves the history invalid.
+    # The check above guessed which element each indeterminate dequeue removed, and found a violation. If no dequeue
+    # found the queue empty, every other guess would fail too, so the history is invalid.
     #
-    # That check tried only one assignment of the missing elements to the indeterminate dequeues: the earliest dequeue
-    # removes the element that must leave first, and so on. But no other assignment can do better. Suppose that the
-    # third dequeue began too late for the third element. Then three elements had to be gone at a time when at most two
-    # of these dequeues had begun. (This is Hall's marriage theorem.)
+    # The reason is that the guess pairs the earliest dequeue with the element that must leave first, and so on. Suppose
+    # that the third dequeue began too late for the third element. Then three elements had to be gone when at most two
+    # of these dequeues had begun, and no pairing can achieve that (Hall's marriage theorem).
     if not matching.empty_takes:
-        # More elements vanished from the queue than the indeterminate dequeues can account for. Return no evidence: the
-        # operations listed in `outcome` conflict only under one guess about which dequeue removed which element.
+        # More elements vanished from the queue than the indeterminate dequeues could have removed. Do not blame
+        # specific operations, because it is unknown which dequeue removed which element.
         return Invalid()
     return GaveUp("indeterminate dequeues may have removed the missing elements")
 
@@ -99,17 +99,17 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
     empty_take_gaps = linearize_removals_that_found_empty(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
-    # Cut the history into segments wherever a dequeue found the queue empty. The call above placed each cut at a moment
-    # when the queue could be empty. So no element has to stay in the queue across a cut: it can either leave before the
-    # cut or enter after it.
+    # Split the history into segments that can be ordered separately. Cut it at the linearization point of each dequeue
+    # that found the queue empty. The call above chose those points so that no element has to be in the queue then. So
+    # every element can enter and leave the queue within one segment.
     gaps = sorted(set(empty_take_gaps.values()))
     segments: list[list[Element]] = [[] for _ in range(len(gaps) + 1)]
     for element in matching.elements:
-        # The history is cut into segments wherever the queue was empty. Put the element into the latest segment that it
-        # can be in, which is the one where its enqueue ends.
+        # The history is cut into segments at moments when the queue was empty. An enqueue that spans a cut could take
+        # effect on either side. Always choose the last possible segment.
         #
-        # This preserves FIFO order. If X must be ahead of Y, then X's enqueue ends first, so X never lands in a later
-        # segment than Y. That holds wherever the cuts are, so they can be chosen independently.
+        # This respects real time wherever the cuts are. If enqueue(X) ended before enqueue(Y) began, X cannot land in a
+        # later segment than Y.
         segments[bisect_left(gaps, element.put_end)].append(element)
     # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between events i and i + 1.
     points = [(2 * gap + 1, _EMPTY_TAKE, 0, take) for take, gap in empty_take_gaps.items()]
@@ -122,15 +122,14 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
             return Invalid(problem.operations_at(list_insert_and_remove_op_indices(order)))
         for element in order:
             rank += 1
-            # Linearize this enqueue as early as possible: after its own invocation, and after the enqueues ahead of it
-            # in `order`. That point cannot lie after this enqueue's return, because all enqueues ahead of it began
-            # before that return.
+            # Linearize this enqueue as early as possible: once it and all enqueues ahead of it have been invoked. It
+            # cannot have returned before then, because `order` respects real time.
             put_point = max(put_point, 2 * element.put_start)
             points.append((put_point, _PUT, rank, element.put))
             if element.take is not None:
-                # Linearize this dequeue as early as possible: after its own invocation, its element's enqueue, and the
-                # dequeues ahead of it in `order`. That point cannot lie after this dequeue's return, because all those
-                # operations began before that return.
+                # Linearize this dequeue as early as possible: once it has been invoked, its element has been enqueued,
+                # and the previous element has been dequeued. It cannot have returned before then, because `order`
+                # respects real time.
                 take_point = max(take_point, put_point, 2 * element.take_start)
                 points.append((take_point, _TAKE, rank, element.take))
     points.sort()
@@ -156,7 +155,8 @@ def _order_elements_fifo(elements: list[Element]) -> list[Element] | tuple[Eleme
             by_put_end.pop()
         while by_take_end[-1].put in ordered_puts:
             by_take_end.pop()
-        # Let A be the remaining element whose enqueue ends first, and B the one whose dequeue ends first.
+        # Choose the next element to pass through the queue. Only two of the remaining elements need to be tried: A,
+        # whose enqueue ends first, and B, whose dequeue ends first.
         #
         # - A can be next, unless B's dequeue ends before A's dequeue starts.
         # - B can be next, unless A's enqueue ends before B's enqueue starts.
@@ -195,11 +195,11 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
         if matching.info_takes:
             return GaveUp("indeterminate dequeues may have removed the missing elements")
         return empty_take_gaps
-    # Leave the indeterminate dequeues out of the linearization. They could only help to explain why another dequeue
-    # found the queue empty, and the check above explained all empty results without them.
+    # Build the linearization by giving each operation a time and sorting. Event i has the time 2 * i, so that odd times
+    # lie between two events. On a tie, an element's enqueue sorts before its dequeue.
     #
-    # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between two events. If an element is
-    # enqueued and dequeued at the same time, the enqueue sorts first.
+    # Indeterminate dequeues are left out. They could only be needed to empty the queue for a dequeue that found it
+    # empty, and the check above succeeded without them.
     points = [(2 * gap + 1, take, _EMPTY_TAKE, take) for take, gap in empty_take_gaps.items()]
     for element in matching.elements:
         # Enqueue each element as late as possible, and dequeue it as early as possible. This leaves the queue empty

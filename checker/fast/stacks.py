@@ -67,9 +67,9 @@ def check_stack_history(problem: Problem) -> Outcome:
     outcome = _linearize_stack_operations(problem, matching)
     if not matching.info_takes or isinstance(outcome, Valid):
         return outcome
-    # The check above ignored the indeterminate pops, which may have removed any element. So check again, using only the
-    # elements that a successful pop returned. Leaving out elements never makes a valid history invalid, so a violation
-    # that remains is real.
+    # The violation found above may be false, because that check assumed that indeterminate pops removed nothing. So
+    # check again without the elements that they could have removed: those that no pop returned. Leaving out elements
+    # never makes a valid history invalid, so a violation that remains is real.
     outcome = _linearize_stack_operations(problem, matching.without_untaken_elements())
     if isinstance(outcome, Invalid):
         return outcome
@@ -236,9 +236,8 @@ def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
 
 def _find_bottom_element(component: list[Element]) -> Element | None:
     """Returns an element that can be pushed before and popped after all others in `component`, or None."""
-    # The stack is never empty between `start` and `end`. So in any linearization, one element stays at the bottom for
-    # that whole period. Its push must begin before `start`, and its pop must return after `end`. If no element
-    # qualifies, there is no linearization.
+    # These elements keep the stack non-empty from the first return of a push (`start`) to the last invocation of a pop
+    # (`end`). So one of them must stay at the bottom for that whole period. If none can, there is no linearization.
     start = component[0].put_end
     end = max(element.take_start for element in component)
     # Find an element that can be at the bottom of the stack. Its push must begin before any other push returns, and its
@@ -268,10 +267,11 @@ def _split_into_components(elements: Sequence[Element]) -> list[list[Element]]:
 
 
 class _RemainingElements:
-    """Tracks the stack elements that have not been placed in the linearization yet.
+    """Speeds up the stack check by tracking when the stack can be empty, as elements are eliminated.
 
-    For each interval of time, the class counts the elements that are certainly on the stack. Where the count is 0, the
-    stack can be empty, so the elements before and after that time can be ordered independently.
+    The check repeatedly picks an element that can be at the bottom of the stack, and deletes it from the history. It
+    then splits the remaining elements wherever the stack can be empty. To find those times, this class counts how many
+    remaining elements must be on the stack at each time.
 
     The code uses these names:
 
@@ -287,8 +287,8 @@ class _RemainingElements:
         self._positions = sorted({*span_starts, *span_ends})
         self.gap_count = len(self._positions)
         gap_at = {position: gap for gap, position in enumerate(self._positions)}
-        # For each element, the index of the time interval that starts when its push returns. A sentinel at the end
-        # stops the loop in `find_components`.
+        # Time is divided into numbered intervals (gaps). For each element, this is the first interval in which it must
+        # be on the stack. An extra last entry stops the loop in `find_components`.
         self._start_gaps = [gap_at[position] for position in span_starts] + [self.gap_count]
         self._end_gaps = [gap_at[position] for position in span_ends]
         count_changes = [0] * (self.gap_count + 1)
@@ -397,7 +397,7 @@ class _SpanCountTree:
             self._minima[node] = min(self._minima[2 * node], self._minima[2 * node + 1])
 
     def remove_span(self, start_gap: int, end_gap: int) -> None:
-        """Removes one element from the stack depth of each time interval from `start_gap` to `end_gap - 1`."""
+        """Subtracts 1 from the stack depth in the time intervals numbered `start_gap` to `end_gap - 1`."""
         minima, offsets = self._minima, self._offsets
         left, right = start_gap + self._leaf_count, end_gap + self._leaf_count
         boundary_leaves = (left, right - 1)
@@ -433,8 +433,8 @@ class _SpanCountTree:
         while ancestor > 1:
             ancestor >>= 1
             ancestor_offset += offsets[ancestor]
-        # Find the first time interval in which the stack could be empty. Each leaf of the tree holds the minimum stack
-        # depth of one interval, so move right until a subtree contains a 0.
+        # Find the first time interval in which the stack could be empty. The leaves of this segment tree count the
+        # elements that must be on the stack in each interval. So move right until a subtree's minimum is 0.
         while minima[node] + ancestor_offset:
             while node & 1:  # An odd node is a right child and has no right sibling, so climb to its parent.
                 node >>= 1

@@ -178,28 +178,30 @@ def check_register_with_unique_values(arrays: ProblemArrays, *, witness: bool = 
     blocks = group_operations_by_cas_chain(arrays)
     if not isinstance(blocks, Blocks):
         return blocks
-    # Sort the blocks to get a candidate linearization. A block is a write with the reads and cas operations that depend
-    # on it. Its sort key is the time of its first return or of its last invocation, whichever is earlier.
+    # A block is a write plus the reads and cas operations that depend on it. Blocks cannot interleave, so sorting them
+    # gives a candidate linearization. A block's sort key is min(its first return, its last invocation).
     #
     # On a tie, a block goes first if all its operations overlap. Gibbons & Korach call this a "backward zone".
     zone_starts = np.minimum(blocks.earliest_return, blocks.latest_invocation)
     is_forward_zone = blocks.earliest_return < blocks.latest_invocation
     order = np.argsort(2 * zone_starts + is_forward_zone, kind="stable")
-    # Check whether the sorted order of the blocks respects real time. A block is a write with its dependent operations.
+    # Check whether the sorted order of the blocks respects real time. A block is a write plus the operations that
+    # depend on it. Block A must precede block B if first_return(A) < last_invocation(B).
     #
-    # If this order fails, every order does, because two blocks must then each precede the other. To see why, suppose
-    # that A is sorted before B, but B must precede A: B's first return is before A's last invocation.
+    # If the sorted order fails, no other order can work, because two blocks must each precede the other. Proof:
     #
-    # 1. A block's sort key is its first return or its last invocation, whichever is earlier.
-    # 2. So key(A) <= key(B) <= B's first return < A's last invocation.
-    # 3. key(A) is therefore not A's last invocation, and must be its first return.
-    # 4. So A's first return <= key(B) <= B's last invocation, which means that A must also precede B.
+    # 1. The blocks are sorted by key = min(first_return, last_invocation).
+    # 2. Suppose that A is sorted before B, although B must precede A.
+    # 3. Then key(A) <= key(B) <= first_return(B) < last_invocation(A). So key(A) must be first_return(A).
+    # 4. Hence first_return(A) <= key(B) <= last_invocation(B), so A must also precede B.
     invocations = blocks.latest_invocation[order]
     conflicts = np.flatnonzero(blocks.earliest_return[order[1:]] < np.maximum.accumulate(invocations)[:-1])
-    # As evidence, report two blocks that must each precede the other. A block is a write with its dependent operations.
-    # Even a longer cycle, such as A before B before C before A, always contains such a pair:
+    # A block is a write plus the operations that depend on it. As evidence of the violation, report two blocks that
+    # must each precede the other in real time.
     #
-    # 1. Let A be the block with the latest invocation in the cycle.
+    # Two blocks are always enough. Suppose that A must precede B, B must precede C, and C must precede A:
+    #
+    # 1. Name the blocks so that A contains the latest invocation of all.
     # 2. B must precede C, so some operation of B returned before some operation of C was invoked.
     # 3. A's last invocation is later still, so B must also precede A. The pair is A and B.
     if len(conflicts):

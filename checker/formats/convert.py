@@ -96,8 +96,8 @@ def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, s
             with open(temporary_path, "wb") as file:
                 messages = write(histories[target], file)
             if len(histories) > 1:
-                # Writing each file can produce the same warning about lost data, with different details after the
-                # colon. Remove the details, so that these warnings can be merged into one.
+                # Show each warning once, not once per output file. Warnings have the form "summary: details", so drop
+                # the details to make the duplicates equal.
                 messages = [message.partition(": ")[0] for message in messages]
             losses += messages
         for target, temporary_path in temporary_paths.items():

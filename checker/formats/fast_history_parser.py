@@ -97,9 +97,9 @@ class FastHistoryBuilder:
         self._last_index = -1
         self._open_rows: dict[int, int] = {}  # Maps each process to the row number of its pending operation.
         self._skipped = IgnoredTally()
-        # True if some "fail" or "info" event has a list as its value, and that list differs from the invocation's
-        # value. This parser cannot split such a list into [key value]. So if the history turns out to use [key value]
-        # pairs, it must be read by the slower, general parser.
+        # True if the value of some "fail" or "info" event is a list that differs from the invocation's value. This
+        # matters if the values later turn out to be Jepsen's [key value] pairs. Only the slower, general parser can
+        # split the key off such an event, so this parser must then give up.
         self._has_differing_list_value = False
 
     def add_events(self, events: Sequence[FastEvent], lines: Iterable[int]) -> None:

@@ -385,9 +385,8 @@ def write_jepsen_log(history: History, file: BinaryIO) -> list[str]:
     register = Register()
     if not register.functions.issuperset(history.functions()):
         return _write_event_lines(history, file, "jepsen-log", prefix)
-    # Leave out failed operations, because Porcupine's tests would treat them as still pending. A failed cas is
-    # different: those tests take it to mean that the register held another value. So keep a failed cas if its error
-    # reports that other value.
+    # Porcupine's tests would treat most failed operations as still pending, so leave those out. Keep only a failed cas
+    # whose error reports that the register held another value, because that is how Porcupine interprets a failed cas.
     filtered_history = History(op for op in history if op.type != FAIL or register.observes(op))
     losses = _write_event_lines(filtered_history, file, "jepsen-log", prefix)
     omitted_count = len(history) - len(filtered_history)

@@ -96,9 +96,9 @@ def _get_extra_field(op: Op, name: str) -> Any:
 
 
 def _apply_status_field(history: History, name: str) -> History:
-    # Find the kinds of operation that got a successful HTTP status at least once. For these, a missing status can mean
-    # that no response arrived. For example, if some puts have status 200, then a put with neither a status nor a result
-    # is treated as indeterminate.
+    # A missing HTTP status can mean that no response arrived, or just that this kind of operation never records one. To
+    # tell which, find the kinds that recorded a successful status at least once. For example, if some puts have status
+    # 200, then a put with neither a status nor a result is treated as indeterminate.
     functions_with_status = {
         op.f for op in history if http_status_to_outcome(parse_http_status_code(_get_extra_field(op, name))) == OK
     }

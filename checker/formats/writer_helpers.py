@@ -98,9 +98,9 @@ def _rows_with_info_event(columns: Columns) -> Integers:
 def _info_event_positions(columns: Columns, rows: Integers) -> Integers:
     """Chooses where each `info` event goes in the output, because the history does not store its position.
 
-    Any position after the operation's invocation is correct, but unused event numbers are preferred. For example, if
-    the other events are numbered 0, 1 and 3, then an `info` event probably was number 2. Any remaining `info` events go
-    at the end.
+    Any position after the operation's invocation is correct. To restore the original order where possible, this fills
+    the gaps in the numbering of the other events. For example, if those are numbered 0, 1 and 3, the first `info` event
+    becomes number 2. An `info` event that gets no suitable gap goes at the end.
     """
     used = np.concatenate([columns.invoked, columns.returned[columns.returned < NEVER]])
     end = int(used.max(initial=-1)) + 1

@@ -101,8 +101,8 @@ class Bank(Model):
             return self._total or 0, "the initial balances have"
         first = reads[0]
         counts = Counter(map(_sum_read_balances, reads))
-        # If no other read has the same total as the first read, the first read may be the faulty one. For example, it
-        # may lack accounts, or may have seen half a transfer. In that case, expect the total that most reads have. This
+        # The first read normally sets the expected total. But if no other read agrees with it, it may be the faulty
+        # one: it may lack accounts, or may have seen half a transfer. In that case, expect the most common total. This
         # only changes which read is blamed, because the history is invalid either way.
         if counts.pop(_sum_read_balances(first)) == 1 and counts:
             usual_total, count = counts.most_common(1)[0]
@@ -209,8 +209,8 @@ class Bank(Model):
     def readonly(self, op: Op) -> bool:
         """Returns whether the operation is a read that leaves the model's state unchanged.
 
-        If the initial balances are unknown, the model learns them from the first successful read. Such a read can
-        therefore change the state.
+        Not every read qualifies. If the initial balances are unknown, a successful read can change the model's state
+        from "unknown" to the balances that it returned.
         """
         return op.f == "read" and (self._has_initial_balances or op.type != OK)
 

@@ -16,8 +16,8 @@ class ResultCheckingModel(Model):
     `checked_meanings` maps a function name, such as "put", to the rule for checking its results. Other operations are
     passed to the wrapped model.
 
-    The fast algorithms for queues and stacks would ignore these results. The checker picks those algorithms by the
-    model's class, so it never uses them for this wrapper.
+    A wrapped queue or stack must not be checked by the fast queue and stack algorithms, which ignore these results.
+    That cannot happen, because those algorithms run only if the model is an instance of a queue or stack class.
     """
 
     def __init__(self, model: Model, checked_meanings: Mapping[str, Meaning]) -> None:
@@ -40,8 +40,8 @@ class ResultCheckingModel(Model):
 
     def readonly(self, op: Op) -> bool:
         if self.is_refusal(op):
-            # A rejected update, such as a failed cas, is normally read-only. The exception is a model whose initial
-            # value is unknown. The update's result may reveal that value, and storing it changes the model's state.
+            # A rejected update, such as a failed cas, does not change the store. But if the initial value is unknown,
+            # its result may reveal that value. The model's state then changes from "unknown" to that value.
             return not isinstance(self.model, UnknownInitModel)
         return self.model.readonly(op)
 

@@ -40,9 +40,9 @@ also see all rows that were acknowledged before that row's write began.
         If row A was acknowledged before the write of row B began, a read that sees B must also see A.
         """
         writes = [op for op in operations if op.f == "write" and op.type != FAIL]
-        # Find the first write of each row. A read that sees row B must also see all rows that were acknowledged before
-        # B's write began. If B was written several times, we don't know which write the read saw. Assume the first,
-        # because the read then has to see the fewest other rows. This cannot cause a false violation.
+        # A read that sees row B must also see all rows that were acknowledged before B's write began. If B was written
+        # several times, it is unknown which write the read saw. To avoid a false violation, assume the first write,
+        # which requires the read to see the fewest other rows.
         first_writes: dict[Hashable, Op] = {}
         for op in writes:
             first_writes.setdefault(freeze(op.value), op)
@@ -59,9 +59,8 @@ also see all rows that were acknowledged before that row's write began.
                 return make_invalid_read_anomaly("unexpected", error, read)
             if not new_rows:
                 continue
-            # Among the rows that the read saw, find the one whose write began last. The read must also see every row
-            # acknowledged before that write began. The other rows need no separate check, because their writes began
-            # earlier.
+            # A read that sees row B must also see all rows that were acknowledged before B's write began. It is enough
+            # to check this for the B whose write began last, because that covers all other rows that the read saw.
             latest = max((first_writes[row] for row in new_rows), key=lambda write: write.invoked)
             if latest.invoked > (read.returned or 0):
                 error = f"holds {text_formatting.format_value(latest.value)}, whose write began only later"
@@ -94,7 +93,7 @@ order.
     fixed_init_reason = "the table starts empty"
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """Looks for a read that found some row but missed a row that was inserted earlier."""
+        """Looks for a read that found row B but then missed row A, although A was inserted before B."""
         for read in meter.iter_with_budget(list_successful_reads(operations)):
             rows = _parse_rows(read) or []
             first_present = next((index for index, row in enumerate(rows) if row is not None), None)

@@ -177,7 +177,7 @@ class EtcdModel(BuiltInModel):
         return state._replace(revision=state.revision + 1, keys=keys, past=past)
 
     def _may_be_read_later(self, revision: int) -> bool:
-        """Returns whether a later range request may read this old revision. If so, a snapshot of it must be kept."""
+        """Returns whether a later request may read this old revision, so that the model must keep its contents."""
         return True
 
     def readonly(self, op: Op) -> bool:
@@ -236,8 +236,8 @@ class _NarrowedEtcd(EtcdModel):
         if op.f == RANGE:
             self._record_range(op.value, op.result)
         elif has_put or any(result.get("Deleted") for result in results):
-            # This transaction changed the store, so its response reports a revision that the transaction itself
-            # created. Record that revision, so that the search does not try to assign it to an indeterminate operation.
+            # This acknowledged transaction changed the store, so it created the revision in its response. Record that
+            # revision. The search can then skip any order in which an indeterminate operation would create it.
             self._acknowledged_revisions.add(op.result.get("Revision") or 0)
         for step, result in zip(steps, results, strict=False):
             self._record_range(step.get("Range") or {}, result)

@@ -274,8 +274,8 @@ def list_result_interpretations(raw_history: History, history: History, model: M
     if not functions:
         return [Interpretation(history, model, ignored=ignored)]
     samples, fitting = _select_meanings_per_function(history, model, functions)
-    # If the checker cannot work out what the results of some kind of update mean, it ignores them. But a call that
-    # returned false or "busy" was clearly refused. Mark those calls as failed, so that they do not count as successes.
+    # Results in an unrecognized format are mostly ignored. But even among those, false or "busy" clearly means that the
+    # store refused the update. Mark such updates as failed, so that they do not count as successes.
     unfitting = (samples[f] for f, options in fitting.items() if options == [_IGNORED] and f not in model.meanings)
     refusals = {op.invoked: FAIL for sample in unfitting for op in _find_evident_refusals(sample)}
     if refusals:
@@ -380,18 +380,19 @@ def _is_guessed_meaning(options: Sequence[Meaning]) -> bool:
 
     `options` lists what the results could mean. The checker has to guess in two cases:
 
-    - There are several options, not counting the lenient ones that are only a last resort.
+    - There are several options, such as "the old value" and "the new value". Options that are tried only after all
+      others have failed (`is_fallback`) do not count.
     - The results look like HTTP statuses, but a number such as 200 could also be something else.
     """
     return _HTTP in options or sum(not meaning.is_fallback for meaning in options) > 1
 
 
 def _list_ignored_counter_results(history: History, model: Model, interpreted: Sequence[str]) -> list[Ignored]:
-    """Returns a note that tells the user that the results of a counter's adds were not checked.
+    """Returns a note for the user if the results of a counter's adds were not checked.
 
-    If every add returned its own argument, the checker assumes that the client just echoes the argument. That
-    assumption could hide a bug. If the results are really the new sums, then two calls of add(1) that both return 1
-    show a lost update.
+    If every add returned its own argument, the checker assumes that the results are just copies, and ignores them. The
+    user must be told, because that could hide a bug. For example, two calls of add(1) both return 1. If the results are
+    really the counter's new values, an update was lost.
     """
     if not isinstance(_unwrap_model(model), Counter) or "add" in interpreted or history.workloads():
         return []
@@ -436,11 +437,12 @@ def _build_interpretation(
     """
     choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
-    # These two dicts correct the outcomes of calls that were recorded as `ok`, but whose result (such as false) shows
-    # that they failed or may have failed. Both map `Op.invoked` to `fail` or `info`.
+    # A call may be recorded as `ok` although its result, such as false, shows that it failed or may have failed. These
+    # dicts map such calls (by `Op.invoked`) to their real outcome, `fail` or `info`.
     #
-    # `outcomes` holds all such calls. `excused` leaves out those whose result the model must still check. For example,
-    # the model may have to confirm that a cas that returned false really found another value.
+    # - `outcomes` holds all such calls.
+    # - `excused` holds only those that need no further check. For example, it omits a cas that returned false if the
+    #   model must confirm that the register really held another value.
     excused: dict[int, str] = {}
     outcomes: dict[int, str] = {}
     checked_meanings: dict[str, Meaning] = {}
@@ -457,9 +459,9 @@ def _build_interpretation(
                 excused[op.invoked] = INFO
         if any(meaning.needs_check(op) and op.invoked not in excused for op in calls):
             checked_meanings[f] = meaning
-    # Build a simplified history for the fast algorithms. An update that returned a result such as false is just marked
-    # as failed, and the results of updates are not checked against the model's state. Different interpretations of the
-    # results often give the same simplified history, so it is cached in `relaxations`.
+    # The fast algorithms cannot check what updates returned, so build a simpler history for them. In it, an update that
+    # returned a result such as false is just marked as failed. This function runs once for each possible meaning of the
+    # results, and often needs the same simpler history, so `relaxations` caches it.
     signature = frozenset(outcomes.items())
     if signature not in relaxations:
         relaxations[signature] = Interpretation(_replace_operation_outcomes(history, outcomes), model)

@@ -208,9 +208,8 @@ class HttpStatus(Meaning):
         if not USUAL_STATUSES.issuperset(codes) or all(http_status_to_outcome(code) == OK for code in codes):
             return False
         if sample.calls[0].f in {"cas", "acquire", "release"} and StrictCondition().fits(sample):
-            # A cas or a lock operation that returns statuses such as 200 and 412 is better handled by
-            # `StrictCondition`. Unlike this class, it also checks that the condition of each rejected call was really
-            # false.
+            # Let the class `StrictCondition` interpret these HTTP statuses, because it checks more. For example, if a
+            # cas got status 412, it also checks that the register really held another value.
             return False
         return self.can_interpret_results(sample)
 
@@ -405,10 +404,10 @@ class RowCount(UncheckedCondition):
 
 
 class ContendedCondition(StrictCondition):
-    """Assumes that a cas or a try-lock may fail just because another update ran at the same time.
+    """Allows a cas or a try-lock to fail under contention, even if its condition holds.
 
-    Redlock and Redis' WATCH behave like this. The call may also fail for the usual reason: the value did not match, or
-    the lock was held.
+    A failure is legal if the value did not match, if the lock was held, or if another update ran at the same time.
+    Redlock and Redis' WATCH behave like this.
     """
 
     name = "contended"
@@ -496,9 +495,9 @@ class TokenOrFalse(StrictCondition):
         return OK
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        # The store may refuse an acquire only if the lock is unavailable. To check that, try the acquire on the lock
-        # model. First remove its result and mark it as indeterminate. Otherwise the model would treat `false` as the
-        # fencing token, and might reject the acquire even though the lock is free.
+        # The store refused this acquire, which is legal only if the lock model refuses it too. Give the model a copy
+        # that has no result and is marked indeterminate. Otherwise the model would take `false` for a fencing token,
+        # and might refuse the acquire for that reason although the lock is free.
         return super().step(model, state, msgspec.structs.replace(op, type=INFO, result=None))
 
 
@@ -582,7 +581,10 @@ def _apply_result_as_read(model: Model, state: State | None, op: Op) -> State | 
 
 
 class _ObservedValue(Meaning):
-    """Base class for interpreting an update's result as the stored value, either before or after the update."""
+    """Base class for assuming that an update returns the stored value.
+
+    Each subclass decides whether that is the old value or the new one.
+    """
 
     uses_results = True
     checks_state = True
@@ -644,8 +646,8 @@ class ReplacedValue(OldValue):
             if _apply_result_as_read(sample.model, sample.model.init, op) is None:
                 return False
             unwritten.setdefault(op.key, set()).add(freeze(op.result))
-        # Suppose that updates return the key's previous value. A returned value that no operation wrote must then be
-        # the key's initial value. So each key can have at most one such value.
+        # Test the guess that updates return the key's previous value. If they do, a result that no operation wrote can
+        # only be the key's initial value. So two different such results for one key disprove the guess.
         return all(len(values) == 1 for values in unwritten.values())
 
     def needs_check(self, op: Op) -> bool:
@@ -761,8 +763,8 @@ class Existed(_DerivedValue):
     clause = "{f} returns whether the key existed"
 
     def fits(self, sample: ResultSample) -> bool:
-        # The model represents a missing key as nil, or as "" for strings. If a client writes nil or "" itself, the
-        # model cannot tell whether the key exists. It then cannot check a result that says "the key existed".
+        # Results that mean "the key existed" cannot be checked if a client writes nil (or "" in a store of strings).
+        # The model uses that same value for a missing key, so it could not tell whether the key exists.
         empty_values: list[str | None] = [None]
         if isinstance(sample.model, KeyValueStrings):
             empty_values.append("")

@@ -124,8 +124,8 @@ def map_event_fields_to_columns(
 ) -> tuple[dict[str, Column], list[Column]]:
     """Decides which column holds the process, which holds the key, and so on. Empty columns are dropped.
 
-    Returns a dict from roles such as "key" to columns, and a list of the remaining columns. Raises `HistoryError` if it
-    is unclear which of two columns to use for a role.
+    Returns a dict from field names such as "key" to columns, and a list of the remaining columns. Raises `HistoryError`
+    if two columns could hold the same field and it is unclear which to use.
     """
     candidates, extra_columns = _group_by_role(header, rows)
     for fallback_role, role in _FALLBACK_ROLES.items():

@@ -127,7 +127,8 @@ def _find_aliases(names: tuple[str, ...]) -> dict[str, str]:
     for name in names:
         role, _ = parse_column_name(name)
         names_by_role.setdefault(role, []).append(name)
-    # An object without a `type` field, or with a start time, is read as a table row instead of as an event.
+    # Rename nothing if the object has a start time or lacks a `type` field. Such an object goes to the table reader,
+    # which recognizes non-standard names itself.
     if "type" not in names or "start" in names_by_role:
         return {}
     aliases = {}
@@ -181,8 +182,9 @@ def reject_unrecognized_value_field(events: Sequence[Mapping[str, Any]]) -> None
         candidates = [event for event in events if event.get("f") == f and event.get("type") in {None, event_type}]
         if any("value" in event for event in candidates):
             continue
-        # These events have no `value` field, so the value may be in a field with an unrecognized name. Rule out the
-        # fields that also occur in operations that do have a `value`, because those must hold something else.
+        # These events have no `value` field, so look for an unrecognized field that may hold the value. Skip a field if
+        # other operations use it alongside `value`. For example, if writes have both `value` and `region`, then the
+        # `region` of a read is not its value.
         other_functions = functions_with_values - {f}
         unrelated_names = set(chain.from_iterable(event for event in events if event.get("f") in other_functions))
         for name in chain.from_iterable(candidates):
@@ -332,8 +334,9 @@ class _TableReader:
             or not self._has_http_statuses(result)
         ):
             return False
-        # If there is no `value` column, the result column normally holds the values that were read. It can hold HTTP
-        # statuses only if those values could be somewhere else, in a column with an unrecognized name.
+        # The values that reads returned must be in some column. Without a `value` column, that is normally the result
+        # column. So treat the results as HTTP statuses only if there is also an unrecognized column that could hold the
+        # values.
         if value is None:
             codes = {parse_http_status_code(row.cells[result.position]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)
@@ -532,7 +535,7 @@ class _TableReader:
         return values
 
     def _parse_time_columns(self, *roles: str) -> Sequence[Sequence[int | None]]:
-        """Parses the time columns with these roles, such as "start" and "end", into nanoseconds.
+        """Parses the given time columns, such as "start" and "end", into nanoseconds.
 
         The columns are converted together, so that the same unit is inferred for all of them.
         """
@@ -551,10 +554,10 @@ class _TableReader:
         return times
 
     def _check_thousands_separators(self, columns: Sequence[Column]) -> None:
-        """Warns if the times all look like 1.500, which could mean either 1.5 or 1500.
+        """Reports times that are all written like 1.500, which could mean either 1.5 or 1500.
 
-        A warning is normally enough, because both readings put the operations in the same order. But if the table seems
-        to use European number formats, reading 1.500 as 1.5 is probably wrong, so this raises `HistoryError`.
+        Normally this assumes 1.5 and adds a warning. The order of the operations is the same either way. If the table
+        seems to use European number formats, 1.5 is probably wrong, so this raises `HistoryError` instead.
         """
         example = find_time_with_possible_thousands_separator(
             row.cells[column.position] for row in self._rows for column in columns

@@ -136,9 +136,9 @@ def infer_time_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = Fals
     mean_interval = (numbers.max() - numbers.min()) / len(numbers)
     could_be_seconds = mean_interval < _MAX_PLAUSIBLE_INTERVAL_SECONDS
     too_fast_for_nanoseconds = mean_interval < _MIN_PLAUSIBLE_INTERVAL_NS
-    # Decide whether the times are fractional, which suggests that the unit is seconds. A time such as 1.25 clearly is.
-    # But 1.0 and 2.0 may just be integers printed as floats, so they count as fractional only if the gaps between
-    # events would be plausible in seconds.
+    # Times with a decimal point, such as 1.25, are usually seconds. But if they all end in ".0", they may be integers
+    # in another unit that were printed as floats. In that case, trust the decimal point only if the gaps between events
+    # would be plausible in seconds.
     is_fractional = has_decimal_point and bool(could_be_seconds or np.any(numbers % 1))
 
     epoch_units = set(np.unique(_epoch_units_ns(numbers)).tolist())
@@ -147,7 +147,8 @@ def infer_time_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = Fals
         # either a date in 2023 or 1.7 s of uptime.
         #
         # Treat them as Unix times in any of these cases:
-        # - They are very large, like Unix times in microseconds. As an uptime, that would be two weeks or more.
+        # - They look like Unix times in several units, such as seconds and milliseconds.
+        # - They are as large as Unix times in microseconds, which would mean an uptime of two weeks or more.
         # - They have fractions.
         # - Read as nanoseconds, they would put the events implausibly close together.
         is_unambiguous = len(epoch_units) > 1 or epoch_units <= {_MICROSECOND, 1}
