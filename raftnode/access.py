@@ -1,10 +1,11 @@
-"""Provides optional access control: TLS for clients, mutual TLS between peers, and a bearer token shared by clients.
+"""Provides optional access control: TLS for clients, mutual TLS between peers, and a bearer token for clients.
 
-A peer's certificate must contain its node id, such as `n2`. That id must match the node that was dialled, and the id in
-the peer's Hello message. Addresses are not checked, because an address may belong to a proxy.
+A peer proves its identity with a certificate that contains its node id, such as `n2`. On an outgoing connection, that
+must be the id of the node that was dialled. On an incoming connection, it must be the id that the peer gives in its
+first message (Hello). Addresses are not checked, because an address may belong to a proxy.
 
-A TLS handshake must finish within HANDSHAKE_TIMEOUT_SECONDS. A connection counts towards the connection limit only
-after its handshake.
+A TLS handshake must finish within HANDSHAKE_TIMEOUT_SECONDS. The node limits its number of open connections, but counts
+a connection only after its handshake.
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ _encode = msgspec.json.Encoder(enc_hook=list).encode
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """A validated client request: the payload for the Raft core, and the details needed to build the response."""
+    """A validated client request: the input for the Raft logic, and the details needed to build the response."""
 
     route: str  # the name of the route in metrics, such as "get", "txn" or "transfer"
     ask: RequestPayload
@@ -104,8 +104,8 @@ ERRORS = {
         409,
         "this Idempotency-Key was used for another request: give each new request a higher number",
     ),
-    # The next two errors mean that the cluster does not remember what happened to earlier attempts of the request. One
-    # of them may have been applied, so the outcome is unknown.
+    # With the next two errors, the outcome of the request is unknown. The client may have sent the same request before,
+    # and the cluster no longer remembers whether it applied the request then.
     "unknown-session": (
         409,
         "the session does not exist or has expired; if this is a repeated request, it may have been applied before",

@@ -58,7 +58,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
 
     step: str
     node: str  # the node on which the step happened
-    ns: int  # the time since the request arrived, on the monotonic clock of the responding node
+    ns: int  # nanoseconds from the request's arrival to this step, on the responding node's monotonic clock
     index: int = 0
     term: int = 0
     to: str = ""

@@ -1,11 +1,11 @@
-"""Defines the planted bugs in the Raft protocol, and collects all planted bugs in `BUGS`.
+"""Defines deliberate bugs in the Raft protocol ("planted bugs"), to check that the tests can find them.
 
-A planted bug is a deliberate, realistic mistake that the tests must find. It is a buggy function that replaces a
-correct one. Some bugs come with special timeouts or sizes, which make the bug show more often. Those settings alone
-break nothing.
+Each bug is a function with a realistic mistake, which replaces one correct function of the node. Some bugs also change
+timeouts or size limits, so that the mistake shows more often. Those settings alone break nothing. The rest of the
+node's code knows nothing about the bugs. `raftnode.build.CURRENT` is the node without any bug.
 
-The rest of the node knows nothing about bugs, and the correct build is `raftnode.build.CURRENT`. Bugs in the state
-machine, client handling, snapshots and storage are in `planted_store_bugs.py`.
+Bugs in the state machine, client handling, snapshots and storage are in `planted_store_bugs.py`. `BUGS` lists the bugs
+of both files.
 """
 
 # ruff: noqa: FBT001 - buggy functions have the signatures of the correct ones
@@ -181,7 +181,7 @@ def send_vote_before_fsync(message_kind: str, last_write_number: int, has_unwrit
 @cite_real_world_bugs("a bug in an early version of the built-in Raft store")
 @plant_bug("term-before-durable", 0, RAFT.disk_write_required_before_send)
 def send_new_term_before_fsync(message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
-    """Reveals this node's new term in a rejection before the term is on disk.
+    """Sends a rejection that contains this node's new term, without waiting until that term is on disk.
 
     If the node then crashes, it restarts with an older term than the one that it has announced.
     """
@@ -570,7 +570,10 @@ def keep_lease_during_leadership_transfer(now: int, end: int, _is_transferring: 
 @cite_real_world_bugs("databendlabs/openraft#1749 (similar)")
 @plant_bug("restart-forgets-lease", 0, RAFT.no_vote_period_after_restart, LEASES_WITH_LOW_DRIFT)
 def vote_during_leader_lease_after_restart(_promised: int) -> int:
-    """Votes immediately after a restart, although the leader's lease may still depend on this node not voting."""
+    """Votes immediately after a restart, instead of first waiting for the leader's lease to expire.
+
+    A new leader can then be elected while the old leader still serves reads under its lease.
+    """
     return 0
 
 

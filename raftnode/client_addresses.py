@@ -23,7 +23,8 @@ class ClientAddresses(KnownNodes):
         super().__init__(endpoints)
         self.urls = {node: url.rstrip("/") for node, url in endpoints.items()}
         self._configured_urls = dict(self.urls)
-        self._reported_urls: dict[str, str] = {}  # the last reported URL of every current or former member
+        # Maps each current or former member to the URL that the cluster's member list last gave for it.
+        self._reported_urls: dict[str, str] = {}
         self._configuration_index = -1  # the log index of the last configuration passed to `update_members`
         self._unreachable_node: str | None = None  # the node to which the client most recently failed to connect
 
@@ -42,8 +43,8 @@ class ClientAddresses(KnownNodes):
             self.urls[leader] = url
             self.order.append(leader)
         elif leader == self._unreachable_node:
-            # The leader was unreachable, so try its other address. The client alternates between the address in the
-            # redirect and the address that the user configured.
+            # The client was redirected to a leader that it has just failed to reach. It may know two addresses for that
+            # leader: the one in the redirect, and one that the user configured. Switch between the two.
             if self.urls[leader] != url:
                 self.urls[leader] = url
             else:

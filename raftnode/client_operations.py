@@ -46,9 +46,9 @@ from .client_addresses import ClientAddresses
 # The timeout of one HTTP attempt. It is slightly longer than the node's own request timeout.
 ATTEMPT_TIMEOUT_NS = 2_500_000_000
 MIN_DEADLINE_NS = 50_000_000
-# The error codes that prove that a write changed nothing, even if the client sent it several times. Had an earlier
-# attempt succeeded, the cluster would have responded to the retry with that cached success, not with one of these
-# errors.
+# These error codes prove that a write changed nothing, even if the client sent the write several times. The cluster
+# caches a write's result and returns it for every retry. So if an earlier attempt had succeeded, the client would have
+# received that success instead of the error.
 _STATE_MACHINE_ERRORS = frozenset({"cas-mismatch", "wrong-type", "key-not-found", "answer-too-large"})
 _encode = msgspec.json.Encoder().encode
 
@@ -97,9 +97,10 @@ class Attempt(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class _ClientSession:
-    """A client session. It sends one request at a time, because the cluster caches only a session's last result.
+    """A client session, which numbers its writes so that the cluster can detect retries.
 
-    See thesis 6.3.
+    A session sends one write at a time, because the cluster caches only the last result of each session (Raft thesis,
+    section 6.3).
     """
 
     name: str
@@ -269,9 +270,9 @@ class Operations(Asker):
             except _SessionLostError:
                 continue  # The session had expired and the write was not applied, so retry with a new session.
             except BaseException:
-                # The write failed or was cancelled, and may still be in the network. Its session can be reused anyway,
-                # because the next write gets a higher sequence number. Once the cluster has applied the next write, it
-                # rejects the old write.
+                # The write failed or was cancelled, but its request may still reach the cluster later. Reusing the
+                # session is safe anyway, because the old write cannot be applied after the session's next write. The
+                # next write has a higher sequence number, and after applying it, the cluster rejects lower numbers.
                 self._idle_sessions.append(session)
                 raise
             self._idle_sessions.append(session)

@@ -1,7 +1,8 @@
-"""Computes cluster configurations: the target of a membership change, and the steps of joint consensus (thesis 4.3).
+"""Computes the cluster configuration for each step of a membership change.
 
-All functions are pure. `safety_rules.py` decides when a configuration applies and which nodes count in it, and
-`membership.py` drives a change from one step to the next.
+Changes use joint consensus (Raft thesis, section 4.3). All functions here are pure. `safety_rules.py` decides when a
+configuration takes effect and which nodes count towards a quorum. `membership.py` moves a change from one step to the
+next.
 """
 
 from __future__ import annotations
@@ -40,10 +41,12 @@ def all_voters(configuration: Configuration) -> tuple[str, ...]:
 
 
 def get_directory_ids_and_settings(configuration: Configuration) -> dict[str, int]:
-    """Returns a map from each member's name to the id of its data directory, omitting members whose id is unknown.
+    """Returns one dict with the members' data directory ids and the cluster-wide settings.
 
-    The map has up to two extra items: the cluster id and the maximum number of client sessions. A configuration stores
-    these settings as fake entries in its member list.
+    Example: `{"n1": 71, "n2": 85, "origin=": 93, "sessions=": 1000}`. Here 71 and 85 identify the data directories of
+    n1 and n2, 93 is the cluster id, and 1000 is the maximum number of client sessions. Unknown values are left out.
+
+    The two kinds of item share a dict because a configuration stores both in its member list (see `SETTINGS`).
     """
     return {member.id: member.incarnation for member in configuration.members if member.incarnation}
 
@@ -56,8 +59,9 @@ def get_latest_cluster_settings(
     Each setting is read from the newest configuration that contains it. If no configuration does, the setting is taken
     from `known`, which holds the values that this node saw earlier.
 
-    Settings can go missing during a rolling upgrade, because a leader of an old release (9a751d1) omits them when it
-    changes the voters. The fallback lets the next upgraded leader write them to the log again.
+    `known` is needed during a rolling upgrade. A leader that runs an old release (commit 9a751d1) drops the settings
+    from the configuration when it changes the voters. The next leader with the new release still remembers them, and
+    writes them to the log again.
     """
     sources = [known, *(get_directory_ids_and_settings(configuration) for _, configuration in configurations)]
     settings = {}
@@ -112,20 +116,26 @@ def _merge_member(existing: Member | None, update: Member) -> Member:
 
 
 def add_learners(configuration: Configuration, target: Configuration) -> Configuration:
-    """Returns a configuration that adds the new nodes as learners, so they can catch up first (thesis 4.2.1)."""
+    """Returns a configuration that adds the new nodes as learners, so they can catch up first.
+
+    See the Raft thesis, section 4.2.1.
+    """
     new_ids = [node_id for node_id in target.voters if node_id not in everyone(configuration)]
     members = _collect_members((target, configuration), (*everyone(configuration), *new_ids))
     return Configuration(configuration.voters, (), (*configuration.learners, *new_ids), members)
 
 
 def build_joint_configuration(configuration: Configuration, target: Configuration) -> Configuration:
-    """Returns C_old,new, which needs a majority of both the old and the new voters (thesis 4.3)."""
+    """Returns C_old,new, which needs a majority of both the old and the new voters (Raft thesis, section 4.3)."""
     members = _collect_members((target, configuration), (*everyone(target), *configuration.voters))
     return Configuration(target.voters, configuration.voters, target.learners, members)
 
 
 def build_final_configuration(configuration: Configuration) -> Configuration:
-    """Returns the final configuration (C_new), which follows the committed joint configuration (thesis 4.3)."""
+    """Returns the final configuration (C_new), which follows the committed joint configuration.
+
+    See the Raft thesis, section 4.3.
+    """
     remaining_ids = {*configuration.voters, *configuration.learners, *SETTINGS}
     members = tuple(member for member in configuration.members if member.id in remaining_ids)
     return Configuration(configuration.voters, (), configuration.learners, members)

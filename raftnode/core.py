@@ -1,10 +1,12 @@
-"""Provides `step`, the entry point of the Raft logic. It takes one event, and returns a list of actions to perform.
+"""Provides `step`, the entry point of the Raft logic, which turns an input into a list of actions to perform.
 
-The Raft logic (the "core") uses no clock, socket, disk or thread. The server or the simulator supplies the events, and
-performs the actions ("effects"): disk writes, messages and client replies. `replica.py` defines the node's state.
+The Raft logic (the "core") uses no clock, socket, disk or thread. Its caller, the server or the simulator, supplies the
+inputs and performs the actions ("effects"): disk writes, messages and client replies. `replica.py` defines the node's
+state.
 
-One call of `step` handles a whole batch of input (thesis 10.2.1). It requests at most one disk write, and one round of
-heartbeats for all reads. Each message and reply says which disk write must finish before it may be sent.
+For throughput, one input can hold many peer messages and client requests (Ongaro's Raft thesis, section 10.2.1). They
+share at most one disk write, and all reads among them share one round of heartbeats. Each outgoing message and reply
+says which disk write must finish before it may be sent.
 """
 
 from __future__ import annotations
@@ -310,8 +312,8 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
         settings = core.known
         reason = _LOST_DISK
     else:
-        # The sender is unknown, so it may belong to another cluster. Compare its cluster id with this node's. Take this
-        # node's id from the committed configuration, because an uncommitted one could still be overwritten.
+        # The sender is unknown, so it may belong to another cluster. Compare the two nodes' cluster ids. Read the local
+        # cluster id from the committed configuration, because an uncommitted configuration could still be overwritten.
         settings = get_directory_ids_and_settings(core.configurations[0][1])
         reason = _FOREIGN_CLUSTER
     if core.rules.may_follow_leader(known_incarnation, message.incarnation, settings.get(ORIGIN, 0), message.origin):
@@ -331,7 +333,7 @@ def _report_ignored_peer(core: Core, peer: str, incarnation: int, reason: str) -
 
 
 def _adopt_higher_term(core: Core, now: int, term: int) -> None:
-    """Becomes a follower if a message has a higher term than this node (paper section 5.1)."""
+    """Becomes a follower if a message has a higher term than this node (Raft paper, section 5.1)."""
     if term > core.term:
         elections.become_follower(core, now, term, "", "another node has a higher term")
 
@@ -441,8 +443,8 @@ def _on_timeout_now(core: Core, message: TimeoutNow, now: int) -> None:
         elections.on_timeout_now(core, now, message)
 
 
-# Messages are handled even if the sender is not in this node's member list, because that list may be outdated (thesis
-# 4.1). Membership matters only later, when votes and acknowledgements are counted towards a quorum.
+# Messages are handled even if the sender is not in this node's member list, because that list may be outdated (Raft
+# thesis, section 4.1). Membership matters only later, when votes and acknowledgements are counted towards a quorum.
 _MESSAGE_HANDLERS: dict[type[Message], Callable[[Core, Any, int], None]] = {
     AppendEntries: _on_append_entries,
     AppendReply: _on_append_reply,

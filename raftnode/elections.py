@@ -1,4 +1,7 @@
-"""Implements elections: timeouts, pre-votes, votes and role changes (paper 5.2, 5.4.1; thesis 4.2.3, 6.2, 9.6)."""
+"""Implements elections: timeouts, pre-votes, votes and role changes.
+
+See the Raft paper, sections 5.2, 5.4.1, and the Raft thesis, sections 4.2.3, 6.2, 9.6.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +71,8 @@ def _set_leader(core: Core, leader: str) -> None:
 def on_leader_disconnected(core: Core, now: int) -> None:
     """Schedules an early pre-vote when the connection to the leader breaks, because the leader has probably crashed.
 
-    If the leader is still alive, no harm is done: the nodes that still hear from it deny the pre-vote (thesis 9.6).
+    If the leader is still alive, no harm is done: the nodes that still hear from it deny the pre-vote (Raft thesis,
+    section 9.6).
 
     Does nothing if leader leases are enabled, because a lease is safe only if followers wait for the full election
     timeout.
@@ -76,15 +80,18 @@ def on_leader_disconnected(core: Core, now: int) -> None:
     limits = core.limits
     if limits.hint and limits.pre_vote and not limits.lease_drift and core.role == FOLLOWER:
         _set_leader(core, "")
-        # Start the pre-vote after a random delay of one to three times `limits.hint`, so that the followers do not all
-        # become candidates at once.
+        # All followers may notice the broken connection at once, and would then split the vote. So each waits for a
+        # random time before its pre-vote: between `limits.hint` and `3 * limits.hint` nanoseconds.
         span_ns = limits.election_max - limits.election_min + 1
         early_at = now + limits.hint + 2 * limits.hint * (core.election_timeout_ns - limits.election_min) // span_ns
         core.election_at = max(min(core.election_at, early_at), core.bound_until)
 
 
 def on_election_timeout(core: Core, now: int) -> None:
-    """Handles an election timeout: starts a pre-vote (thesis 9.6), or an election if pre-votes are disabled."""
+    """Handles an election timeout: starts a pre-vote, or an election if pre-votes are disabled.
+
+    See the Raft thesis, section 9.6.
+    """
     _set_leader(core, "")
     randomize_election_timeout(core)
     reset_election_timer(core, now)
@@ -102,9 +109,11 @@ def on_election_timeout(core: Core, now: int) -> None:
 
 
 def on_timeout_now(core: Core, now: int, message: TimeoutNow) -> None:
-    """Starts an election at once, because the leader is transferring its leadership to this node (thesis 3.10).
+    """Starts an election at once, because the leader is transferring its leadership to this node.
 
     There is no pre-vote. Voters deny pre-votes while they hear from a leader, so a pre-vote would fail.
+
+    See the Raft thesis, section 3.10.
     """
     is_from_leader = core.role == FOLLOWER and core.leader == message.leader
     is_voter = core.rules.may_campaign(core.id, core.configurations, core.commit)
@@ -152,12 +161,13 @@ def count_own_vote_if_durable(core: Core, now: int) -> None:
 def on_request_vote(core: Core, now: int, message: RequestVote) -> None:
     """Grants or denies a vote or a pre-vote."""
     if not core.voters:
-        # A node that has not joined a cluster yet denies all votes (thesis 4.2.1). It could be a former member that
-        # lost its disk, and so forgot that it has already voted in this term.
+        # A node that has not joined a cluster yet denies all votes (Raft thesis, section 4.2.1). It could be a former
+        # member that lost its disk, and so forgot that it has already voted in this term.
         _send_vote_reply(core, message, granted=False)
         return
     if not message.transfer and _must_withhold_vote(core, now, pre=message.pre):
-        # The current leader may still be alive, so deny the vote and do not adopt the candidate's term (thesis 4.2.3).
+        # The current leader may still be alive, so deny the vote and do not adopt the candidate's term (Raft thesis,
+        # section 4.2.3).
         _send_vote_reply(core, message, granted=False)
         return
     if message.term > core.term and not message.pre:
@@ -213,8 +223,8 @@ def _must_withhold_vote(core: Core, now: int, *, pre: bool) -> bool:
 
 def _send_vote_reply(core: Core, message: RequestVote, *, granted: bool) -> None:
     if granted:
-        # Reply with the candidate's term. In a pre-vote, that differs from this node's term, because a pre-vote does
-        # not change the voter's term.
+        # Reply with the term from the request. For a real vote, that is also this node's term. For a pre-vote, it is
+        # the term that the candidate proposes, which this node has not adopted.
         term = message.term
         kind = VOTE
     else:
@@ -284,10 +294,12 @@ def _become_leader(core: Core, now: int) -> None:
 
 
 def check_quorum(core: Core, now: int) -> None:
-    """Steps down if the leader has not heard from a quorum for too long, or if its disk hangs (thesis 6.2).
+    """Steps down if the leader has not heard from a quorum for too long, or if its disk hangs.
 
     Such a leader may already have been replaced. If not, it may be unable to commit entries, while its heartbeats keep
     the other nodes from electing a new leader.
+
+    See the Raft thesis, section 6.2.
     """
     core.quorum_contact_at, reason = get_last_quorum_and_disk_contact(core, now)
     limit_ns = core.limits.check_quorum

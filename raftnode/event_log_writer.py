@@ -1,10 +1,10 @@
 """Writes a node's events, such as elections and commits, to a file or pipe. Never blocks on a slow reader.
 
-If the pipe is full, lines are buffered. If the buffer is full too, new lines are dropped.
+Each event is one line. If the pipe is full, lines are buffered. If the buffer is full too, new lines are dropped.
 
-The reader must learn about dropped lines even if the node is killed, so the node warns it in advance. When the pipe
-starts to fill up, the node writes `events-late`, which means "later lines may be missing". When the reader has caught
-up, the node writes `events-whole`, with the number of dropped lines in the field `lost`.
+The reader must know if lines are missing. The node might be killed before it can report a loss, so it warns in advance.
+When the pipe starts to fill up, the node writes `events-late`, which means "later lines may be missing". When the
+reader has caught up, the node writes `events-whole`, with the number of dropped lines in the field `lost`.
 """
 
 from __future__ import annotations

@@ -19,8 +19,9 @@ from .answers import HttpAnswer, error_response, success_response
 from .bodies import PointBody, Points
 
 ENVIRONMENT_VARIABLE = "RAFTNODE_POINTS"
-# The delay before a crash failpoint kills the process. Other threads keep running during the delay. So if a buggy node
-# sends a message before its data is on disk, the message still gets out, and the test can catch the bug.
+# A failpoint that crashes the node waits this long before it kills the process. The delay helps tests to catch a node
+# that sends a message before its data is on disk: the other threads keep running, so they have time to send that
+# message.
 CRASH_DELAY_SECONDS = 0.01
 STALL_SECONDS = 0.5
 

@@ -1,7 +1,7 @@
-"""Validates a parsed HTTP request, and converts it into a request for the Raft core or into an error response.
+"""Validates a parsed HTTP request, and converts it into an input for the Raft logic or into an error response.
 
-This module does no I/O, so the server and the simulator share it. The core decides whether this node may serve the
-request, and `answers.py` converts the outcome into a response.
+This module does no I/O, so the server and the simulator share it. The Raft logic decides whether this node may serve
+the request, and `answers.py` converts the outcome into a response.
 """
 
 from __future__ import annotations

@@ -35,9 +35,9 @@ MAX_PIPELINED_REQUESTS = 32
 MAX_BUFFERED_BYTES = 256 * 1024 * 1024
 MAX_CONTENT_LENGTH_DIGITS = 18
 BACKLOG = 1024
-# The number of duplicates of the listening socket. The event loop accepts only one connection per socket in each
-# iteration, so duplicates let the node accept clients faster. Keep the number low: a single new client makes the loop
-# call `accept` on every duplicate, and only one call succeeds.
+# To accept new clients faster, the node listens on this many copies of its socket. That helps because the event loop
+# accepts only one connection per socket in each iteration. Keep the number low: a single new client makes the loop call
+# `accept` on every copy, and only one call succeeds.
 ACCEPTS_PER_ITERATION = 4
 
 _STATUS_LINES = {
@@ -118,8 +118,9 @@ class RequestReader:
         self._fields_span_feed = self._in_fields
         self._parse(data)
         if self._in_fields and self._fields_span_feed:
-            # All of `data` belongs to a header section that is still incomplete. Count it here, because the parser
-            # reports a header only once it ends. Otherwise an endless header would never hit the size limit.
+            # Enforce the header size limit even if a client sends one endless header. The parser reports only complete
+            # headers, so count the raw bytes instead. All of `data` counts, because the parser was inside the headers
+            # both before and after parsing it.
             self._fed_header_bytes += len(data)
             self._check_header_size()
 
@@ -196,8 +197,9 @@ class RequestReader:
         self._body_parts: list[bytes] = []
         self._body_bytes = 0
         self._parsed_header_bytes = 0  # the total size of the URL and the headers parsed so far
-        # A lower bound on the size of the unfinished HTTP headers or trailers, used to enforce their size limit. It
-        # counts only the socket reads that lie entirely within the headers, because other reads may include body data.
+        # Counts raw bytes of HTTP headers or trailers as they arrive, so that even an unfinished header can hit the
+        # size limit. The count may be too low: it skips the socket reads in which the headers begin or end, because
+        # those reads may also contain body data.
         self._fed_header_bytes = 0
 
     def on_url(self, part: bytes) -> None:

@@ -1,10 +1,11 @@
-"""Implements leadership transfer: the leader brings a follower up to date and sends it TimeoutNow (thesis 3.10).
+"""Implements leadership transfer: the leader brings a follower up to date and sends it TimeoutNow.
 
 Client writes that arrive during a transfer wait until it ends. If the transfer succeeds, they are redirected to the new
-leader. If it fails, the old leader appends them to its log. So a graceful shutdown rejects no client.
+leader. If it fails, the old leader appends them to its log. So a leader that transfers its leadership before a shutdown
+need not reject any client.
 
 TimeoutNow may get lost, so the leader sends it again after each reply from the chosen follower. The follower accepts
-TimeoutNow only from its current leader, in the current term.
+TimeoutNow only from its current leader, in the current term. See the Raft thesis, section 3.10.
 """
 
 from __future__ import annotations
@@ -51,7 +52,8 @@ def _start_transfer(core: Core, token: int, target: str, now: int) -> None:
             core, token, NotTransferred(f"there is no {target or 'other node'} to take over", definite=True)
         )
         return
-    # Abort the transfer after one election timeout, so that the leader can accept writes again (thesis 3.10).
+    # Abort the transfer after one election timeout, so that the leader can accept writes again (Raft thesis, section
+    # 3.10).
     core.handover = LeadershipTransfer(target, core.term, now + core.limits.election_max, [token])
     emit_protocol_event(core, "transfer-begun", term=core.term, target=target)
     _maybe_send_timeout_now(core, core.handover)

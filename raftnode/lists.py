@@ -30,8 +30,9 @@ class Grown:
     def __init__(
         self, head: list[Any], full_chunks: tuple[list[Any], ...] = (), tail: list[Any] | None = None, size: int = 0
     ) -> None:
-        # `head` holds the elements that the list was created with. It is small enough to be one chunk, because it came
-        # from a single request or a single piece of a snapshot, and both have a size limit.
+        # The list is stored in chunks of limited size. The first chunk, `head`, holds the elements that the list was
+        # created with. It need not be split, because it came from one client request or one part of a Raft snapshot,
+        # and both have a size limit.
         self._head = head
         self._full_chunks = full_chunks
         self._tail = tail or []

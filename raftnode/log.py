@@ -178,7 +178,7 @@ class Log:
     def last_of_term(self, term: int) -> int | None:
         """Returns the last index with this term, or None if there is none.
 
-        Terms never decrease along a log (paper section 5.3), so a binary search works.
+        Terms never decrease along a log (Raft paper, section 5.3), so a binary search works.
         """
         run = bisect_right(self._run_terms, term) - 1
         if run < 0 or self._run_terms[run] != term:

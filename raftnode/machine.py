@@ -110,21 +110,21 @@ def json_equal(left: Value, right: Value) -> bool:
 def get_session_without_touching(sessions: dict[str, Session], name: str) -> Session | None:
     """Looks up a client session without marking it as recently used.
 
-    The least recently used sessions are evicted first, and all replicas must evict the same ones (thesis 6.3). This
-    lookup runs only on the leader, so it must not change that order.
+    The least recently used sessions are evicted first, and all replicas must evict the same ones (Raft thesis, section
+    6.3). This lookup runs only on the leader, so it must not change that order.
     """
     return sessions.get(name)
 
 
 def get_cached_response_for_retry(session: Session, sequence: int, proposed: bool) -> Answer | None:  # noqa: FBT001 - see `Machine`
-    """Returns the stored response if a request is a retry, so that it is not applied twice (thesis 6.3).
+    """Returns the stored response if a request is a retry, so that it is not applied twice (Raft thesis, section 6.3).
 
     Returns None for a new request. A session stores only its last response, so a retry of an older request gets an
     error.
     """
-    # `proposed` is true when the leader has only just received the request. That is too early to detect a retry
-    # reliably: the original request may still be in the log, unapplied and without a stored response. So retries are
-    # detected later, when they are applied.
+    # Detect a retry only when its log entry is applied, not when the leader first receives it (`proposed` is true). On
+    # receipt, the original request may still be waiting in the log, with no stored response to show that this one is a
+    # retry.
     if proposed or sequence > session.sequence:
         return None
     if sequence == session.sequence and session.answer is not None:
@@ -257,20 +257,22 @@ def execute_query(data: SortedStore, query: Query, index: int) -> Answer:
 
 
 def choose_max_session_count(entry_limit: int, local_limit: int) -> int:
-    """Returns the maximum number of client sessions to enforce when a log entry opens a new session.
+    """Returns the limit on the number of client sessions.
 
-    Normally the entry contains the limit, so that all nodes use the same one. For entries written by an old release
-    (commit 9a751d1), `entry_limit` is 0, and each node falls back on its own setting. While that release is in use, all
-    nodes must therefore have the same setting.
+    All nodes must use the same limit, so the leader writes it into each log entry that opens a session (`entry_limit`).
+    An old release (commit 9a751d1) does not do that. `entry_limit` is then 0, and each node uses its own setting,
+    `local_limit`. While that release is in use, all nodes must therefore have the same setting.
     """
     return entry_limit or local_limit
 
 
 def recreate_expired_session() -> Session | None:
-    """Always returns None, because a correct node rejects a request whose session has expired (thesis 6.3).
+    """Always returns None, because a correct node rejects a request whose session has expired.
 
     A recreated session would not remember earlier requests, so a retry could be applied twice. This function exists so
     that a deliberately buggy node can replace it.
+
+    See the Raft thesis, section 6.3.
     """
     return None
 
@@ -296,7 +298,8 @@ class SavedSessions(Mapping[str, SavedSession]):
 def save_sessions(sessions: dict[str, Session]) -> Mapping[str, SavedSession]:
     """Returns the client sessions to store in a snapshot.
 
-    A node that restored a snapshot without sessions could not recognize retries of earlier writes (thesis 5.1, 6.3).
+    A node that restored a snapshot without sessions could not recognize retries of earlier writes (Raft thesis,
+    sections 5.1, 6.3).
     """
     return SavedSessions(sessions)
 
@@ -351,8 +354,8 @@ def apply(machine: Machine, state: State, entry: Entry, index: int, local_sessio
 
     If the entry is a retry of a request that was already applied, nothing changes and the first result is returned.
 
-    An entry that opens a session usually states the maximum number of sessions. If it does not, `local_session_limit`,
-    this node's own setting, is used.
+    `local_session_limit` is this node's setting for the maximum number of client sessions. It is only a fallback: an
+    entry that opens a session normally contains the limit to use.
     """
     command = entry.command
     identity = entry.identity
@@ -400,7 +403,7 @@ def _open_session(state: State, index: int, max_sessions: int) -> Answer:
 def _expire_sessions(state: State, max_sessions: int) -> None:
     """Evicts the least recently used client sessions while there are too many, or their cached results are too large.
 
-    Eviction is deterministic, so all replicas evict the same sessions (thesis 6.3).
+    Eviction is deterministic, so all replicas evict the same sessions (Raft thesis, section 6.3).
     """
     sessions = state.sessions
     while len(sessions) > max_sessions or (state.cached_answer_bytes > MAX_CACHED_BYTES and len(sessions) > 1):

@@ -1,4 +1,4 @@
-"""Implements membership changes by joint consensus; new voters first catch up as learners (thesis 4.2, 4.3).
+"""Implements membership changes by joint consensus; new voters first catch up as learners.
 
 Each step of a change is a log entry, which takes effect as soon as it is in the log:
 
@@ -9,12 +9,14 @@ Each step of a change is a log entry, which takes effect as soon as it is in the
 Adding or removing a single voter takes the same steps, so there is only one algorithm to get right.
 
 A leader that is being removed steps down only once C_new is committed, and does not count towards the majority of C_new
-(thesis 4.2.2).
+(Raft thesis, section 4.2.2).
 
 Until a node knows that its removal is committed, it may start elections. The cluster may still need that node as
 leader.
 
 A node also handles messages from nodes outside its configuration, because its own log may be out of date.
+
+See the Raft thesis, sections 4.2, 4.3.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ from .replica import (
 MAX_CATCH_UP_ROUNDS = 10
 """The maximum number of replication rounds in which a new node must catch up with the leader's log.
 
-A node that needs more rounds is too slow, and would delay commits if it became a voter (thesis 4.2.1).
+A node that needs more rounds is too slow, and would delay commits if it became a voter (Raft thesis, section 4.2.1).
 """
 
 
@@ -104,8 +106,9 @@ def on_step_down(core: Core) -> None:
 def add_session_limit_to_request(core: Core, request: Request) -> Request:
     """Adds the cluster's maximum number of client sessions to a request that opens a session.
 
-    The limit thus ends up in the log, and all replicas enforce the same one. It is stored in the sequence number field,
-    which this kind of request does not use. Nodes of an old release (commit 9a751d1) could not decode a new field.
+    The limit thus ends up in the log, and all replicas enforce the same one. The limit gets no field of its own,
+    because nodes of an old release (commit 9a751d1) could not decode a new field. It goes into the sequence number
+    field, which this kind of request does not use.
     """
     if not core.incarnation:
         return request
@@ -121,13 +124,15 @@ def advance_membership_change(core: Core, now: int) -> None:
     if core.configured_at > core.commit:
         return
     if core.handover is not None:
-        return  # The log must not grow during a leadership transfer (thesis 3.10), so the membership change must wait.
+        # The log must not grow during a leadership transfer (Raft thesis, section 3.10), so the membership change must
+        # wait.
+        return
     if core.changing is not None and not core.changing.entered_joint:
         _advance_catch_up(core, core.changing, now)
     elif core.commit < core.first_of_term:
         return  # A new leader does not know the true commit index until it has committed an entry of its own term.
     elif core.configuration.old:
-        # The joint configuration C_old,new is committed, so C_new can follow (thesis 4.3).
+        # The joint configuration C_old,new is committed, so C_new can follow (Raft thesis, section 4.3).
         _append_configuration(core, config.build_final_configuration(core.configuration))
         if core.changing is not None:
             _reply_when_applied(core, core.changing.token)
@@ -139,9 +144,9 @@ def advance_membership_change(core: Core, now: int) -> None:
 def _advance_catch_up(core: Core, change: MembershipChange, now: int) -> None:
     """Tracks how far the new voters have caught up. Once all are ready, appends the joint configuration.
 
-    A new voter catches up in rounds (thesis 4.2.1). In each round, it fetches the entries that it lacked when the round
-    began. It is ready once a round takes less than an election timeout. The membership change is aborted if a new voter
-    needs too many rounds or stops responding.
+    A new voter catches up in rounds (Raft thesis, section 4.2.1). In each round, it fetches the entries that it lacked
+    when the round began. It is ready once a round takes less than an election timeout. The membership change is aborted
+    if a new voter needs too many rounds or stops responding.
     """
     for voter, catch_up in change.new_voters.items():
         progress = core.progress.get(voter)
@@ -222,8 +227,9 @@ def _reply_when_applied(core: Core, token: int) -> None:
 def drop_superseded_configurations(core: Core) -> None:
     """Forgets old cluster configurations once a newer one is committed and applied."""
     configurations = core.configurations
-    # Keep a configuration until its successor is applied, because a snapshot taken before then must include it. Check
-    # the commit index too, because a deliberately buggy node may apply uncommitted entries.
+    # A snapshot must store the configuration that was in effect at the last applied entry. So keep each configuration
+    # until the next one is applied. Check that the next one is committed too, because a deliberately buggy node may
+    # apply uncommitted entries.
     bound = min(core.applied, core.commit)
     while len(configurations) > 1 and configurations[1][0] <= bound:
         del configurations[0]

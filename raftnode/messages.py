@@ -33,12 +33,18 @@ encoded again.
 
 @final
 class Noop(msgspec.Struct, frozen=True, gc=False, tag="noop", array_like=True):
-    """The first entry of a new leader, which lets it commit an entry of its own term (thesis 3.6.2, 6.4)."""
+    """The first entry of a new leader, which lets it commit an entry of its own term.
+
+    See the Raft thesis, sections 3.6.2, 6.4.
+    """
 
 
 @final
 class Register(msgspec.Struct, frozen=True, gc=False, tag="register", array_like=True):
-    """A command that opens a client session. It returns a session id derived from its log index (thesis 6.3)."""
+    """A command that opens a client session. It returns a session id derived from its log index.
+
+    See the Raft thesis, section 6.3.
+    """
 
 
 @final
@@ -117,10 +123,12 @@ class Member(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 @final
 class Configuration(msgspec.Struct, frozen=True, gc=False, tag="configuration", array_like=True):
-    """The members of the cluster. It applies as soon as its entry is in the log, committed or not (thesis 4.1, 4.3).
+    """The members of the cluster. It applies as soon as its entry is in the log, committed or not.
 
-    A configuration with `old` voters is joint: a quorum needs a majority of `voters` and a majority of `old` (thesis
-    4.3). Learners receive all entries but never count towards a quorum (thesis 4.2.1).
+    A configuration with `old` voters is joint: a quorum needs a majority of `voters` and a majority of `old` (Raft
+    thesis, section 4.3). Learners receive all entries but never count towards a quorum (Raft thesis, section 4.2.1).
+
+    See the Raft thesis, sections 4.1, 4.3.
     """
 
     voters: tuple[str, ...] = ()
@@ -134,7 +142,10 @@ Command = Noop | Register | Put | Delete | Cas | Append | Batch | Txn | Configur
 
 @final
 class Identity(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Identifies a write by its client session and sequence number, so that retries are detected (thesis 6.3)."""
+    """Identifies a write by its client session and sequence number, so that retries are detected.
+
+    See the Raft thesis, section 6.3.
+    """
 
     session: str
     sequence: Count
@@ -173,7 +184,8 @@ class Snapshot(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The metadata of a snapshot (Raft paper, figure 13)."""
 
     last: Base  # The last log entry that the snapshot includes.
-    # The cluster configuration as of the snapshot's last entry, with the log index of that configuration (thesis 4.1).
+    # The cluster configuration as of the snapshot's last entry, with the log index of that configuration (Raft thesis,
+    # section 4.1).
     configured: tuple[Count, Configuration]
     frames: Count  # The number of parts in which the snapshot's content is stored and sent.
     size: Count  # The total size of the parts in bytes.
@@ -193,10 +205,10 @@ class RequestVote(msgspec.Struct, frozen=True, gc=False, tag="vote", array_like=
     candidate: str
     last_index: Count
     last_term: Count
-    pre: bool  # True for a pre-vote, which changes no node's term or vote (thesis 9.6).
+    pre: bool  # True for a pre-vote, which changes no node's term or vote (Raft thesis, section 9.6).
     round: Count  # The number of the candidate's election attempt. Votes from other attempts do not count.
     # True if the election is part of a leadership transfer. Nodes then vote even though the old leader is still alive
-    # (thesis 4.2.3).
+    # (Raft thesis, section 4.2.3).
     transfer: bool = False
     # The id of the candidate's data directory. It lets voters detect a candidate that has lost its disk.
     incarnation: Count = 0
@@ -223,8 +235,8 @@ class AppendEntries(msgspec.Struct, frozen=True, gc=False, tag="append", array_l
     prev_term: Count
     entries: tuple[Entry, ...]
     commit: Count
-    # A sequence number that the follower repeats in its reply. The leader sends 0 if it is just announcing a new commit
-    # index. A follower does not acknowledge such an announcement, but may still reject it.
+    # A sequence number that the follower repeats in its reply. The value 0 marks a message that only announces a new
+    # commit index. The follower replies to such a message only if it rejects it.
     round: Count
     # The id of the leader's data directory, or 0 if the leader runs an old release (commit 9a751d1).
     incarnation: Count = 0
@@ -246,14 +258,15 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False, tag="appended", array_l
     hint_term: Count  # On rejection, the conflicting term, or 0 if the log was too short.
     round: Count
     incarnation: Count = 0  # Identifies the follower's data directory.
-    # How long the follower promises not to vote, in nanoseconds. No new leader can be elected while a majority keeps
-    # this promise. That gives the leader a lease, during which it can serve reads without contacting a quorum.
+    # The follower promises the leader not to vote in any election for this many nanoseconds. No new leader can be
+    # elected while a majority keeps this promise. That gives the leader a lease, during which it can serve reads
+    # without contacting a quorum.
     patience: Count = 0
 
 
 @final
 class ReadIndex(msgspec.Struct, frozen=True, gc=False, tag="read", array_like=True):
-    """A follower asks its leader for an index at which a read is linearizable (thesis 6.4)."""
+    """A follower asks its leader for an index at which a read is linearizable (Raft thesis, section 6.4)."""
 
     term: Count
     follower: str
@@ -270,7 +283,10 @@ class ReadIndexReply(msgspec.Struct, frozen=True, gc=False, tag="readable", arra
 
 @final
 class TimeoutNow(msgspec.Struct, frozen=True, gc=False, tag="timeout-now", array_like=True):
-    """Makes an up-to-date follower start an election immediately, to transfer leadership to it (thesis 3.10)."""
+    """Makes an up-to-date follower start an election immediately, to transfer leadership to it.
+
+    See the Raft thesis, section 3.10.
+    """
 
     term: Count
     leader: str
@@ -291,8 +307,8 @@ class InstallSnapshot(msgspec.Struct, frozen=True, gc=False, tag="install", arra
     # Which part of the snapshot this message carries, counted from 0. If `offset` is beyond the last part, the message
     # has no data, and only asks which part the follower needs next.
     offset: Count
-    # The content of this part of the snapshot. The Raft core cannot read files, so it leaves the field empty, and the
-    # server fills it in before sending.
+    # The content of this part of the snapshot. The Raft logic does no I/O, so it leaves the field empty. The server
+    # reads the content from disk before it sends the message.
     data: bytes
     incarnation: Count = 0  # The id of the leader's data directory.
     origin: Count = 0
@@ -368,7 +384,10 @@ RequestPayload = Query | Command | Change | Transfer
 
 @final
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """A client request as the server passes it to the Raft core. `token` is a request id, which the reply repeats."""
+    """A client request as the server passes it to the Raft logic.
+
+    `token` is a request id, which the reply repeats.
+    """
 
     token: int
     ask: RequestPayload
@@ -471,12 +490,15 @@ class Unchanged(msgspec.Struct, frozen=True, gc=False):
 Outcome = Answer | NotLeader | Busy | Overwritten | Unconfirmed | Transferred | NotTransferred | Unchanged
 
 
-# --- events: from the driver to the core ------------------------------------------------------------------------------
+# --- events: the inputs of the Raft logic -----------------------------------------------------------------------------
 
 
 @final
 class Arrived(msgspec.Struct, frozen=True, gc=False):
-    """A batch of peer messages and client requests that arrived in one event loop iteration (thesis 10.2.1)."""
+    """A batch of peer messages and client requests that arrived in one event loop iteration.
+
+    See the Raft thesis, section 10.2.1.
+    """
 
     messages: tuple[Message, ...] = ()
     requests: tuple[Request, ...] = ()
@@ -484,21 +506,21 @@ class Arrived(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Ticked(msgspec.Struct, frozen=True, gc=False):
-    """Tells the Raft core that its timer has expired: the time in `core.deadline` has been reached."""
+    """Tells the Raft logic that its timer has expired: the time in `core.deadline` has been reached."""
 
 
 @final
 class Persisted(msgspec.Struct, frozen=True, gc=False):
-    """Tells the core that all of its disk writes (`Persist` effects) up to `number` are durable."""
+    """Tells the Raft logic that the disk writes it requested (`Persist`) are durable, up to write `number`."""
 
     number: int
 
 
 @final
 class ConnectionLost(msgspec.Struct, frozen=True, gc=False):
-    """Tells the Raft core that the connection to a peer broke, so recent messages to it may be lost.
+    """Tells the Raft logic that the connection to a peer broke, so recent messages to that peer may be lost.
 
-    A leader then stops pipelining to that peer until the peer accepts an AppendEntries (thesis 10.2.1).
+    A leader then stops pipelining to that peer until the peer accepts an AppendEntries (Raft thesis, section 10.2.1).
     """
 
     peer: str
@@ -506,19 +528,19 @@ class ConnectionLost(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Forgotten(msgspec.Struct, frozen=True, gc=False):
-    """Tells the core that these requests are cancelled, because their clients have timed out or disconnected."""
+    """Tells the Raft logic that these requests are cancelled, because their clients timed out or disconnected."""
 
     tokens: tuple[int, ...]
 
 
 @final
 class SnapshotWanted(msgspec.Struct, frozen=True, gc=False):
-    """Tells the Raft core that an operator wants a snapshot now, even if the log is too short to trigger one."""
+    """Tells the Raft logic that an operator wants a snapshot now, even if the log is too short to trigger one."""
 
 
 @final
 class SnapshotReady(msgspec.Struct, frozen=True, gc=False):
-    """Tells the Raft core that a snapshot is safely on disk.
+    """Tells the Raft logic that a snapshot is safely on disk.
 
     If the snapshot was received from the leader, `data` and `sessions` hold its content. Otherwise they are None.
     """
@@ -539,7 +561,7 @@ class Loaded(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class SnapshotSpoilt(msgspec.Struct, frozen=True, gc=False):
-    """Tells the core that the snapshot received from the leader is corrupt."""
+    """Tells the Raft logic that the snapshot received from the leader is corrupt."""
 
     id: str
 
@@ -547,7 +569,7 @@ class SnapshotSpoilt(msgspec.Struct, frozen=True, gc=False):
 Event = Arrived | Ticked | Persisted | ConnectionLost | Forgotten | SnapshotWanted | SnapshotReady | SnapshotSpoilt
 
 
-# --- effects: from the core to the driver -----------------------------------------------------------------------------
+# --- effects: the actions that the Raft logic asks the server to perform ----------------------------------------------
 
 
 @final
@@ -653,14 +675,14 @@ class Limits(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     # How long a leader waits to hear from a majority, or for a disk write to finish, before it steps down. 0 disables
     # this check.
     check_quorum: int = 600_000_000
-    pre_vote: bool = True  # Run a pre-vote before each election (thesis 9.6).
-    sticky: bool = True  # Withhold votes while a leader is alive (thesis 4.2.3).
-    # The maximum clock drift between nodes, in parts per million. A nonzero value enables lease reads (thesis 6.4.1).
-    # Such reads can wrongly return stale data if a clock drifts more than this, or stops while its machine is
-    # suspended.
+    pre_vote: bool = True  # Run a pre-vote before each election (Raft thesis, section 9.6).
+    sticky: bool = True  # Withhold votes while a leader is alive (Raft thesis, section 4.2.3).
+    # The maximum clock drift between nodes, in parts per million. A nonzero value enables lease reads (Raft thesis,
+    # section 6.4.1). Such reads can wrongly return stale data if a clock drifts more than this, or stops while its
+    # machine is suspended.
     lease_drift: int = 0
-    # The minimum delay for fast failover, or 0 to disable it. When a follower's connection to the leader breaks, the
-    # follower starts a pre-vote after 1 to 3 times this delay, without waiting for its election timeout.
+    # A nonzero value speeds up failover. When a follower's connection to the leader breaks, the follower does not wait
+    # for its election timeout. It starts a pre-vote after a random delay between `hint` and `3 * hint` nanoseconds.
     hint: int = 0
     entries_per_message: int = 256
     # The maximum total size of the entries in one AppendEntries. A single larger entry is still sent.

@@ -76,7 +76,7 @@ class Metrics:
     frames_dropped: Counter[str] = field(default_factory=Counter)
     frames_sent: int = 0
     frames_received: int = 0
-    steps: int = 0  # events that the Raft core has handled
+    steps: int = 0  # the number of calls to `step`, the entry point of the Raft logic
     turns: int = 0  # batches of input that the server has processed
     internal_errors: int = 0
 

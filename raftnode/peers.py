@@ -1,7 +1,8 @@
-"""TCP connections between nodes. A node dials one connection to each peer, and accepts one from each peer.
+"""Manages the TCP connections between nodes.
 
-Messages flow only from the dialling side. A message to a disconnected peer is dropped, because Raft retransmits. The
-set of peers to dial follows the cluster's membership. `wire.py` defines the frames, and the core interprets messages.
+Each pair of nodes has two connections, one per direction: a node sends Raft messages only on the connection that it
+dialled. A message to a disconnected peer is dropped, because Raft retransmits. The set of peers to dial follows the
+cluster's membership. `wire.py` encodes the messages, and `core.py` handles them.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ They are not taken from `CURRENT`, because a git revision that is being tested m
 
 @dataclass(frozen=True, slots=True)
 class Bug:
-    """A buggy build of the node, and its description."""
+    """A variant of the node that contains one deliberate bug, with a description of that bug."""
 
     name: str
     number: int  # The bug's number in this project's list of bugs from real systems, or 0 if it is not listed.
@@ -63,11 +63,13 @@ def plant_bug(
     bare: bool = False,
     needs_scenario: bool = False,
 ) -> Callable[[Callable[P, R]], Bug]:
-    """Returns a decorator that defines a deliberate bug, in which the decorated function replaces `replaced_function`.
+    """Returns a decorator that turns a faulty function into a deliberately buggy variant of the Raft node.
 
-    `replaced_function` must be one of the functions in `CORRECT_RECORDS`. `limits` can set timeouts and sizes that make
-    the bug easier to trigger. Never change `name`: users select the bug with `--build bug:NAME`, and saved runs refer
-    to it.
+    That variant calls the decorated function instead of `replaced_function`. Only the functions that `Build` holds can
+    be replaced: those for Raft's safety rules, the state machine, storage and HTTP responses.
+
+    `limits` can set timeouts and sizes that make the bug easier to trigger. Never change a bug's `name`: users select
+    the bug with `--build bug:NAME`, and saved runs refer to it.
     """
     record_name, field_name = _find_record_field_of(replaced_function)
 

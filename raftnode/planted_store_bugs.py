@@ -292,9 +292,9 @@ def split_txn_into_two_log_entries(entry: Entry) -> tuple[Entry, ...]:
         return (entry,)
     first, rest = txn.then[:1], txn.then[1:]
     other_compares = tuple(compare for compare in txn.compares if compare.key != first[0].key)
-    # The second log entry starts with a dummy read, which stands in for the operation that went into the first entry.
-    # The client's response is built from the second entry alone, and the node would crash if that response did not have
-    # one result for each original operation.
+    # The response to the client needs one result for each operation of the transaction, or the node crashes. But this
+    # bug splits the transaction into two log entries, and only the second produces the response. So the second entry
+    # gets a dummy read in place of the operation that went into the first.
     second = Txn(other_compares, (Get(first[0].key), *rest), txn.otherwise)
     return (Entry(entry.term, Txn(txn.compares, first)), Entry(entry.term, second, entry.identity))
 

@@ -1,4 +1,4 @@
-"""Serves linearizable reads with ReadIndex or leases, on leaders and on followers (thesis 6.4).
+"""Serves linearizable reads with ReadIndex or leases, on leaders and on followers (Raft thesis, section 6.4).
 
 A read waits for three conditions:
 
@@ -7,9 +7,9 @@ A read waits for three conditions:
 3. The state machine has applied the log up to the read index: the leader's commit index when the read arrived, or the
    first entry of the leader's term if that is later.
 
-Leases (thesis 6.4.1) let the leader skip the second condition. They are off unless `Limits.lease_drift` is set. With
-leases, each follower promises not to vote for a while after each heartbeat, even if it restarts. While a majority is
-bound by that promise, no new leader can be elected.
+Leases (Raft thesis, section 6.4.1) let the leader skip the second condition. They are off unless `Limits.lease_drift`
+is set. With leases, each follower promises not to vote for a while after each heartbeat, even if it restarts. While a
+majority is bound by that promise, no new leader can be elected.
 
 Leases are safe only if clock drift stays within `lease_drift`. If a clock drifts more, or stops while its machine is
 suspended, a deposed leader can return a stale value.
@@ -122,13 +122,18 @@ def _has_lease(core: Core, now: int) -> bool:
 
 
 def renew_lease(core: Core, now: int) -> None:
-    """Extends the leader's lease when a quorum has acknowledged heartbeats and promised not to vote (thesis 6.4.1)."""
+    """Extends the leader's lease, during which it may serve reads without contacting a quorum.
+
+    The lease is extended when a quorum has acknowledged a heartbeat. With that acknowledgement, each follower promises
+    the leader not to vote in any election for a while (Raft thesis, section 6.4.1).
+    """
     rules = core.rules
     leader_period_ns = core.limits.election_min
     while core.unacked_rounds:
         round_, sent_at = core.unacked_rounds[0]
-        # Each follower reports how long it will refuse to vote, measured on its own clock. A follower that reports 0
-        # does not count towards the lease. It either has leases disabled, or runs an old release (commit 9a751d1).
+        # The lease can last only as long as a quorum refuses to vote for a new leader. Each follower reports how long
+        # it will refuse, measured on its own clock. A follower reports 0 if it has leases disabled or runs an old
+        # release (commit 9a751d1). Such a follower does not count towards the lease.
         periods_ns = {
             peer: rules.voter_no_vote_period(progress.no_vote_period_ns, leader_period_ns)
             for peer, progress in core.progress.items()

@@ -77,7 +77,8 @@ class FollowerProgress:
 
     match: int = 0  # Invariant: the follower has stored the leader's log durably up to this index.
     next: int = 1  # The index of the next entry to send. Invariant: next > match.
-    # True while the leader searches for the point where the logs match, one message at a time (thesis 10.2.1).
+    # True while the leader searches for the point where the logs match, one message at a time (Raft thesis, section
+    # 10.2.1).
     probing: bool = True
     # True while the leader waits for the reply to an AppendEntries that tests where the logs match. During that wait,
     # delayed replies to older messages must not change the next index to send.
@@ -94,25 +95,24 @@ class FollowerProgress:
 
     # The snapshot that is being sent, because the entries that the follower needs have been compacted.
     snapshot: Snapshot | None = None
-    # The number of the snapshot part that the follower needs next, counted from 0. When a transfer starts, the leader
-    # does not know this yet. It then stores the total number of parts here, which means "ask the follower before
-    # sending data".
+    # A snapshot is sent in parts, numbered from 0. This is the part that the follower needs next. A value one past the
+    # last part means that the leader must first ask the follower. Every transfer starts with that value.
     offset: int = 0
-    # The number of the next snapshot part to send. For example, if `offset` is 3 and this field is 5, parts 3 and 4 are
-    # in flight.
+    # The number of the next snapshot part to send. For example, if the follower needs part 3 next (`offset`) and this
+    # field is 5, parts 3 and 4 are in flight.
     #
-    # To ask which part the follower needs, the leader sends an empty part whose number is one past the end. That
-    # message increments this field like any other part.
+    # The value can go beyond the last part. To ask for the follower's progress, the leader sends an extra, empty part
+    # that is numbered after the real ones, and this field counts that part too.
     next_part: int = 0
-    # The sequence number of the first heartbeat that follows the most recently sent snapshot parts. If the follower
-    # acknowledges that heartbeat but not the parts, the leader assumes that they were lost, and resends them.
+    # Used to detect lost snapshot parts. After sending some parts, the leader stores the sequence number of its next
+    # heartbeat here. If the follower acknowledges that heartbeat but not the parts, the leader resends the parts.
     part_round: int = 0
     # The last log index in the snapshot that this follower is catching up from, or 0 if there is none. The leader keeps
     # all later log entries, because the follower will need them next.
     retain_log_from: int = 0
 
-    # The sequence number of the AppendEntries that checks whether this follower has lost data, or 0 if no check is
-    # running. The leader starts the check when the follower turns out to lack an entry that it had acknowledged.
+    # If a follower reports that it lacks an entry which it had acknowledged, the leader sends a fresh AppendEntries to
+    # confirm the loss. This is the sequence number of that message, or 0 if no such check is running.
     recheck_round: int = 0
     # If the follower has lost log entries, this is the highest index that it had acknowledged before the loss. It is 0
     # otherwise, and returns to 0 once the follower has caught up to that index again.
@@ -137,7 +137,7 @@ class UnconfirmedRead:
 
 @dataclass(slots=True)
 class LeadershipTransfer:
-    """A leadership transfer in progress (thesis 3.10), with the requests that wait for its result."""
+    """A leadership transfer in progress (Raft thesis, section 3.10), with the requests that wait for its result."""
 
     target: str
     term: int  # The term of the leader that started the transfer.
@@ -150,9 +150,11 @@ class LeadershipTransfer:
 
 @dataclass(slots=True)
 class CatchUp:
-    """Tracks a new node's progress as it catches up with the leader's log before becoming a voter (thesis 4.2.1).
+    """Tracks a new node's progress as it catches up with the leader's log before becoming a voter.
 
     Times are in nanoseconds.
+
+    See the Raft thesis, section 4.2.1.
     """
 
     # A new node catches up in rounds. The current round ends when the node has the log up to this index, which was the
@@ -198,8 +200,8 @@ class Core:
     # Called as `draw_timeout(term, attempt)` to get a random election timeout. The Raft logic uses no other randomness.
     draw_timeout: Callable[[int, int], int]
     incarnation: int = 0  # Identifies this node's data directory, or 0 if the node reports none.
-    # How long this node refuses to vote after it hears from a leader, or 0 if leases are disabled. The leader's read
-    # lease relies on this promise.
+    # With lease reads enabled, this node promises the leader not to vote for this long after each heartbeat. The leader
+    # relies on that to serve reads without contacting a quorum. The value is 0 if leases are disabled.
     no_vote_period_ns: int = 0
 
     # The cluster configurations that are still needed, oldest first. The membership fields below derive from them.
@@ -210,11 +212,13 @@ class Core:
     voter_sets: VoterSets = ()
     voters: tuple[str, ...] = ()  # The union of `voter_sets`.
     peers: tuple[str, ...] = ()  # All other nodes in the last committed configuration and in later ones.
-    # Maps each node's name to the recorded id of its data directory. A node that reports a different id has lost its
-    # disk. The cluster-wide settings are stored here too, under special keys (`SETTINGS` in `configuration.py`).
+    # Holds two kinds of value from the cluster configuration:
+    #
+    # - The id of each node's data directory, by node name. A node that reports a different id has lost its disk.
+    # - The cluster id and the limit on client sessions, under the keys in `configuration.SETTINGS`.
     known: dict[str, int] = field(default_factory=dict)
-    # True if the cluster configuration may still lack the cluster id, the limit on client sessions, or the id of a
-    # voter's data directory. The leader then appends a configuration entry that adds them.
+    # The cluster configuration should record the cluster id, the limit on client sessions, and the id of each voter's
+    # data directory. True if any of these may be missing. The leader then appends a configuration entry that adds them.
     has_unrecorded_ids: bool = False
     # The peers that this node ignores because they lost their disk or belong to another cluster. Maps each peer's name
     # to the id of its data directory. The node uses this dict to avoid repeating its warning about a peer.
@@ -231,8 +235,8 @@ class Core:
     commit: int = 0  # Invariant: never decreases.
     applied: int = 0  # Invariant: never decreases, and never exceeds `commit`.
     state: State = field(default_factory=State)  # The result of applying the entries 1..applied.
-    # True if entries remain to be applied, or reads to be served, because `step` does only a limited amount of work per
-    # call. The server must then call `step` again at once.
+    # True if the server must call `step` again at once. Each call does only a limited amount of work, so it may leave
+    # entries unapplied or reads unserved.
     behind: bool = False
     started: bool = False
     # The time at which the server must call `step` again, even without input. 0 means immediately.
@@ -243,8 +247,9 @@ class Core:
     election_timeout_ns: int = 0
     election_at: int = 0
     heard_at: int = -NEVER  # When this node last heard from a leader of this term.
-    # How long the node refuses to vote after it starts. Before a restart, the node may have promised not to vote, and
-    # the leader's lease may still depend on that promise.
+    # How long the node refuses to vote after it starts. With lease reads, a follower promises the leader not to vote
+    # for a while after each heartbeat, so that no new leader is elected during the lease. This node may have made that
+    # promise just before it restarted, and must still keep it.
     startup_no_vote_period_ns: int = 0
     bound_until: int = -NEVER  # After a restart, the node neither votes nor campaigns until this time.
     # A sequence number for a candidate's election attempts and a leader's heartbeats. Replies echo it. It never
@@ -286,8 +291,8 @@ class Core:
     first_of_term: int = 0  # The index of this term's no-op entry.
     heartbeat_at: int = 0
     leader_since: int = 0
-    # The earlier of two times: the leader's last contact with a quorum, and the start of its oldest unfinished disk
-    # write. The leader steps down if this time is too long ago.
+    # The leader steps down if its quorum or its disk has not responded for too long, measured from this time. It is the
+    # last contact with a quorum or the start of the oldest unfinished disk write, whichever is earlier.
     quorum_contact_at: int = 0
     quorum_check_at: int = 0  # The earliest time at which the leader might have to step down for lack of a quorum.
     match_changed: bool = False  # A match index has changed since `advance_commit_index` last ran.
@@ -416,10 +421,10 @@ def replace_log_with_snapshot(core: Core, last: Base) -> None:
 
 
 def _truncate_unsynced(core: Core, first: int) -> None:
-    """Keeps unfinished disk writes from counting for log entries that were truncated, from index `first` on.
+    """Updates the unfinished disk writes after the log was truncated from index `first` on.
 
-    By the time such a write finishes, those indexes may hold new entries. The write contains only the old ones, so it
-    must not mark the indexes as durable.
+    Such a write must no longer mark the truncated indexes as durable. For example, entry 7 is being written when a new
+    leader replaces it. When the write finishes, only the old entry 7 is on disk, not the new one.
     """
     clamp = core.rules.durable_index_after_truncation
     core.unsynced = deque((number, clamp(last, first), issued_at) for number, last, issued_at in core.unsynced)
@@ -450,8 +455,8 @@ def activate_configuration(core: Core) -> None:
 
 def _switch_configuration(core: Core, configuration: Configuration) -> None:
     core.configuration = configuration
-    # End the leader's lease. It relied on a majority of the old voters promising not to vote, and a majority of the new
-    # voters may have made no such promise.
+    # The voters may change, so end the leader's read lease. The lease was safe because a majority of the old voters
+    # had promised this leader not to elect another. A majority of the new voters may have made no such promise.
     core.lease_end = -NEVER
     if core.removed_at and core.configured_at > core.removed_at:
         core.removed_at = 0
@@ -538,6 +543,6 @@ def reset_election_timer(core: Core, now: int) -> None:
 
 
 def randomize_election_timeout(core: Core) -> None:
-    """Draws a new election timeout, so that a split vote is unlikely to repeat (paper section 5.2)."""
+    """Draws a new election timeout, so that a split vote is unlikely to repeat (Raft paper, section 5.2)."""
     core.election_timeout_ns = core.draw_timeout(core.term, core.election_attempt)
     core.election_attempt += 1

@@ -1,11 +1,13 @@
-"""Implements log replication: proposals, AppendEntries, backtracking, committing and applying (paper 5.3, 5.4.2).
+"""Implements log replication: proposals, AppendEntries, backtracking, committing and applying.
 
 The leader sends entries to its followers while its own disk is still writing them. This is safe because the leader's
-copy counts towards a quorum only once it is durable (thesis 10.2.1).
+copy counts towards a quorum only once it is durable (Raft thesis, section 10.2.1).
 
 Clients keep waiting when their leader is deposed, because the next leader may still commit their entries. If a client's
 entry is committed at its index, the client gets the result. If another leader's entry is committed there, the request
 fails definitely (`Overwritten`). If neither happens in time, the outcome is unknown.
+
+See the Raft paper, sections 5.3, 5.4.2.
 """
 
 from __future__ import annotations
@@ -305,9 +307,9 @@ def _on_rejection(core: Core, progress: FollowerProgress, message: AppendReply) 
     is_for_earlier_probe = progress.probing and rejected != progress.next - 1
     if rejected <= progress.match or is_for_earlier_probe:
         return
-    # The follower has a conflicting entry of term `hint_term`. If the leader also has entries of that term, the logs
-    # match up to the leader's last such entry, so retry from the next one. Otherwise, retry from the index that the
-    # follower suggested.
+    # Choose the index from which to resend entries. By default, use the follower's suggestion. If the follower has a
+    # conflicting entry, it also reports that entry's term (`hint_term`). If the leader has entries of that term too,
+    # the logs match up to the last of them, so resend only the entries after it.
     hint = message.hint_index
     if message.hint_term:
         last_shared = core.log.last_of_term(message.hint_term)

@@ -86,7 +86,7 @@ class RequestTrace:
 def update_request_traces(
     traces: Iterable[RequestTrace], core: Core, event: Event, effects: Sequence[Effect], now: int
 ) -> None:
-    """Updates each open request trace after the Raft core has handled an event."""
+    """Adds new steps to the traces of unfinished requests, after the Raft logic has handled an input."""
     for trace in traces:
         elapsed_ns = now - trace.received_at
         if isinstance(trace.request.ask, Read | Scan):

@@ -4,7 +4,7 @@ The class `Rules` collects them, so that a planted (deliberate) bug can replace 
 Parameters that start with an underscore are used only by planted bugs. Times are in nanoseconds.
 
 Section and figure numbers refer to "In Search of an Understandable Consensus Algorithm" (extended version), unless they
-name Ongaro's thesis.
+name Ongaro's Raft thesis.
 """
 
 # ruff: noqa: FBT001 - the fields of `Rules` are typed as `Callable`, which allows only positional arguments
@@ -33,8 +33,9 @@ LEASE_MARGIN_DIVISOR = 20
 The margin is needed because the time that the server passes to the Raft logic is slightly out of date.
 """
 
-# The kinds of message that a node sends. A correct node treats them alike: it sends a message only after earlier state
-# changes are on disk. The kinds exist so that a deliberate bug can send just one of them too early.
+# These constants name the kinds of message that a node sends. They exist so that a deliberate bug can affect just one
+# kind, for example by sending votes before they are on disk. A correct node treats all kinds alike: it sends a message
+# only after earlier state changes are on disk.
 VOTE = "vote"
 ACKNOWLEDGEMENT = "acknowledgement"
 REFUSAL = "refusal"
@@ -44,7 +45,7 @@ QUESTION = "question"  # The message asks a peer for something: a vote or a read
 
 
 def list_voter_groups_needing_majority(configuration: Configuration) -> VoterSets:
-    """Returns the groups of voters that must each reach a majority (thesis 4.3).
+    """Returns the groups of voters that must each reach a majority (Raft thesis, section 4.3).
 
     Normally there is one group. A joint configuration has two: the new voters and the old. Learners are in neither.
     """
@@ -55,7 +56,7 @@ def max_value_reached_by_quorum(quorum: Quorum, voter_sets: VoterSets, values: M
     """Returns the highest value that a majority of the voters has reached, such as the highest replicated index.
 
     For example, the values 5, 3 and 1 of three voters give 3. A joint configuration has two voter sets, and the lower
-    of their results counts (thesis 4.3). Without voters, the result is 0.
+    of their results counts (Raft thesis, section 4.3). Without voters, the result is 0.
 
     Every majority decision uses this function. In an election, for example, a granted vote has the value 1, and the
     candidate wins if the result is 1. Other callers pass log indexes, heartbeat numbers or the times of the last
@@ -69,16 +70,21 @@ def max_value_reached_by_quorum(quorum: Quorum, voter_sets: VoterSets, values: M
 
 
 def active_configuration(configurations: Sequence[IndexedConfiguration], _commit: int) -> IndexedConfiguration:
-    """Returns the last configuration in the log, which applies whether or not it is committed (thesis 4.1)."""
+    """Returns the last configuration in the log, which applies whether or not it is committed.
+
+    See the Raft thesis, section 4.1.
+    """
     return configurations[-1]
 
 
 def configurations_after_truncation(
     configurations: list[IndexedConfiguration], truncated_from: int
 ) -> list[IndexedConfiguration]:
-    """Returns the list of cluster configurations without those whose log entries were truncated (thesis 4.1).
+    """Returns the list of cluster configurations without those whose log entries were truncated.
 
     The oldest configuration is always kept, because the node has already applied it.
+
+    See the Raft thesis, section 4.1.
     """
     later = [(index, configuration) for index, configuration in configurations[1:] if index < truncated_from]
     return configurations[:1] + later
@@ -87,8 +93,8 @@ def configurations_after_truncation(
 def membership_change_error(commit: int, first_of_term: int, configured_at: int, in_progress: bool) -> str | None:
     """Returns an error code if the leader may not start a membership change now, and otherwise None.
 
-    Only one change may be in progress at a time (thesis 4.1). The leader must also have committed an entry of its own
-    term. Ongaro added this second rule in 2015 (raft-dev, "bug in single-server membership changes").
+    Only one change may be in progress at a time (Raft thesis, section 4.1). The leader must also have committed an
+    entry of its own term. Ongaro added this second rule in 2015 (raft-dev, "bug in single-server membership changes").
     """
     if commit < first_of_term:
         return "term-not-committed"
@@ -98,10 +104,12 @@ def membership_change_error(commit: int, first_of_term: int, configured_at: int,
 
 
 def is_learner_caught_up(round_started_at: int, now: int, election_min: int) -> bool:
-    """Checks whether a joining node is close enough to the end of the leader's log to become a voter (thesis 4.2.1).
+    """Checks whether a joining node is close enough to the end of the leader's log to become a voter.
 
     In each round, the node fetches the entries that it lacked when the round began. If that took less than an election
     timeout, only a few entries can have been added meanwhile, so the node is close enough.
+
+    See the Raft thesis, section 4.2.1.
     """
     return now - round_started_at < election_min
 
@@ -123,7 +131,7 @@ def may_campaign(node_id: str, configurations: Sequence[IndexedConfiguration], c
 
 
 def is_leader_removed_from_voters(node_id: str, configuration: Configuration, configured_at: int, commit: int) -> bool:
-    """Checks whether a committed configuration has removed the leader from the voters (thesis 4.2.2)."""
+    """Checks whether a committed configuration has removed the leader from the voters (Raft thesis, section 4.2.2)."""
     return node_id not in configuration.voters and node_id not in configuration.old and configured_at <= commit
 
 
@@ -131,7 +139,7 @@ def has_same_data_directory(recorded_id: int, reported_id: int) -> bool:
     """Checks whether a peer still has the data directory that the configuration records for it.
 
     A node that has lost its disk has forgotten its votes and acknowledgements, so it must not vote under its old name
-    (figure 2). If the configuration records no directory id (`recorded_id` is 0), any id is accepted.
+    (Raft paper, figure 2). If the configuration records no directory id (`recorded_id` is 0), any id is accepted.
     """
     return recorded_id in {0, reported_id}
 
@@ -142,18 +150,21 @@ def may_follow_leader(recorded_id: int, reported_id: int, local_cluster_id: int,
     A node that loses its disk gets a new data directory id. So a lost disk shows as a difference between `reported_id`,
     which the leader sent, and `recorded_id`, which this node has on record for the leader. 0 means unknown.
     """
-    # Follow a leader that reports the expected id for its data directory, because it has not lost its disk. Also follow
-    # a leader that reports no id. It runs an old release (commit 9a751d1), and cannot be checked.
+    # Follow the leader in two cases:
+    #
+    # - The id of the leader's data directory is the expected one, which shows that its disk was not wiped.
+    # - The leader sent no id, so there is nothing to check. An old release (commit 9a751d1) sends none.
     if reported_id in {0, recorded_id}:
         return True
     if recorded_id:
-        # The leader's data directory id has changed, so it has lost its disk at some point. There are two cases:
+        # The leader's disk was wiped at some point, because its data directory has a new id. Whether this node may
+        # follow the leader depends on what happened next:
         #
-        # - It was elected by other nodes that lost their disks. It may then lack committed entries, so following it is
-        #   unsafe (Raft paper, figure 2).
-        # - It has properly rejoined the cluster, in a log entry that this node has not received yet. That is safe.
+        # - Safe: the leader was added to the cluster again, by a log entry that this node has not received yet.
+        # - Unsafe: the leader was elected by other wiped nodes, and may lack committed entries (Raft paper, figure 2).
         #
-        # The cluster id tells the cases apart, because a node with a wiped disk learns that id only by rejoining.
+        # A wiped node forgets the cluster id, and learns it again only when it is added to the cluster. So follow the
+        # leader only if it knows the cluster id.
         return local_cluster_id == leader_cluster_id != 0
     # An unknown leader may have joined recently. Follow it, unless its cluster id shows that it leads another cluster.
     return local_cluster_id in {0, leader_cluster_id}
@@ -195,7 +206,7 @@ def has_heard_from_leader_recently(
 ) -> bool:
     """Checks whether this node has heard from a leader within the minimum election timeout.
 
-    If so, the node denies votes and pre-votes (thesis 4.2.3, 9.6).
+    If so, the node denies votes and pre-votes (Raft thesis, sections 4.2.3, 9.6).
     """
     return now - leader_heard_at < min_election_timeout
 
@@ -203,8 +214,8 @@ def has_heard_from_leader_recently(
 def is_vote_for_current_election(reply_round: int, current_round: int) -> bool:
     """Checks that a vote belongs to the current election attempt.
 
-    An older pre-vote must not count. The voter may have heard from a leader since then, and would now refuse (thesis
-    9.6).
+    An older pre-vote must not count. The voter may have heard from a leader since then, and would now refuse (Raft
+    thesis, section 9.6).
     """
     return reply_round == current_round
 
@@ -220,7 +231,7 @@ def has_vote_quorum(quorum: Quorum, voter_sets: VoterSets, grants: Mapping[str, 
 def may_remain_leader(last_contact: int, now: int, limit: int) -> bool:
     """Checks that the leader has heard from a quorum in the last `limit` nanoseconds. A `limit` of 0 always passes.
 
-    If the check fails, the leader steps down, so that its clients try another node (thesis 6.2).
+    If the check fails, the leader steps down, so that its clients try another node (Raft thesis, section 6.2).
     """
     return limit == 0 or now - last_contact < limit
 
@@ -229,14 +240,14 @@ def last_time_quorum_and_disk_replied(quorum_replied_at: int, disk_replied_at: i
     """Returns the last time at which both a quorum and the leader's own disk were known to respond.
 
     The leader steps down if this time is too long ago. The disk matters because a leader with a hung disk cannot count
-    its own copy of an entry. It may then be unable to commit, just like a leader that has lost its quorum (thesis 6.2;
-    hashicorp/raft#503).
+    its own copy of an entry. It may then be unable to commit, just like a leader that has lost its quorum (Raft thesis,
+    section 6.2; hashicorp/raft#503).
     """
     return min(quorum_replied_at, disk_replied_at)
 
 
 def may_send_timeout_now(match: int, last_index: int) -> bool:
-    """Allows a leadership transfer only to a follower that has the leader's whole log (thesis 3.10).
+    """Allows a leadership transfer only to a follower that has the leader's whole log (Raft thesis, section 3.10).
 
     A follower that lacks entries could lose its election, because nodes with a longer log would not vote for it. The
     cluster would then have no leader for a while.
@@ -245,7 +256,7 @@ def may_send_timeout_now(match: int, last_index: int) -> bool:
 
 
 def accepts_timeout_now(leader_term: int, local_term: int, is_from_leader: bool) -> bool:
-    """Accepts TimeoutNow only from the leader that the node follows in its current term (thesis 3.10)."""
+    """Accepts TimeoutNow only from the leader that the node follows in its current term (Raft thesis, section 3.10)."""
     return leader_term == local_term and is_from_leader
 
 
@@ -377,17 +388,20 @@ def is_reply_term_current(reply_term: int, local_term: int) -> bool:
 
 
 def leader_match_index(durable: int, _last_index: int) -> int:
-    """Returns the leader's own match index, which covers only the entries that are on its disk (thesis 10.2.1)."""
+    """Returns the leader's own match index, which covers only the entries that are on its disk.
+
+    See the Raft thesis, section 10.2.1.
+    """
     return durable
 
 
 def highest_index_stored_by_quorum(
     quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], _leader: str
 ) -> int:
-    """Returns the highest log index that a quorum has stored (section 5.3).
+    """Returns the highest log index that a quorum has stored (Raft paper, section 5.3).
 
     The leader gets no special treatment. For example, a leader that is being removed is not a voter in the new
-    configuration, so its copy does not count towards that configuration's majority (thesis 4.2.2).
+    configuration, so its copy does not count towards that configuration's majority (Raft thesis, section 4.2.2).
     """
     return max_value_reached_by_quorum(quorum, voter_sets, matches)
 
@@ -417,7 +431,7 @@ def indexes_to_apply(applied: int, end: int) -> Sequence[int]:
 
 
 def is_snapshot_due(entries: int, size: int, max_entries: int, max_bytes: int) -> bool:
-    """Returns whether the log has grown enough since the last snapshot to take a new one (thesis 5.1.2).
+    """Returns whether the log has grown enough since the last snapshot to take a new one (Raft thesis, section 5.1.2).
 
     Setting `max_entries` to 0 disables automatic snapshots.
     """
@@ -448,7 +462,8 @@ def should_keep_log_after_snapshot(local_term: int | None, snapshot_term: int) -
 def is_same_snapshot(digest: str, other_digest: str) -> bool:
     """Returns whether two snapshot digests are equal.
 
-    A mismatch means that a received part is corrupt or belongs to another snapshot (Raft paper, figure 13; thesis 5.1).
+    A mismatch means that a received part is corrupt or belongs to another snapshot (Raft paper, figure 13; Raft thesis,
+    section 5.1).
     """
     return digest == other_digest
 
@@ -494,7 +509,7 @@ def log_entries_for_command(entry: Entry) -> tuple[Entry, ...]:
 
 
 def pending_write_outcome_on_step_down() -> Outcome | None:
-    """Decides what to tell clients with uncommitted writes when their leader steps down. None means nothing yet.
+    """Returns None, so that clients with uncommitted writes get no reply yet when their leader steps down.
 
     The clients must keep waiting, because the next leader may still commit their entries (Raft paper, section 5.4.2).
     """
@@ -510,17 +525,19 @@ def is_entry_that_client_proposed(waiter_term: int, entry_term: int) -> bool:
 
 
 def read_index(commit_index: int, first_index_of_term: int) -> int:
-    """Returns how far the log must be applied before a linearizable read is served (thesis 6.4, steps 1 and 2).
+    """Returns how far the log must be applied before a linearizable read is served.
 
     The read must see all writes that completed before it arrived, so this is normally the commit index. But a new
     leader's commit index may be outdated. The read therefore also waits for the first entry of the leader's term, which
     comes after everything that earlier leaders committed.
+
+    See the Raft thesis, section 6.4, steps 1 and 2.
     """
     return max(commit_index, first_index_of_term)
 
 
 def lease_start(sent_at: int, _acknowledged_at: int) -> int:
-    """Returns the start of a lease, which is the time when the leader sent the heartbeats (thesis 6.4.1).
+    """Returns the start of a lease, which is the time when the leader sent the heartbeats (Raft thesis, section 6.4.1).
 
     Starting when the replies arrive would be unsafe, because the followers' election timers start earlier.
     """
@@ -528,10 +545,10 @@ def lease_start(sent_at: int, _acknowledged_at: int) -> int:
 
 
 def no_vote_period_after_heartbeat(min_election_timeout: int, withholds_votes: bool, max_clock_drift: int) -> int:
-    """Returns how long a follower promises not to vote after each heartbeat. Leader leases rely on this promise.
+    """Returns how long after each heartbeat a follower promises the leader not to vote in any election.
 
-    If leases are disabled on this node, the result is 0, which means no promise. The node could not keep one, because
-    it may vote immediately after a restart.
+    The leader's read lease relies on this promise. A follower that has leases disabled promises nothing (0), because it
+    may vote immediately after a restart.
     """
     if withholds_votes and max_clock_drift:
         return min_election_timeout
@@ -542,7 +559,7 @@ def voter_no_vote_period(reported: int, _leader_period: int) -> int:
     """Returns the time after a heartbeat during which the leader can rely on a follower not to vote.
 
     The leader uses the value that the follower reported. Using its own setting would be unsafe, because the follower
-    may have a shorter election timeout (thesis 6.4.1).
+    may have a shorter election timeout (Raft thesis, section 6.4.1).
     """
     return reported
 
@@ -550,7 +567,8 @@ def voter_no_vote_period(reported: int, _leader_period: int) -> int:
 def lease_end(start: int, no_vote_period: int, drift: int) -> int:
     """Returns the time at which the leader's lease expires. No other leader can be elected before then.
 
-    The lease is shortened by `drift` parts per million, in case the leader's clock runs slow (thesis 6.4.1).
+    The lease is shortened by `drift` parts per million, in case the leader's clock runs slow (Raft thesis, section
+    6.4.1).
     """
     return start + no_vote_period * (MILLION - drift) // MILLION - no_vote_period // LEASE_MARGIN_DIVISOR
 
@@ -558,13 +576,13 @@ def lease_end(start: int, no_vote_period: int, drift: int) -> int:
 def may_read_by_lease(now: int, end: int, is_transferring: bool) -> bool:
     """Checks that the leader's lease has not expired, and that no leadership transfer has started.
 
-    A transfer voids the lease, because it elects a new leader immediately (thesis 6.4.1, 3.10).
+    A transfer voids the lease, because it elects a new leader immediately (Raft thesis, sections 6.4.1, 3.10).
     """
     return now < end and not is_transferring
 
 
 def no_vote_period_after_restart(promised: int) -> int:
-    """Returns how long a node must refuse to vote after a restart (thesis 6.4.1).
+    """Returns how long a node must refuse to vote after a restart (Raft thesis, section 6.4.1).
 
     A leader may still hold a lease, but the node has forgotten when it got the last heartbeat. To be safe, the node
     waits as if it had received a heartbeat at the moment of the restart.
@@ -575,15 +593,17 @@ def no_vote_period_after_restart(promised: int) -> int:
 def is_read_confirmed_by_quorum(
     quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str, int], required_round: int
 ) -> bool:
-    """Checks that a quorum has acknowledged heartbeats that were sent after the read arrived (thesis 6.4, step 3).
+    """Checks that a quorum has acknowledged heartbeats that were sent after the read arrived.
 
     This proves that there was no newer leader when the read arrived.
+
+    See the Raft thesis, section 6.4, step 3.
     """
     return max_value_reached_by_quorum(quorum, voter_sets, rounds) >= required_round
 
 
 def has_applied_up_to_read_index(applied: int, index: int) -> bool:
-    """Checks that the state machine has applied the log up to the read's index (thesis 6.4, step 4)."""
+    """Checks that the state machine has applied the log up to the read's index (Raft thesis, section 6.4, step 4)."""
     return applied >= index
 
 

@@ -174,15 +174,14 @@ class RunningNode:
     snapshot_events: list[SnapshotEvent] = field(default_factory=list)
     durable: int = 0  # The sequence number of the last disk write that the writer thread has reported as durable.
 
-    # These fields track unfinished disk writes and client requests. A "token" is the numeric id of a client request.
-    # The disk writes that were requested while processing the current batch of input.
+    # The disk writes that the Raft logic has requested while processing the current batch of input.
     persists: list[Persist] = field(default_factory=list)
     # The sequence number of the last completed disk write that has been reported to the Raft logic. It can lag behind
     # `durable` until the next batch of input is processed.
     persisted: int = 0
     # Messages and client replies that may be sent only after a disk write finishes, keyed by that write's number.
     deferred: dict[int, list[Send | Reply]] = field(default_factory=dict)
-    # This maps the id of each request to the connection that waits for the response.
+    # This maps the id ("token") of each client request to the connection that waits for the response.
     waiting_clients: dict[int, ClientConnection | ReadinessProbe] = field(default_factory=dict)
     traces: dict[int, RequestTrace] = field(default_factory=dict)  # the traces of unfinished requests, by request id
     # The deadlines of the client requests, earliest first. Each item is (deadline in nanoseconds, request id).
@@ -274,7 +273,7 @@ def on_storage_error(node: RunningNode, error: Exception) -> None:
 
 
 def process_input_batch(node: RunningNode) -> None:
-    """Passes all queued input to the Raft core, and performs the disk writes, messages and replies that result."""
+    """Passes all queued input to the Raft logic, and performs the disk writes, messages and replies that result."""
     node.is_batch_scheduled = False
     if node.exit_code is not None:
         return
@@ -316,7 +315,7 @@ def sync_peers_with_configuration(node: RunningNode) -> None:
 
 
 def pass_event_to_raft_core(node: RunningNode, event: Event, now_ns: int) -> None:
-    """Passes one event to the Raft core, and performs the disk writes, messages and replies that the core requests."""
+    """Passes one event to the Raft logic, and performs the disk writes, messages and replies that result."""
     effects = step(node.core, event, now_ns)
     if node.traces:
         update_request_traces(node.traces.values(), node.core, event, effects, time.monotonic_ns())
@@ -324,7 +323,7 @@ def pass_event_to_raft_core(node: RunningNode, event: Event, now_ns: int) -> Non
 
 
 def drain_input_queues_into_events(node: RunningNode) -> list[Event]:
-    """Empties the input queues, and returns their contents as events for the Raft core.
+    """Empties the input queues, and returns their contents as events for the Raft logic.
 
     Completed disk writes come first. Cancellations come last, because they can refer to requests in the same batch.
     """
@@ -349,7 +348,7 @@ def drain_input_queues_into_events(node: RunningNode) -> list[Event]:
 
 
 def expire_requests(node: RunningNode, now_ns: int) -> None:
-    """Sends a timeout response for each request that is past its deadline, and cancels the request in the core."""
+    """Sends a timeout response for each overdue request, and tells the Raft logic to stop tracking it."""
     timeouts = node.timeouts
     while timeouts and timeouts[0][0] <= now_ns:
         _, token = timeouts.popleft()
@@ -552,7 +551,7 @@ def stop_node(node: RunningNode, exit_code: int, reason: str) -> None:
 def stop_gracefully(node: RunningNode, reason: str) -> None:
     """Shuts the node down on SIGTERM or SIGINT.
 
-    A leader first transfers its leadership (thesis 3.10). A second signal stops it at once.
+    A leader first transfers its leadership (Raft thesis, section 3.10). A second signal stops it at once.
     """
     if node.core.role != LEADER or not node.core.peers or node.shutdown_transfer_token is not None:
         stop_node(node, EXIT_OK, reason)

@@ -143,8 +143,8 @@ def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedSt
                 sessions.update(_sessions_decoder.decode(part)[1])
             else:
                 pairs = _data_decoder.decode(part)[1]
-                # Convert huge lists to chunked form, so that later appends need not copy the whole list. Only an
-                # oversized snapshot part can contain a huge list, so smaller parts are not searched.
+                # An append to a plain list value copies the whole list, so store huge lists in chunks instead. Only a
+                # snapshot part larger than MAX_PART_BYTES can contain a huge list, so skip the smaller parts.
                 if len(part) > MAX_PART_BYTES:
                     _chunk_lists(pairs)
                 data.add_all(pairs)

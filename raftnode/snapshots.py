@@ -1,4 +1,4 @@
-"""Takes snapshots, compacts the log, and sends snapshots to followers that lag too far (paper 7, thesis 5).
+"""Takes snapshots, compacts the log, and sends snapshots to followers that lag too far.
 
 To take a snapshot, the node makes a shallow copy of its state. A deep copy is not needed, as values never change in
 place. The server writes the copy to disk in the background. The log entries that the snapshot covers are then
@@ -10,6 +10,8 @@ has the same snapshot.
 
 During a transfer, the leader postpones new snapshots and keeps the log entries that follow the snapshot. So the
 follower catches up as long as it receives data faster than clients write it.
+
+See the Raft paper, section 7, and the Raft thesis, section 5.
 """
 
 from __future__ import annotations
@@ -132,12 +134,12 @@ def _compact_log(core: Core) -> None:
 
 
 def _release_retained_entries(core: Core, base: int) -> None:
-    """Stops holding back log compaction for followers that no longer justify the delay.
+    """Allows the leader to compact log entries that it has been keeping for lagging followers.
 
-    While a follower catches up from a snapshot, the leader keeps all log entries after that snapshot. It stops doing so
-    in two cases:
+    While a follower catches up from a snapshot, the leader keeps all log entries after that snapshot. `base` is the
+    index up to which the leader now wants to compact. It stops keeping entries for a follower in two cases:
 
-    - The follower needs none of the entries up to `base`, which compaction would discard.
+    - The follower no longer needs any entry up to `base`.
     - The log has grown too long.
     """
     max_entries, max_bytes = _limits_during_transfer(core)
@@ -157,8 +159,9 @@ def _limits_during_transfer(core: Core) -> tuple[int, int]:
     """
     limits = core.limits
     factor = TRANSFER_GRACE_FACTOR
-    # A larger snapshot takes longer to send, so also let the log grow by about the snapshot's size. For example, a
-    # snapshot that is ten times the log's usual size limit adds 10 to `factor`.
+    # While a snapshot is being sent, the log may grow to `factor` times its usual limit. A larger snapshot takes longer
+    # to send, so raise the limit by about the snapshot's size. For example, with a usual limit of 64 MB, a 640 MB
+    # snapshot adds 10 to `factor`.
     if core.snapshot is not None:
         factor += core.snapshot.size // max(limits.snapshot_bytes, 1)
     return factor * limits.snapshot_entries, factor * limits.snapshot_bytes

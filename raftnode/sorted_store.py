@@ -37,8 +37,9 @@ class SortedStore(dict[str, Value]):
 
     def __init__(self, items: Mapping[str, Value] | None = None) -> None:
         super().__init__()
-        # The total size of the results of the log entries applied so far. Reads that bypass the log do not count. The
-        # Raft logic watches this number to limit how many entries it applies at a time.
+        # The total size of the responses that applying log entries has produced. Large responses are slow to build, so
+        # the Raft logic pauses applying entries when this number grows too much in one go. Reads that bypass the log do
+        # not count.
         self.response_bytes = 0
         # The index of the keys consists of several sorted lists (`_runs`) and one unsorted list (`_unsorted_keys`).
         # Every key is in one of these lists. Deleting a key does not remove it from its list at once; that happens

@@ -209,7 +209,7 @@ def _to_api_command(command: Command | Operation) -> Any:
 
 
 def collect_core_metrics(core: Core) -> list[MetricSample]:
-    """Returns the metrics that describe the state of the Raft core."""
+    """Returns the metrics that describe the node's Raft state."""
     configuration = core.configuration
     log = core.log
     state = core.state

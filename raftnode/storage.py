@@ -104,11 +104,11 @@ class _SegmentHeader(msgspec.Struct, frozen=True):
     term: int = 0  # the node's term when this log segment was created
     vote: str = ""
     incarnation: int = 0  # The unique id of the data directory. Peers use it to notice that a node has lost its disk.
-    # A secret random number that is mixed into record checksums. It stops a client from storing a value whose bytes
-    # look like a valid log record.
+    # A secret random number that is mixed into record checksums, so that clients cannot forge a log record.
     #
-    # If a crash tore the write of such a value, recovery would find a valid record after a corrupt one. It would
-    # conclude that the disk is damaged, and refuse to start.
+    # Without it, a client could store a value whose bytes form a valid record. Suppose that a crash tears the real
+    # record that contains this value. Recovery would find the forged record just after the start of the torn one. A
+    # valid record after a corrupt one indicates disk damage, so the node would refuse to start.
     salt: int = 0
 
 
@@ -146,10 +146,11 @@ def raise_sync_error(error: OSError, _retry: Callable[[], None]) -> None:
 def is_torn_write(next_valid_offset: int | None) -> bool:
     """Returns whether a corrupt record should be treated as a write that a crash interrupted.
 
-    That is the case if no valid record follows it, because only a later record proves that a write was completed.
+    A crash can interrupt only the last write. So the result is True if no valid record follows the corrupt one.
 
-    So two kinds of disk damage go unnoticed: a flipped bit in the last record, and the loss of the newest log file.
-    Both can silently lose acknowledged writes. The node is not designed to tolerate them.
+    Disk damage at the very end of the log therefore goes unnoticed. A flipped bit in the last record looks like an
+    interrupted write, and losing the newest log file just looks like a shorter log. Both can silently lose acknowledged
+    writes. The node is not designed to tolerate them.
     """
     return next_valid_offset is None
 
@@ -441,8 +442,9 @@ class WriteAheadLog:
         compacted_index = max(persist.compacted for persist in batch)
         size_limit = self.segment_bytes
         if compacted_index:
-            # After a snapshot, start a new log file sooner than usual. Old entries can be deleted only as whole files,
-            # and never from the file that is still being written.
+            # A snapshot has made old entries unnecessary. To free their disk space, start a new log file sooner than
+            # usual: entries can be deleted only as whole files, and the file that is still being written cannot be
+            # deleted.
             size_limit //= 8
         if self.newest_segment_bytes >= size_limit:
             self._start_segment()
@@ -530,10 +532,11 @@ def _increment_start_count(files: Files, directory: str, *, is_log_empty: bool) 
 
 
 def _record_no_vote_period(files: Files, directory: str, patience_ns: int) -> int:
-    """Saves how long this node promises not to vote after a heartbeat, unless a longer period is already saved.
+    """Returns how long the node must refuse to vote after a restart, and saves that period on disk.
 
-    Returns the longer of the two, which is how long the node must wait after a restart before it votes. The old value
-    matters if the node was restarted with a shorter election timeout, because a leader's lease may still rely on it.
+    With lease reads, a follower promises the leader not to vote for `patience_ns` after each heartbeat. Before the
+    restart, the node may have had other settings and promised a longer period, on which the leader may still rely. So
+    the result is the longer of `patience_ns` and the period saved earlier.
     """
     path = f"{directory}/{PATIENCE_FILE}"
     stored_ns = _read_number(files, path, "for how long this node withholds its votes", may_be_missing=True)
@@ -631,9 +634,9 @@ def open_log(
     replay = _Replay(_SegmentHeader(FORMAT, node, cluster, record=1, incarnation=incarnation, salt=salt))
     torn, size = _replay_segments(files, directory, storage, replay, loaded)
     if loaded is not None and loaded.snapshot.last.term > replay.hard_state.term:
-        # The node crashed after it stored a snapshot, but before it stored the new term. Take the term from the
-        # snapshot, and record that the node has not voted in that term. It cannot have voted, because it sends a vote
-        # only after the term is on disk.
+        # The snapshot has a higher term than the node's stored term. So the node crashed after it stored a leader's
+        # snapshot, but before it stored that leader's term. Adopt the snapshot's term, with no vote. The node cannot
+        # have voted in that term, because it sends a vote only after the term is on disk.
         replay.hard_state = HardState(loaded.snapshot.last.term, "")
     base = _find_log_base(replay, loaded)
     handle = files.open(f"{directory}/{segment_file_name(replay.segments[-1].first_record)}")

@@ -1,7 +1,7 @@
 """The two threads that write to disk: one appends to the log, and the other writes snapshots.
 
 The log thread writes all queued Persist effects with one write and one fsync. The next batch accumulates while that
-fsync runs (group commit, thesis 10.2.1). Both calls release the GIL, so the event loop keeps running.
+fsync runs (group commit, Raft thesis, section 10.2.1). Both calls release the GIL, so the event loop keeps running.
 
 Snapshots have a separate thread because writing one can take seconds, and the log must not wait for that. The file
 formats are in `storage.py` and `snapshot_file.py`.
@@ -53,7 +53,7 @@ class _StorageThread(Generic[Task]):
 
 
 class LogWriterThread(_StorageThread[Persist | None]):
-    """Writes and syncs the log changes that the Raft core requests. After an error, it writes nothing more.
+    """Writes and syncs the log changes that the Raft logic requests. After an error, it writes nothing more.
 
     Each write (`Persist`) has a number. `on_durable(number)` reports that all writes up to that number are durable.
     """

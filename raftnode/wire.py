@@ -72,8 +72,8 @@ def encode(message: Message | Hello | Welcome) -> bytes:
 def encode_frames(message: Message) -> Iterator[bytes]:
     """Encodes a message as one frame. An AppendEntries that is too large is split into several smaller ones.
 
-    Splitting is safe, because a leader may send any number of entries at a time (figure 2). A single entry or snapshot
-    part always fits into a frame.
+    Splitting is safe, because a leader may send any number of entries at a time (Raft paper, figure 2). A single entry
+    or snapshot part always fits into a frame.
     """
     try:
         yield encode(message)
@@ -116,7 +116,7 @@ def decode_hello(payload: bytes | memoryview, cluster: str, to: str) -> Hello:
     """Decodes the Hello message that opens a peer connection.
 
     Raises FrameError if the protocol version, cluster, receiver or sender is wrong. A sender that is missing from this
-    node's member list is accepted, because the list may be out of date (thesis 4.1).
+    node's member list is accepted, because the list may be out of date (Raft thesis, section 4.1).
     """
     hello = _decode_greeting(payload)
     if not isinstance(hello, Hello):

@@ -1,8 +1,8 @@
-"""Alternates the load between two concurrent runs that benchmark two builds, so that only one is busy at a time.
+"""Generates the load for a fair speed comparison of two versions ("builds") of a store on one machine.
 
-The runs take turns in short time slices. That exposes both builds to the same fluctuations in the machine's speed, so
-the remaining difference is due to the builds. The schedule depends only on the seed and the time. Two runs that start
-at the same moment therefore agree on it without communicating.
+Each version is tested by a separate run. Both runs start together, and take turns sending operations in short time
+slices. So fluctuations in the machine's speed affect both versions alike. The schedule of turns depends only on the
+seed and the time, so the runs agree on it without communicating.
 
 The load has three phases:
 

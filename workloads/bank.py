@@ -12,9 +12,9 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "bank"
-# The number of keys in use at a time. Each key is a separate bank, and is replaced after USES_PER_KEY operations. Both
-# numbers are small because long histories are slow to check: the checker must guess which of the transfers with an
-# unknown outcome took effect.
+# Each key holds a separate bank with its own accounts. ACTIVE_KEYS banks are in use at a time, and each is replaced
+# after USES_PER_KEY operations. Both numbers are small to keep checking fast: for every transfer with an unknown
+# outcome, the checker must guess whether it took effect.
 ACTIVE_KEYS = 2
 USES_PER_KEY = 60
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))

@@ -21,9 +21,9 @@ ARGUMENT_ENCODER = msgspec.json.Encoder(decimal_format="number")
 class InvariantGenerator:
     """Generates the operations of a user-defined workload, and can retry updates whose outcome is unknown.
 
-    Each key is replaced by a new one after a fixed number of operations. Only completed operations count. While all
-    clients are blocked, operations are generated but never sent, and counting those could retire a key that was never
-    used.
+    Each key is replaced by a new one after a fixed number of operations on it have completed. Counting generated
+    operations instead could replace a key that was never used, because operations are dropped while all clients are
+    busy.
     """
 
     def __init__(self, seed: int, declaration: InvariantWorkload) -> None:

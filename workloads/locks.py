@@ -19,8 +19,8 @@ ACTIVE_KEYS = 5
 USES_PER_KEY = 60
 RELEASE_PROBABILITY = 0.5  # the probability of releasing a lock that is or may be held
 REACQUIRE_PROBABILITY = 0.4  # the probability that the holder of a reentrant lock acquires it again
-# The holder id for the final acquire of each lock, which tests at the end of a run whether the lock is still held. All
-# other holder ids are 1 or higher.
+# At the end of a run, the harness tries to acquire each lock, to see whether it is still held. It uses this holder id.
+# All other holder ids are 1 or higher.
 FINAL_HOLDER = 0
 
 

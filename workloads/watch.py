@@ -1,7 +1,8 @@
 """The watch workload: clients write and delete keys with a common prefix, and read the store's change feed.
 
-A watcher keeps a stream of changes open between operations (`harness/adapters/watch_stream_readers.py`). The clients of
-each node share three watchers, which look for different bugs:
+As in etcd, each change has an increasing number, its revision. A watcher is a stream of changes that stays open between
+operations (`harness/adapters/watch_stream_readers.py`). The clients of each node share three watchers, which look for
+different bugs:
 
 | watcher | behaviour | tests |
 |---|---|---|
@@ -9,8 +10,8 @@ each node share three watchers, which look for different bugs:
 | 1 | often reconnects, and resumes after its last event | resuming a stream, possibly at another node |
 | 2 | often jumps to an earlier or a future revision | catching up, and compaction |
 
-A `watch` operation says which watcher to use, and whether to reconnect. A jump is an offset, such as -50, from the
-newest revision that the node's watchers have seen. Jumps are relative so that a replay can repeat them.
+A `watch` operation says which watcher to use, and whether to reconnect or jump. Jumps are relative, so that a replay
+can repeat them. For example, -50 means 50 revisions before the newest one that the node's watchers have seen.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ from splitbrain.workloads.workload import Workload
 WATCH_GUARANTEES = "ordered and complete watches"
 KEY_PREFIX = "watched."
 WATCHERS = (STEADY_WATCHER, RESUMING_WATCHER, JUMPING_WATCHER) = (0, 1, 2)
-# The number of keys in use at a time. There are many keys, each changed only a few times, so that lost events stay
-# detectable. Some stores report only the latest change of a key, so the checker must excuse a missing event if its key
-# changed again later. If keys changed often, nearly every missing event would be excused.
+# The workload uses many keys and changes each only a few times, so that the checker can detect lost watch events. Some
+# stores report only the latest change of a key. So a missing event is not an error if its key changed again later. If
+# keys changed often, that would hide nearly every lost event.
 ACTIVE_KEYS = 12
 USES_PER_KEY = 4
 WATCH_PROBABILITY = 0.35

@@ -11,8 +11,8 @@ from typing import Any
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 BARRIER_POLL_SECONDS = 0.01
-# The delay between the second process reaching a barrier and both processes continuing. The first process polls for the
-# second, so it notices the arrival a little late. The delay lets both continue at the same moment anyway.
+# `wait_at_file_barrier` must release two processes at the same moment. The first process to arrive polls for the
+# second, so it notices the arrival a little late. To allow for that, both continue this long after the second arrived.
 BARRIER_RELEASE_DELAY_NS = 100 * MILLISECOND
 
 

@@ -74,7 +74,10 @@ def create_results_app(results: Path, token: str = "", host: str = "localhost") 
 async def _stream_live_status(
     index: LiveRunIndex, is_disconnected: Callable[[], Awaitable[bool]]
 ) -> AsyncIterator[str]:
-    """Yields a server-sent event whenever the live status changes, and a keep-alive comment otherwise."""
+    """Streams the progress of running tests to the browser, as server-sent events.
+
+    While nothing changes, yields only comment lines, which keep the connection alive.
+    """
     previous_status = ""
     while not await is_disconnected():
         status = await asyncio.to_thread(_encode_live_status, index)

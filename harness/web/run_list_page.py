@@ -87,7 +87,7 @@ def _parse_page_number(text: str) -> int:
 
 
 def _group_recent_runs_by_build(runs: list[RunIndexRow]) -> dict[str, list[RunIndexRow]]:
-    """Groups the most recent runs by the build of the store that they tested.
+    """Groups the most recent runs by build, that is, by the version or variant of the system under test.
 
     The most recently tested build comes first. Each build's runs are in chronological order.
     """
