@@ -206,11 +206,11 @@ def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return list_other_models_fitting_history(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
-    # The checker guessed the model, so a valid history is checked again with stricter models. For example, a mutex
-    # history is checked again as a lock that only its holder may release.
+    # The checker guessed the model, and may have guessed too lenient a one. So check a valid history again with
+    # stricter models. For example, check a mutex history again as a lock that only its holder may release.
     #
-    # Skip this if any operation is indeterminate, because its client then continues under a new process ID. If that
-    # client released its own lock, the stricter model would take it for another client and raise a false alarm.
+    # Skip this if any operation has an unknown outcome, to avoid a false alarm. After such an operation, the client
+    # gets a new process ID. If it then releases its own lock, the release seems to come from another client.
     if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
         return ()
     return stricter
@@ -253,9 +253,9 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
     """
     words = set(_split_name_into_words(name))
     has_key_like_name = not words.isdisjoint(_OBJECT_WORDS)
-    # The field may be the operations' real key. But splitting a valid history on an unrelated field can make it look
-    # invalid, because reads get separated from their writes. So question a "valid" verdict only if the field's name
-    # suggests a key, as "account" does.
+    # Decide whether to check the history again with this ignored field as the key. If the history is valid, do so only
+    # if the field's name suggests a key, as "account" does. Using an unrelated field as the key would separate reads
+    # from their writes, and cause a false alarm.
     if not words.isdisjoint(_DETAIL_WORDS) or (verdict.verdict == VALID and not has_key_like_name):
         return False
     values: set[Hashable] = set()
@@ -264,9 +264,9 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
         if value is None:
             return False
         values.add(freeze(value))
-    # For an invalid history, try the field as the key even if its name does not suggest a key. Splitting a history on
-    # an unrelated field rarely makes a violation disappear. But skip such a field if every operation has a different
-    # value in it, because it is then probably a request ID.
+    # An invalid history may be the result of ignoring the field that holds the key. So try a field as the key even if
+    # its name does not suggest one. This is fairly safe, because a wrong key rarely hides a violation. The exception is
+    # a field that differs in every operation: without a key-like name, it is probably a request ID.
     return len(values) > 1 and (has_key_like_name or len(values) < len(history))
 
 

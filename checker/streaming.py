@@ -192,9 +192,10 @@ class Checker:
 
     The budget's limits on time and on search steps apply only to `finish`, not to `feed`.
 
-    The checker stores completed operations in up to half of `budget.bytes`. When that space is full, it discards the
-    stored operations of some keys. A violation on such a key gets only a short explanation. If the key cannot be
-    checked incrementally, its verdict is "unknown".
+    The checker stores completed operations for two purposes: to explain violations, and to check the keys that are too
+    hard to check incrementally. If the operations fill half of `budget.bytes`, it discards those of some keys. A
+    violation on such a key gets only a short explanation. If such a key is also too hard to check incrementally, its
+    verdict is "unknown".
 
     Draining a queue and other bulk operations are not supported. A drain counts as one dequeue per element, and the
     number of elements is not yet known when the drain is invoked.
@@ -284,8 +285,9 @@ class Checker:
             verdict = _check_remaining_objects(self.model, self.budget, list(self._objects.values()))
         time_warnings = self._timestamps.warnings
         verdict.warnings = [*time_warnings, *(warning for warning in verdict.warnings if warning not in time_warnings)]
-        # Both `feed` and the verdict have a list of the input that was ignored, such as unknown fields. Merge the two.
-        # For an item that is in both, keep the entry from `feed`, because the verdict may cover only some keys.
+        # Tell the user which input was ignored, such as unknown fields. There are two lists to merge: one was collected
+        # as the events arrived, and the other comes from the final check. If an item is in both, prefer the first list,
+        # because the final check may have covered only some keys.
         from_events = ignored.sorted_records()
         listed = {(record.kind, record.name) for record in from_events}
         from_check = [record for record in verdict.ignored if (record.kind, record.name) not in listed]
@@ -408,10 +410,11 @@ def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_St
 
 
 def _merge_per_key_rows(model: Model, offline_verdict: Verdict, rows: Sequence[Mapping[str, Any]]) -> Verdict:
-    """Combines the verdicts on the individual keys (`rows`) into one verdict, which is the worst of them.
+    """Returns the verdict on the whole history, which is the worst of the per-key verdicts in `rows`.
 
-    The fields `warnings` and `ignored` are copied from `offline_verdict`, the verdict on the keys that could not be
-    checked incrementally.
+    `rows` covers all keys. Some keys could not be checked incrementally, and were checked at the end instead.
+    `offline_verdict` is the result of that last check. Its warnings and its list of ignored input are copied into the
+    returned verdict.
     """
     overall = worst_verdict(row["verdict"] for row in rows)
     decisive = [row for row in rows if row["verdict"] == overall]

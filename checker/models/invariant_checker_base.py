@@ -71,10 +71,10 @@ class InvariantModel(BuiltInModel):
     def __init__(self, init: Any = None, name: str = "", *, linearizable: bool = False) -> None:
         super().__init__(init, name)
         self.linearizable = linearizable
-        # Turn off two flags if the model checks linearizability, because they apply only when it checks invariants:
+        # A linearizability check is stricter than an invariant check, so it turns off two relaxations:
         #
-        # - `waits` means that a history that is invalid so far may become valid when more events arrive.
-        # - `any_start` means that any initial value is accepted.
+        # - `waits` postpones an "invalid" verdict, because later events may still make the history valid.
+        # - `any_start` accepts any initial value.
         self.waits &= not linearizable
         self.any_start &= not linearizable
 

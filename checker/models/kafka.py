@@ -309,16 +309,17 @@ class _PollIndex:
 
     def __init__(self, transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> None:
         self.polled: set[_MessageId] = set()
-        # Maps each key to its last successful full poll. A full poll seeks to a given offset and reads to the end of
-        # the log. The check for lost messages assumes that a full poll returns the whole log.
+        # Maps each key to the last successful poll that read the key's whole log. Such a poll shows which messages were
+        # lost. Any poll that specifies a start offset is assumed to have read the whole log.
         self.last_full_polls = {
             stringify_value_ignoring_type(op.key): op
             for op, *_ in transactions
             if _is_seeking_poll(op) and op.type == OK
         }
-        # The messages that are known to have stayed in the log. A message is added in two cases:
-        # - A poll that read the whole log returned it.
-        # - An ordinary poll returned it, and that poll started after the start of the last read of the whole log.
+        # Normally, a message counts as lost if it is missing from the last read of the whole log. The messages in this
+        # set are exempt, because one of these polls returned them:
+        # - any poll that read the whole log
+        # - any poll that started later than the last read of the whole log did
         self.survivors: set[_MessageId] = set()
         # Maps each key to a pair: the highest offset that was successfully polled, and the operation that polled it.
         self.highest_offsets: dict[str, tuple[int, Op]] = {}
@@ -336,10 +337,11 @@ class _PollIndex:
 def _find_lost_writes(transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> Iterator[KeyAnomaly]:
     """Finds committed messages that were lost from the log.
 
-    A message is lost if a later poll read the whole log and did not return the message. It is also lost if it was never
-    polled, although some poll reached or passed its offset.
+    A message is lost in two cases:
+    - After its send completed, a poll read the whole log and did not return the message.
+    - No poll returned the message, although some poll reached or passed its offset.
 
-    Messages beyond the highest polled offset only cause a warning, because no consumer read that far.
+    Any other message that was never polled only causes a warning, because consumers may not have read that far.
     """
     polls = _PollIndex(transactions, logs)
     unseen_count = 0
@@ -466,9 +468,11 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
     - G1c: the dependencies form a cycle. For example, A and B each polled the other's message.
     - G1c-realtime: A depends on B, but A completed before B began.
     """
-    # A transaction cannot take effect before the transactions whose messages it polled. So visit the senders first, and
-    # compute the earliest moment at which each transaction can take effect. If a transaction completed before that
-    # moment, report an anomaly (G1c-realtime).
+    # To find real-time violations (G1c-realtime), compute the earliest moment at which each transaction can take
+    # effect. A transaction that completed before that moment is a violation.
+    #
+    # If A polled a message from B, then A cannot take effect before B. So B's moment must be computed before A's, which
+    # calls for a topological sort.
     dependencies = _write_read_dependencies(transactions)
     sorter = TopologicalSorter(dependencies)
     cycle: Sequence[int] = ()
@@ -476,9 +480,9 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
         sorter.prepare()
     except CycleError as error:
         cycle = error.args[1][:0:-1]  # The slice reverses the cycle and drops its repeated first node.
-    # Maps each transaction to (time, cause), where `time` is the earliest moment at which it can take effect. For
-    # example, if A began at 3 but polled a message from B, which began at 5, then A maps to (5, B). If nothing that A
-    # depends on began later than A, then A maps to (3, A).
+    # Maps each transaction to the earliest time at which it can take effect, and the transaction that sets this limit.
+    # For example, if A began at time 3, it normally maps to (3, A). But if A polled a message from B, and B began at
+    # time 5, then A maps to (5, B).
     earliest: dict[int, tuple[int, int]] = {}
     # Visit each transaction after all transactions that it depends on. The loop never reaches the members of a
     # dependency cycle, or the transactions that depend on those members.

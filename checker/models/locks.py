@@ -49,8 +49,8 @@ class Mutex(_LockModel):
     def suits(self, history: History) -> bool:
         """Returns whether the checker may pick this model for the history when the user has not chosen one.
 
-        Returns False if the acquires seem to return fencing tokens, which a plain mutex does not check. An integer
-        result looks like a token unless it is 0, 1 or the caller's process ID. Those could be a success flag or the
+        Returns False if the acquires seem to return fencing tokens, which a plain mutex does not check. Integer results
+        look like tokens, with two exceptions: 0 or 1 may be a success flag, and the caller's process ID may name the
         lock's new owner.
         """
         acquires = (op for op in history if op.f in {"acquire", *_ACQUIRE_ALIASES} and op.type == OK)
@@ -178,10 +178,12 @@ earlier tokens.
         return text
 
     def refuses(self, op: Op) -> str:
-        # A successful acquire must return an integer token. But many other tools record a refused acquire as `ok` with
-        # the result false, so accept that too, except in two cases:
-        # - Splitbrain recorded the history (`op.workload` is set). It records a refused acquire as `fail`.
-        # - The model is a user's subclass. The checker reads false as "refused" only for built-in models.
+        # A successful acquire must return an integer token. The result false is accepted too, because many tools record
+        # a refused acquire as `ok` with that result.
+        #
+        # False is still an error in two cases:
+        # - Splitbrain recorded the history (`op.workload` is set). Splitbrain would have recorded a refusal as `fail`.
+        # - The model is user-defined. The checker converts false to `fail` only for built-in models.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must return its token, an integer, this is {op.result!r}"

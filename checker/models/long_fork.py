@@ -32,9 +32,10 @@ class LongFork(BuiltInModel):
     fixed_init_reason = "every key begins as nil"
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict:
-        """Looks for an order of the writes that explains all reads.
+        """Checks that all reads agree on one order of the writes.
 
-        The check is exact, because each key is nil until its only write, and has the written value from then on.
+        Each key is written only once, so a read shows exactly whether it came before the write (nil) or after it (the
+        written value). The check therefore needs no approximation.
         """
         verdict = Verdict(verdict=VALID, model=self.name, way="pairs of keys", operations=len(history))
         writers, written_keys = _index_writes(history)
@@ -58,8 +59,8 @@ class LongFork(BuiltInModel):
                     )
                     return verdict
                 writer = writers.get((key, value))
-                # If a read returned a value that no operation wrote, report it, unless the history has no write to that
-                # key at all. In that case the history may be incomplete, and the write may just not have been recorded.
+                # Report a read of a value that no operation wrote. Make an exception for a key that has no writes at
+                # all, because the history may be incomplete and lack that key's write.
                 if writer is None and value is not None and key in written_keys:
                     message = f"{_describe_read(op, key, value)}, which nobody wrote"
                     return _mark_invalid(verdict, "garbage-read", [op], message)

@@ -231,9 +231,10 @@ class UnorderedQueue(DrainableQueue):
         element = freeze(op.result)
         if element not in state:
             return None
-        # If the queue holds several copies of the element, remove the newest copy. This choice cannot cause a false
-        # alarm. Any indeterminate dequeue that could have taken the newest copy could also have taken an older one. So
-        # keeping the older copies leaves the most possibilities open.
+        # If the queue holds several copies of the dequeued element, assume that the newest copy came out. This is the
+        # most lenient choice, so it cannot cause a false alarm. The reason: a copy that stays behind may turn out to
+        # have been removed by a dequeue that timed out. An older copy was available to at least as many of those
+        # dequeues as a newer one.
         index = len(state) - 1 - state[::-1].index(element)
         return _canonical_state(state[:index] + state[index + 1 :])
 

@@ -144,10 +144,12 @@ class Register(BuiltInModel):
         )
 
     def doubtful(self, columns: Columns) -> Flags:
-        """Returns a boolean array that marks the operations that may be malformed. Only these need to be validated.
+        """Returns a boolean array that marks the operations that may be malformed. Only these are validated.
 
-        A cas is marked if its value is not [expected, new]. If the model is user-defined, a cas that returned false is
-        marked too. The checker reads that result as "the cas failed" only for built-in models.
+        Two kinds of cas are marked:
+        - A cas whose value is not [expected, new].
+        - A cas that returned false, if the model is user-defined. For a built-in model, the checker converts such a cas
+          to `fail`, but a user-defined model would wrongly apply it.
         """
         first_of_pair, _ = columns.values.element_codes()
         is_malformed = first_of_pair[columns.value] < 0

@@ -124,10 +124,10 @@ class GrowOnlySet(_SetModel):
 
     name = "grow-only-set"
     functions = frozenset({"add", "read"})
-    # The elements that appear in the result of at least one read. This is None until `narrowed` collects them.
+    # The elements that at least one read returned. This is None until the method `narrowed` collects them.
     #
-    # The model uses them to speed up the search. For example, if no read returned 7, then no read can be linearized
-    # after add(7). From that point on, the model can stop tracking the set's contents.
+    # They speed up the search. For example, suppose that no read returned 7. Elements are never removed, so no read can
+    # match the set after add(7). The model can then stop tracking the set's contents.
     observed_elements: frozenset[Hashable] | None = None
 
     def step(self, state: State, op: Op) -> State | None:
@@ -315,8 +315,11 @@ def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Bu
 def _pick_example_element(timelines: Sequence[_ElementTimeline]) -> tuple[Op, Op, Op]:
     """Picks one lost or stale element to show in the report, and returns three operations as evidence.
 
-    These are the element's add, the first operation that confirmed the add, and the last read that missed the element.
-    The function picks the element for which that read started earliest.
+    1. The add of the element.
+    2. The first operation that proved the element to be in the set: the add itself, or a read.
+    3. The last read that lacked the element.
+
+    If there are several elements, this picks the one whose third operation started earliest.
     """
     examples = []
     for add, known, _, absent in timelines:

@@ -83,8 +83,8 @@ reads as the empty string.
 class ObservedPrefixModel(BuiltInModel):
     """Mixin that speeds up the search for models whose values grow by appends.
 
-    Some values can never match a get or a cas in the history, even after more appends. For example, "b" can never
-    become "ab". All such values are replaced by the one state `unobservable`.
+    It merges all values that no get or cas in the history can ever match into one state, `unobservable`. For example,
+    if the only get returned "ab", then "b" and "ba" are merged, because no append can turn them into "ab".
     """
 
     unobservable: State = ("a value", "that nobody sees")

@@ -27,8 +27,8 @@ class _UnrevealedState(msgspec.Struct, frozen=True):
     For a counter or a collection, `updates` holds what has been added so far. For example, a counter has `updates` = 5
     after add(2) and add(3). For other objects, `updates` is None.
 
-    Do not make this class a NamedTuple. An instance could compare equal to (None,), which is the state of a register
-    that holds nil.
+    Do not make this class a NamedTuple. With `updates` = None, it would equal the tuple (None,), and be mistaken for
+    the state of a register that holds nil.
     """
 
     updates: State

@@ -135,9 +135,9 @@ def _select_declared_fields(model: Model, fields: Mapping[str, Any] | None) -> d
 
 
 def strip_undeclared_fields(model: Model, op: Op) -> Op:
-    """Returns the operation without any extra fields that a user-defined model does not list in `model.fields`.
+    """Hides an operation's extra fields from a user-defined model, unless `model.fields` lists them.
 
-    The verdict tells the user that these fields were ignored. Hiding them from the model makes sure that this is true.
+    The checker tells the user that unlisted fields were ignored, so they must not be able to affect the verdict.
     """
     if (op.fields is None and op.result_fields is None) or is_builtin_model(model):
         return op

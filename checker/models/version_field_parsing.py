@@ -326,10 +326,12 @@ class VersionLayout:
         return payload._replace(parts=outer | payload.parts)
 
     def written_version(self, op: Op) -> Hashable:
-        """Returns the version in an update's request, so that the caller can work out what that version means.
+        """Returns the version that was sent with an update, if the meaning of that version is ambiguous.
 
-        For example, a write with "version": 3 may expect to find version 3, or may create version 3. Returns None for a
-        read, and for a history that states its expected versions explicitly, as with If-Match.
+        For example, "version": 3 in a write may mean "replace version 3" or "create version 3". The caller decides
+        which.
+
+        Returns None for a read. Also returns None if the history has explicit conditions, such as If-Match.
         """
         if op.f in READS or self.has_match_conditions:
             return None
@@ -463,8 +465,8 @@ def _split_payload(content: Any) -> ParsedPayload:
         unused = [name for name in rest if name != value_name and _CANONICAL_NAMES.get(name) != "key"]
         return ParsedPayload(rest[value_name], parts, unused)
     if parts.keys() <= set(_STATUS_NAMES) and rest:
-        # A map such as {"item": 7, "status": "paid"} has user data, but no version or condition. So the whole map is
-        # the stored value, and its "status" is not the status of the response.
+        # In a map such as {"item": 7, "status": "paid"}, "status" is probably user data and not the response's status,
+        # because the map has no version or condition. So treat the whole map as the stored value.
         return ParsedPayload(content, {})
     for name, part in content.items():
         if _CANONICAL_NAMES.get(name) in {"status", "code"} and part is not None and not _is_status(part):

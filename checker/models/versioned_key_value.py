@@ -173,9 +173,9 @@ number.
         if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
             return True
         versions = _collect_versions(calls)
-        # The history has a version field, but no conditional write confirms that it holds the key's version. Assume so
-        # only if the field is named "etag" or "version". A field with another name may hold the version of a schema, of
-        # the server or of the whole store.
+        # Guess from the field's name whether it holds the key's version, because no conditional write gives a clue.
+        # Trust only the names "etag" and "version". A field with another name may hold the version of a schema, of the
+        # server or of the whole store.
         if layout.version_name not in {"etag", "version"} or not versions:
             return False
         is_constant = len(versions) == 1 and versions != {0}
@@ -184,10 +184,10 @@ number.
         return not (layout.has_inline_versions and _reads_return_what_was_written(operations))
 
     def prepared(self, history: History) -> Model:
-        """Returns the model unchanged.
+        """Does nothing, but its presence makes the checker wait for the complete history.
 
-        This override exists because the checker waits for the whole history if a model overrides `prepared`. This model
-        needs the whole history to work out how versions are recorded.
+        The checker waits for any model that overrides `prepared`. This model needs the complete history to work out how
+        versions are recorded.
         """
         return self
 
@@ -270,9 +270,10 @@ number.
             names = ["expected"]
         else:
             names = ["expected", "new"]
-        # A write's version may be the one that it expected to find, or the new one that it created. Both are equally
-        # likely if the version has its own field, as in a CSV row, which mixes request and response. But if a rejected
-        # write has a version, "expected" is the better guess, because a rejected write creates no version.
+        # "version: 3" in a write may mean "replace version 3" or "create version 3". We prefer "replace", unless both
+        # of these hold:
+        # - The version has its own field, such as a CSV column, which may come from the request or from the response.
+        # - No rejected write has a version. (A rejected write creates nothing, so its version would mean "replace".)
         are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
         for name in names:
             choice = _make_meaning_choice("written-version", name)._replace(
@@ -342,8 +343,9 @@ number.
         A conditional write becomes a cas if the value that it replaces is known. For example, if version 3 held "a",
         then "write b if the version is 3" becomes cas(a, b). Other writes become plain writes.
 
-        The register starts as nil, which stands for a missing key. So this returns None if the keys exist at the start.
-        It also returns None if a client wrote nil or "", because that would look like a missing key.
+        Returns None in two cases:
+        - The keys exist at the start. The register always starts as nil, which stands for a missing key.
+        - A client wrote nil or "". That value would look like a missing key.
         """
         if self.init.exists or any(op.f in WRITES and self.calls[id(op)][1].value in {None, ""} for op in operations):
             return None
@@ -606,9 +608,9 @@ number.
         if isinstance(current, HiddenVersion):
             lowest = current.at_least
         if not isinstance(lowest, int):
-            # There is no previous version number to count from. After a delete, for example, some stores restart the
-            # numbering and others continue it. So the new version can be any number from the store's first version (0
-            # or 1) upwards.
+            # The new version can be any number from the store's first version (0 or 1) upwards, because there is no
+            # previous version to count from. This happens after a delete, for example: some stores then restart the
+            # numbering, and others continue it.
             return HiddenVersion(self.first_version)
         if is_same_value and not is_counter:
             return HiddenVersion(lowest)

@@ -142,11 +142,12 @@ def _parse_event(event: tuple[int, str, Any] | ProgressEvent, op: Op) -> Deliver
 
 
 def _check_final_wait(op: Op, result: WatchResult, log: ChangeLog) -> WatchAnomaly | None:
-    """Returns an anomaly if a watch stayed silent at the end of the test although it had changes left to deliver.
+    """Returns an anomaly if a watch stayed silent at the end of the test although it had changes to deliver.
 
     This applies only to a final `watch` operation, which waits for a given revision (`until`) after all faults have
-    healed. Silence is a violation only if the watch was also opened after the faults. An older watch may just have lost
-    its connection.
+    healed. The kind of anomaly depends on when the watch was opened:
+    - After the faults healed: `STALLED`, which is a violation.
+    - Earlier: `SILENT_STREAM`, which is allowed, because a fault may have broken the watch's connection.
     """
     request = op.value if isinstance(op.value, dict) else {}
     if not is_integer(request.get("until")) or result.next is None or result.compacted:

@@ -44,7 +44,7 @@ class WorkQueue(InvariantModel):
         """Compares each element's enqueue with its deliveries, to find lost elements and illegal deliveries."""
         enqueues: dict[Hashable, Op] = {}
         deliveries: dict[Hashable, list[Op]] = {}
-        # The event numbers at which receives started, for all receives that returned nil or were indeterminate.
+        # The start (as an event number) of each receive that returned nil or has an unknown outcome.
         empty_receive_starts: list[int] = []
         last_empty_drain = -1
         for op in meter.iter_with_budget(sorted(operations, key=_end_position)):
@@ -147,9 +147,9 @@ def _find_reordering(
 
     first_deliveries = sorted((receives[0] for receives in deliveries.values()), key=lambda op: enqueue_of(op).invoked)
     enqueue_starts = [enqueue_of(op).invoked for op in first_deliveries]
-    # For each element, the loop below asks whether any newer element was delivered before it. `first_deliveries` is
-    # sorted by enqueue time, so the newer elements form a suffix of that list. Precompute earliest_from[i], the
-    # delivery in first_deliveries[i:] that completed first. Only that delivery needs to be checked.
+    # FIFO order is violated if an element is delivered after one that was enqueued later. To test this quickly,
+    # precompute `earliest_from[i]`: the earliest delivery of any element from the i-th onwards, in enqueue order. Each
+    # element then needs one comparison, instead of one for every later element.
     earliest_from = list(accumulate(reversed(first_deliveries), _first_to_complete))[::-1]
     overtaken = []
     for element, enqueue in enqueues.items():
@@ -163,9 +163,9 @@ def _find_reordering(
         overtaker = earliest_from[later_index]
         if _end_position(overtaker) < min((op.invoked for op in receives), default=NEVER):
             overtaken.append((_end_position(overtaker), enqueue, overtaker))
-    # A skipped element is not always a violation. The queue may have sent it to a client that had stopped waiting. That
-    # client would record a receive with a nil result or an unknown outcome. So each such receive can explain one
-    # skipped element.
+    # An element that seems to have been skipped is not always a FIFO violation. The queue may have delivered it in
+    # order, but to a client that had stopped waiting. That client recorded a receive with a nil result or an unknown
+    # outcome. So tolerate one skipped element for each such receive.
     for excuses_used, (end, enqueue, overtaker) in enumerate(sorted(overtaken, key=itemgetter(0))):
         if bisect_left(empty_receive_starts, end) <= excuses_used:
             message = (

@@ -148,12 +148,12 @@ def _run_key_algorithms(model: Model, operations: Sequence[Op], meter: BudgetMet
 def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> str:
     """Describes the most concurrent part of a history, to tell the user why the search was too expensive.
 
-    The history is cut into windows at the moments when no operation is running. The search handles one window at a
-    time, and carries over only the set of possible states. So the window with the most concurrent operations probably
-    cost the most.
+    This cuts the history into windows at the moments when no operation is running, and picks the window with the most
+    concurrent operations. That window probably cost the most, because the search only reorders operations within a
+    window.
 
-    Windows that start after the event `position` are ignored. Returns "" if no window is left. `operations` must be in
-    invocation order.
+    Considers only windows that start at or before event number `position`, and returns "" if there are none.
+    `operations` must be in invocation order.
     """
     returned = _return_positions(operations)
     if isinstance(operations, SelectedOperations):

@@ -72,8 +72,8 @@ class KeyScheduler:
 
     def _run_full_search_pass(self) -> None:
         if self._meter.seconds_left() == 0:
-            # No time is left, so skip the full search. It would only give up at once, and its message would replace the
-            # first pass's more useful explanation of why a key has no verdict.
+            # No time is left, so skip the full search. It would give up at once. It would also overwrite the more
+            # useful message in which the fast algorithms explained why they reached no verdict.
             return
         self._check_each_object_once(self._undecided_checks(), hard=True)
         if len(self._checks) > 1 and self._worker_count > 1:
@@ -102,10 +102,9 @@ class KeyScheduler:
     def _check_in_process(
         self, checks: Sequence[KeyCheck], make_share: Callable[[int], BudgetMeter], *, hard: bool, until_seconds: float
     ) -> Sequence[KeyCheck]:
-        """Checks keys one by one in this process, and returns those that worker processes should check instead.
+        """Checks keys one by one in this process, and returns the keys that it leaves to worker processes.
 
-        After `until_seconds` have elapsed, this stops early if several keys remain and workers can be started.
-        Otherwise it checks all keys itself.
+        It stops early if `until_seconds` have elapsed, several keys remain, and workers can be started.
         """
         can_use_workers: bool | None = None
         for index, check in enumerate(checks):
@@ -123,11 +122,11 @@ class KeyScheduler:
         return ()
 
     def _divide_budget(self, check_count: int) -> Callable[[int], BudgetMeter]:
-        """Returns a function that gives the next key its share of the budget, given how many keys are unfinished.
+        """Returns a function that computes one key's share of the budget from the number of unfinished keys.
 
-        The budget limits both search steps and time. Every key gets the same number of steps, no matter when or where
-        it is checked. A key's time is computed when its check starts. For example, with 60 s left, 6 unfinished keys
-        and 2 workers, the key gets 20 s.
+        Search steps are divided equally among the keys, in advance. Time is divided anew whenever a key's check starts.
+        For example, with 60 s left, 6 unfinished keys and 2 workers, each worker has 3 keys to check, so the key gets
+        20 s.
         """
         meter = self._meter
         if check_count == 1:
@@ -146,7 +145,7 @@ class KeyScheduler:
         return make_share
 
     def _record_key_result(self, check: KeyCheck, *, hard: bool) -> None:
-        """Marks a key as finished if it has a verdict, or if this was the full search (`hard`), the last pass."""
+        """Marks a key as finished if it has a verdict, or if this was the last attempt (`hard` is true)."""
         if hard or check.verdict != UNKNOWN:
             self._mark_finished([check])
 

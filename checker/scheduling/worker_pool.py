@@ -212,7 +212,10 @@ class KeyWorkerPool:
         return process.exitcode or 0
 
     def _kill_overdue_workers(self, on_result: Callable[[KeyCheck], None]) -> None:
-        """Kills the workers that have overrun their deadline. A worker cannot stop itself within a long step."""
+        """Kills the workers that have overrun their deadline.
+
+        A worker normally stops by itself, but it cannot check the clock while it is inside one long computation.
+        """
         now = self._meter.elapsed_seconds()
         for connection, task in list(self._running.items()):
             if task.deadline_seconds is None or now < task.deadline_seconds:
@@ -281,7 +284,10 @@ def _die_with_parent(parent_pid: int) -> None:
 
 
 def _limit_memory(budget_bytes: int | None) -> None:
-    """Sets a memory limit above the budget, so that a runaway check gets `MemoryError` instead of being OOM-killed."""
+    """Limits this process's memory, so that a runaway check gets `MemoryError` instead of being OOM-killed.
+
+    The limit is somewhat higher than `budget_bytes`.
+    """
     if budget_bytes is None or sys.platform != "linux":
         return
     with open("/proc/self/status", encoding="ascii") as status:

@@ -110,8 +110,8 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     produces = np.where(arrays.produces == NONE, NONE, state_offsets + arrays.produces)
     requires = np.concatenate([np.full(len(objects), NONE), requires])
     produces = np.concatenate([all_objects * arrays.state_count + arrays.initial_state, produces])
-    # As the initial value of the combined history, pass a value that no operation uses. The choice does not matter,
-    # because each register's operations start with a synthetic write of that register's real initial value.
+    # The joined history of all registers needs an initial value, so pass one that no operation uses. Nothing ever reads
+    # it, because each register's part starts with an added write of that register's real initial value.
     initial_state, state_count = renumber_states_consecutively(requires, produces, len(objects) * arrays.state_count)
 
     # Reserve two extra events at the start of each register's history. They are the invocation and the return of an

@@ -55,8 +55,8 @@ COUNTER_OVERFLOW = 8
 # Row indices of the array `SweepInput.by_class`. The array has one column per class, which is a set of identical
 # operations such as all write(3).
 OPEN_UPDATES = 0  # For each distinct update, such as write(3): a bit mask of the calls that are still running.
-# This row maps an operation, such as write(3), to the column of `SweepMemory.moves` that tracks all of its
-# indeterminate calls. The entry is NONE if no such call is being tracked.
+# Identical indeterminate operations, such as all timed-out calls of write(3), share one column of `SweepMemory.moves`.
+# This row holds the index of that column, or NONE if no such call is being tracked.
 GROUP_MOVE = 1
 BY_CLASS_ROWS = 2
 
@@ -69,8 +69,12 @@ DONE = 1  # A bit mask of the operations that have not returned yet, but that th
 # just before write(2) and been overwritten at once. So write(1) is "hideable": the search can later count it as done
 # without changing the register's value.
 HIDEABLE = 2
-# This column is a flag that tells the search not to linearize an unconditional write next. The flag is set only
-# after an unconditional write or an indeterminate update whose value no read has seen yet.
+# This flag lets the search skip pointless orders such as write(1), write(2), in which nothing reads the 1. While the
+# flag is set, the search does not linearize an unconditional write next.
+#
+# The flag is set if both of these hold:
+# - The last linearized operation is an unconditional write or an indeterminate update.
+# - No read has seen the result of that operation.
 UNOBSERVED = 3
 NEXT = 4  # The index of the next row in a linked list of rows.
 # The remaining columns hold counters, one per distinct indeterminate operation, such as write(1). Each
@@ -86,8 +90,8 @@ _TOTAL_USED = NEXT  # The number of indeterminate operations that the search sta
 # and identical ones share a column. A variable named `move` holds a column index.
 CLASS = 0  # An ID that identical operations share, such as all calls of write(3). It is NONE in an unused column.
 RETURN = 1  # The event number at which a running operation will return.
-# For each update, a bit mask of the identical running updates that must be linearized before it. For example, the order
-# of two concurrent calls of write(1) does not matter. So the search tries only the order in which they return.
+# Identical updates, such as two concurrent calls of write(1), are interchangeable. So the search tries only the order
+# in which they return. For each update, this row holds a bit mask of the identical updates that must go before it.
 GOES_AFTER = 2
 KIND = 3  # For indeterminate operations: whether they are plain writes or other updates, as an `OpKind`.
 # This row counts the calls of each indeterminate operation, such as write(1), that the search is still tracking. A call
@@ -99,9 +103,11 @@ NO_MOVE = -1
 
 # Row indices of the array `SweepMemory.states`, which is used only for registers and similar models.
 #
-# The array answers the question "which operations need the register to hold this value?" For example, a read of 1 needs
-# the value 1. The three rows cover running, indeterminate and future operations. Each value has a column, and an extra
-# last column stands for all values that are no longer needed.
+# For each register value, the array records which operations expect that value. For example, a read of 1 and cas(1, 2)
+# both expect 1.
+#
+# There are three rows: for running operations, indeterminate operations, and operations not invoked yet. There is one
+# column per value. An extra last column stands for all values that no operation expects any more.
 REQUIRED_BY_OPEN = 0  # A bit mask of the running operations that expect the register to hold a given value.
 # How many of the indeterminate operations invoked so far expect a given value. For example, cas(1, 2) expects 1.
 REQUIRED_BY_INFO = 1
@@ -127,7 +133,9 @@ FRONTIER_SIZE = 11
 REACHED_COUNT = 12  # The number of search states found so far for the current return event.
 QUEUE_SIZE = 13
 CURSOR = 14  # The index of the next search state to process, so that the search can resume after a pause.
-GENERATION = 15  # The hash tables' current generation. Older entries count as empty, so adding 1 clears the tables.
+# Incrementing this counter clears the hash tables: an entry counts as empty unless it is stamped with the counter's
+# current value.
+GENERATION = 15
 STEPS = 16  # The steps taken in this call of `run_breadth_first_search_loop`.
 # Indices of three bit masks in `SweepMemory.scalars`. OPEN has all running operations, and READERS has the running
 # reads. BLIND_WRITES has the running writes that ignore the old value.
@@ -290,8 +298,8 @@ def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
 
     A read does not change the value, so there is no reason to postpone it.
 
-    This needs the model's cached answer to "is the read legal?" for each state. If an answer is missing, the function
-    changes nothing and returns False, so that the Python caller can ask the model.
+    Compiled code cannot ask the model whether the read is legal, so it relies on cached answers. If an answer is
+    missing, this changes nothing and returns False, and the Python caller must fill the cache.
     """
     scalars, rows = memory.scalars, memory.rows
     frontier_size = scalars[FRONTIER_SIZE]
@@ -476,10 +484,11 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
         if not done & bit:
             if not _enqueue_path(memory, state, done, hideable, 0, row, NO_MOVE):
                 return False
-            # The returning operation (`target`) may also have taken effect earlier, unseen. For example, it is
-            # write(1), and a concurrent write(2) is already linearized. Inserting write(1) just before write(2) leaves
-            # the current value unchanged. If the mask `hideable` says that this is possible for `target`, record that
-            # order too.
+            # If the returning operation is a write, it may have been overwritten before anything read it. Record that
+            # order too, if the bit mask `hideable` says that it is possible.
+            #
+            # For example, write(1) returns, and a concurrent write(2) is already linearized. Then write(1) can be
+            # inserted just before write(2), and the register still holds 2.
             if not hideable & bit:
                 continue
         if not _record_reached_configuration(memory, state, done | bit, hideable, bit, row, NO_MOVE):
@@ -520,9 +529,8 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     candidates = scalars[OPEN] & ~rows[row, DONE] & ~scalars[READERS]
     if rows[row, UNOBSERVED]:
-        # Skip orders in which a write is overwritten before anything reads it, such as write(1) directly followed by
-        # write(2). Another branch of the search covers that case. It applies only write(2), and notes that write(1) may
-        # have happened unseen.
+        # Nothing has read the current value, so do not try to overwrite it. For example, skip the order write(1),
+        # write(2). No solution is lost: the search also tries write(2) alone, and can insert write(1) before it later.
         candidates &= ~scalars[BLIND_WRITES]
     updates = _filter_legal_slots(memory, rows[row, STATE], candidates)
     if updates == UNKNOWN:
@@ -567,9 +575,11 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     # write(1) and A returns first, then B waits until A is linearized. An indeterminate call never returns, so it goes
     # last.
     must_go_first = moves[GOES_AFTER, move] & ~done
-    # Identical updates are normally linearized in the order of their returns, because they are interchangeable. But
-    # suppose that A and B are both write(1), and that only A is "hideable": only A can be inserted, unseen, just before
-    # an already linearized write. Then they are not interchangeable, so B need not wait for A.
+    # Normally, an update waits until the identical updates that return earlier are linearized. Here is the exception.
+    #
+    # Suppose that A and B are both write(1), and that a write(2) was linearized after A began but before B began. A can
+    # still be inserted before the write(2), so it is in `hideable`, but B cannot. The two are no longer
+    # interchangeable, so B does not wait for A.
     if not hideable & bit:
         must_go_first &= ~hideable
     if must_go_first:
@@ -584,15 +594,18 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     if is_blind:
         next_hideable |= scalars[BLIND_WRITES] & ~next_done
     if is_info and next_state == state and next_hideable == hideable:
-        # Skip this indeterminate operation, because it changes neither the value nor the mask `hideable`.
+        # Skip this indeterminate operation, because it is useless: it leaves the value unchanged, and it cannot explain
+        # why a running write went unseen.
         #
-        # The mask matters too. Suppose that a register holds 1 while write(2) is running. An indeterminate write(1)
-        # leaves the value unchanged. But it may have overwritten the 2, which would explain why no read saw 2. The
-        # search records that possibility by adding write(2) to `hideable`.
+        # Both conditions are needed. Suppose that a register holds 1 while write(2) is running. An indeterminate
+        # write(1) leaves the value at 1. But it is useful, because it may have overwritten the 2 before any read saw
+        # it. (The bit mask `hideable` lists the writes that may have been overwritten like this.)
         return CONTINUE
-    # Skip this update for now, unless some read or cas could come next and see its value. This cannot make the search
-    # miss a valid order. An ordinary write can still be inserted later, just before another write that overwrites it.
-    # An indeterminate update does not have to take effect at all.
+    # To save work, postpone this update if no read or cas could come next and see the new value. No valid order is
+    # lost:
+    # - A successful write is tried again when it returns. It can then still be inserted before a write that overwrote
+    #   it.
+    # - An indeterminate update does not have to take effect at all.
     if is_unobserved and move != target:
         has_observer = _can_any_op_observe_state(memory, next_state, done)
         if has_observer == UNKNOWN:
@@ -745,11 +758,11 @@ def _enqueue_path(
 
 @jit_compile_without_refcounting
 def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: int) -> bool:
-    """Returns whether the search state `row` is made redundant by an entry of the linked list that starts at `other`.
+    """Returns whether the search state `row` is redundant, because an equal or better one is already queued.
 
-    `row` and the list's entries differ only in which indeterminate operations they have linearized. Suppose that an
-    entry has linearized write(1), and `row` has linearized write(1) and write(2). Then `row` is redundant, because the
-    entry is in the same state and can still use write(2) later.
+    `other` is the head of a linked list of queued search states. They differ from `row` only in which indeterminate
+    operations they have used up. For example, one of them has used write(1), and `row` has used write(1) and write(2).
+    Then `row` is redundant, because the queued state can still use write(2) later.
 
     If the pruning rule FEWEST_USED is switched off, only an exact duplicate is redundant.
     """
@@ -879,14 +892,14 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
     """
     done, hideable, weak_done = rows[strong, DONE], rows[strong, HIDEABLE], rows[weak, DONE]
     differing = done ^ weak_done
-    # The search state `strong` can replace the search state `weak` only if both have linearized the same running
-    # operations. There are two exceptions:
-    # - `strong` may have extra reads, because a read changes nothing.
-    # - `strong` may lack a write, if it can still insert that write just before another write that overwrites it.
+    # For the search state `strong` to replace the search state `weak`, their sets of linearized operations may differ
+    # in only two ways:
+    # - `strong` has an extra read. That is harmless, because a read changes nothing.
+    # - `strong` lacks a write, but can still insert it just before another write, which overwrites it.
     if differing & ~((differing & hideable & ~done) | (differing & done & scalars[READERS])):
         return False
-    # The search state `weak` is not redundant if it can hide a running write that `strong` cannot hide. To hide a write
-    # is to insert it just before an already linearized write, so that no read sees its value.
+    # Keep the search state `weak` if it has an option that the search state `strong` lacks. The option tested here is
+    # to insert a running write just before an already linearized write, which then overwrites it unseen.
     if rows[weak, HIDEABLE] & ~weak_done & ~done & ~hideable:
         return False
     return _has_used_no_more_info_ops(rows, strong, weak)
@@ -971,9 +984,9 @@ def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -
         rows[row, _TOTAL_USED] = 0
         for group in range(group_count):
             rows[row, _TOTAL_USED] += _get_used_info_op_count(rows, row, group)
-    # Each search state has linearized some number of indeterminate operations, and the BEAM_WIDTH states with the
-    # lowest numbers are kept. Find `cutoff`, the highest number that is kept. For example, with the numbers 0, 1, 1 and
-    # 3 and a BEAM_WIDTH of 2, `cutoff` is 1.
+    # The beam search keeps the BEAM_WIDTH search states that have used the fewest indeterminate operations. Find
+    # `cutoff`, the highest such count among the kept states. For example, if four states have used 0, 1, 1 and 3
+    # operations and BEAM_WIDTH is 2, then `cutoff` is 1.
     cutoff = 0
     while _count_rows_up_to(rows, start, end, cutoff) < scalars[BEAM_WIDTH]:
         cutoff += 1

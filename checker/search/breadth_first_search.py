@@ -135,8 +135,7 @@ class Sweep:
         # The model states, such as register values, that the search has tried. The report of a violation uses them to
         # show which values an operation could have seen.
         #
-        # Normally the set covers only the latest return event. After event number `watched_from`, it accumulates the
-        # states of all return events.
+        # Up to event number `watched_from`, the set is reset at every return event. After that, it only grows.
         self.visited_states: set[int] = set()
         self._watched_from = watched_from
 
@@ -255,9 +254,9 @@ class Sweep:
         _, done, hideable, used = strong
         _, weak_done, weak_hideable, weak_used = weak
         differing = done ^ weak_done
-        # `strong` and `weak` are two candidate orders. `strong` can replace `weak` only if both contain the same
-        # running operations. Two differences are harmless:
-        # - `strong` has an extra read. A read changes nothing.
+        # For the candidate order `strong` to replace the candidate order `weak`, their sets of operations may differ in
+        # only two ways:
+        # - `strong` has an extra read. That is harmless, because a read changes nothing.
         # - `strong` lacks a write, but can still add it without any effect. For example, `weak` is write(1), write(2),
         #   and `strong` is just write(2). If the two writes overlapped, `strong` can later insert write(1) before
         #   write(2).
@@ -265,13 +264,12 @@ class Sweep:
             reader_bits = sum(self.readers.values())
             if differing & ~((differing & hideable & ~done) | (differing & done & reader_bits)):
                 return False
-        # A running write is "hideable" if it can be inserted earlier in the order, just before a write that overwrites
-        # it. If the order `weak` has this option for some write and the order `strong` does not, `weak` must be kept.
+        # Keep the order `weak` if it has an option that the order `strong` lacks. The option tested here is to insert a
+        # running write just before an already linearized write, which then overwrites it unseen.
         if weak_hideable & ~weak_done & ~done & ~hideable:
             return False
-        # To replace `weak`, the search state `strong` must still have available every indeterminate operation that
-        # `weak` has available. Each one can be linearized only once, so compare how many of each kind the two have
-        # used.
+        # An indeterminate operation can be linearized only once, so using it leaves fewer options for later. The order
+        # `strong` can therefore replace the order `weak` only if it has used no more of each kind than `weak` has.
         return all(count <= weak_count for count, weak_count in zip(used, weak_used, strict=True))
 
 
@@ -283,11 +281,12 @@ class _Path(NamedTuple):
     """An unfinished order of operations. The search extends it until it includes the operation that just returned."""
 
     configuration: _Configuration
-    # True if the last linearized operation is an unconditional write or an indeterminate update, and no read has seen
-    # its value.
+    # This flag lets the search skip pointless orders such as write(1), write(2), in which nothing reads the 1. No
+    # solution is lost: the search also tries write(2) alone, and can insert write(1) before it later.
     #
-    # The search does not follow such an operation with an unconditional write. For example, it skips the order
-    # write(1), write(2), in which nothing sees the 1. It tries write(2) alone anyway, which leaves the same value.
+    # The flag is true if both of these hold:
+    # - The last linearized operation is an unconditional write or an indeterminate update.
+    # - No read has seen the result of that operation.
     is_unobserved: bool
     trail: Trail | None
 
@@ -419,12 +418,12 @@ class _Closure:
             next_state = problem.transitions.step(state, op_class)
             index = problem.info_ops_by_class[op_class][used[group]]
             is_blind = hides_writes and problem.kinds[index] == OpKind.BLIND
-            # Skip an indeterminate operation that would not change the state. The exception is a write that can undo
-            # another running write.
+            # Skip an indeterminate operation that would not change the state, unless it may be needed to overwrite a
+            # running write.
             #
             # For example, a register holds 1, so an indeterminate write(1) looks useless. But suppose that write(2) and
-            # cas(1, 3) overlap in time, and both succeed. After both have returned, a read returns 3. The only valid
-            # order is write(2), write(1), cas(1, 3), so write(1) is needed to undo write(2).
+            # cas(1, 3) both succeed concurrently, and a later read returns 3. The read shows that the cas came last.
+            # The cas must find 1, so the only valid order is write(2), write(1), cas(1, 3).
             hides_a_write = is_blind and bool(sweep.blind_bits & ~(done | hideable))
             if next_state == ILLEGAL or (next_state == state and not hides_a_write):
                 continue
@@ -473,9 +472,11 @@ class _Closure:
         only the order that starts with A's write. The other order adds nothing, because the two writes can swap places.
         """
         returned = self.sweep.problem.returned
-        # Two identical writes cannot always swap places. For example, client A starts write(1), then a write(2) takes
-        # effect, and then client B starts write(1). A's write can be placed before the write(2), but B's write began
-        # too late for that. So A and B are not interchangeable, and both orders must be tried.
+        # An update waits for an identical one that returns earlier, but only if the two are interchangeable.
+        #
+        # Sometimes they are not. For example, client A starts write(1), then a write(2) takes effect, and then client B
+        # starts write(1). A's write can be placed before the write(2), but B's began too late for that. So B's write
+        # does not wait for A's.
         return any(
             not done & other_bit and returned[other] < returned[index] and (not hideable & other_bit or hideable & bit)
             for other, other_bit in self._updates_by_class.get(self.sweep.problem.classes[index], {}).items()
@@ -487,8 +488,8 @@ class _Closure:
         If not, the search postpones any write of that value. This cannot make it miss a valid order:
 
         - An indeterminate write does not have to take effect at all.
-        - A successful write is tried again when it returns. If other writes were linearized in the meantime, the search
-          also tries to insert it just before the latest of them.
+        - A successful write is tried again when it returns. The search can then still insert it earlier in the order,
+          just before a concurrent write that overwrote it.
         """
         if (state, done) not in self._has_observer_cache:
             sweep = self.sweep

@@ -136,8 +136,8 @@ class ObjectSearch:
             )
 
             result = CompiledSweep(self.arrays, self._table, meter, limit, width=width, relaxed=relaxed).decide()
-            # The compiled search finds out that a linearization exists, but does not record it.
-            # If the caller wants the linearization itself (a witness), repeat the search in plain Python, which does.
+            # The compiled search only finds out whether a linearization exists. If the caller wants the linearization
+            # itself (a witness), search again with the plain Python version, which records the order.
             if not (self._witness and isinstance(result, OrderFound)):
                 return self._to_outcome(result)
         return Sweep(self._plain_problem, meter, limit, width=width, relaxed=relaxed).decide()

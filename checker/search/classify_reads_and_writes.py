@@ -22,10 +22,10 @@ _TIME_DIVISOR = 20
 
 
 def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> ProblemArrays:
-    """Classifies each operation as a read, an unconditional write or another update, by trying it in every state.
+    """Classifies each operation as a read, an unconditional write or another update.
 
-    Every reachable state must be tried, because an operation may look like a read in one state and change another
-    state. If the model has too many states to try, the input is returned unchanged.
+    To do so, this tries the operation in every reachable state. One state would not be enough: write(1) looks like a
+    read if the register already holds 1. If the model has too many states, the input is returned unchanged.
 
     Where possible, this also finds the state before and after each operation, such as 1 and 2 for cas(1, 2).
     """
@@ -46,8 +46,9 @@ def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, met
     is_assignment = (is_reader | has_one_result) & ((legal_count <= 1) | is_always_legal)
     if not is_assignment.all():
         return arrays._replace(kinds=kinds)
-    # For each operation that is legal in only one state, store that state in `requires`. An operation may also never be
-    # legal, like a read of a value that was never written. It then requires a dummy state that never occurs.
+    # Compute `requires`, the state that each operation must find. For example, cas(1, 2) requires 1. Some operations
+    # are never legal, such as a read of a value that was never written. Make those require a dummy state that never
+    # occurs.
     unreachable_state = state_count
     only_legal_state = np.where(legal_count == 1, is_legal.argmax(axis=0), unreachable_state)
     requires = np.where(is_always_legal, NONE, only_legal_state)

@@ -246,8 +246,8 @@ class CompiledSweep:
 def count_events_before(arrays: ProblemArrays, position: int, *, end: bool = False) -> int:
     """Returns how many invocations and returns in `arrays` come before event number `position`.
 
-    With `end=True`, invocations at `position` itself are counted too. Use this to count the events before a return: if
-    an invocation and a return share an event number, the invocation comes first.
+    Pass `end=True` if `position` refers to a return. Invocations with the same event number are then counted too,
+    because on a tie, the search handles invocations before returns.
     """
     return int(np.count_nonzero(arrays.invoked < position + end) + np.count_nonzero(arrays.returned < position))
 

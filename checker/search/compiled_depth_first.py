@@ -37,8 +37,8 @@ from .numba_helpers import compile_with_numba, find_lowest_set_bit_index, hash_i
 
 # The status codes that the compiled functions return.
 #
-# `_SUCCESS` normally means that a complete linearization was found. When `_descend_to_next_successor` returns it, it
-# only means that one more operation was linearized.
+# `_SUCCESS` means that the function reached its goal. For the whole search, the goal is a complete linearization. For
+# `_descend_to_next_successor`, it is to linearize one more operation.
 _SUCCESS = 0
 _EXHAUSTED = 1  # There is no operation left that the search could try next.
 # The compiled code needs to know what an operation does in some state, but the answer is not cached. Only Python can
@@ -96,7 +96,7 @@ _USED = 3  # How many operations in this group of identical indeterminate operat
 _GROUP_COLUMNS = 4
 
 # Column indices of `_NodeStore.nodes`, an array with one row per visited node of the depth-first search.
-_NODE_EVENT = 0  # The index of the next return event that the search has to get past.
+_NODE_EVENT = 0  # The index of the first return event whose operation is not linearized yet.
 _NODE_STATE = 1
 _NODE_DONE = 2
 # The columns from here on hold one counter for each group of identical indeterminate operations. A counter says how
@@ -123,16 +123,17 @@ _UPDATE_COUNT = 6  # `cursor[_UPDATE_COUNT]` is the number of running updates.
 _DEPTH = 7  # This entry holds the current depth of the search, as an index into the `path` array.
 _NODE_COUNT = 8
 _FURTHEST_EVENT = 9
-# This entry holds the number of visited search nodes at the time when the search first reached its furthest event.
+# This entry is used to detect a stalled search. It holds how many search nodes had been visited when the search last
+# got further into the history than ever before.
 _NODES_AT_LAST_PROGRESS = 10
 # This entry holds the maximum number of search nodes to visit without getting further in the history. After that, the
 # search gives up.
 _MAX_STALLED_NODES = 11
 _STEPS = 12
 _PAUSE_AT_STEPS = 13
-# This entry tells the Python caller which state transition is missing from the cache. Compiled code cannot ask the
-# model itself. The entry is `state * steps.width + op_class`, where `op_class` is the ID that identical operations
-# share.
+# Compiled code cannot call the model, so it looks up state transitions in a cache. On a cache miss, this entry tells
+# the Python caller which transition to compute. It packs the IDs of the state and the operation into one number: `state
+# * steps.width + op_class`.
 _MISSING_KEY = 14
 # The start of a table that maps bits to operations. `cursor[_SLOT_OPS + b]` is the running operation that bit b of the
 # bit masks stands for.
@@ -169,7 +170,7 @@ class _EventTable(NamedTuple):
     events: Int32Array  # `encode_operations_as_arrays.encode_invoke_and_return_order` describes the encoding.
     # The indeterminate operations. Identical ones are adjacent and form a group. Each group is in invocation order.
     info_ops: Int64Array
-    group_starts: Int64Array  # The index in `info_ops` at which each group starts.
+    group_starts: Int64Array  # The index in `info_ops` at which each run of identical operations starts.
 
 
 @compile_with_numba
@@ -265,13 +266,13 @@ def _advance_past_linearized_returns(
 ) -> int:
     """Moves the search forward through the history until it has to choose between operations.
 
-    The search stops when an operation returns that has not been linearized yet. On the way, each running read that
-    matches the current state is linearized.
+    It stops at the first return event whose operation is not linearized yet. On the way, it linearizes each running
+    read that matches the current state.
 
-    These reads are appended to the buffer `order`, after its first `order_length` entries. Pass an empty array to
-    record nothing.
+    `order` is a buffer that holds the `order_length` operations linearized so far, and the reads are appended to it.
+    Pass an empty array to record nothing.
 
-    Returns the new length of `order`, or UNKNOWN if a state transition is not cached yet.
+    Returns the new `order_length`, or UNKNOWN if a state transition is not cached yet.
     """
     while True:
         while cursor[_EVENT] < len(events) and events[cursor[_EVENT]] & 1 == 0:
@@ -447,10 +448,12 @@ def _try_candidate_move(
 def _move_passes_next_return(
     operations: Int32Array, returning_op: int, steps: StepArrays, cursor: Int64Array, next_state: int, move: int
 ) -> int:
-    """Checks whether linearizing the operation `move` lets the search get past the next return event.
+    """Checks whether choosing the update `move` also linearizes `returning_op`, the next operation to return.
 
-    `returning_op` is the operation that returns there, and `next_state` is the state after `move`. If `returning_op` is
-    an update, `move` must be that very update. If it is a read of 3, for example, any `move` that writes 3 will do.
+    The search cannot advance until `returning_op` is linearized. There are two cases:
+    - `returning_op` is an update. Then `move` must be that same update.
+    - `returning_op` is a read. Then it must match `next_state`, the state after `move`. For a read of 3, any write of 3
+      will do.
 
     Returns 1 for yes and 0 for no, or UNKNOWN if a state transition is not cached yet.
     """
@@ -485,9 +488,9 @@ def _descend_to_next_successor(
 
     Returns `_EXHAUSTED` if no operation leads to a new search node.
 
-    With `rounds=1`, the candidate operations are tried in their listed order. With `rounds=2`, a first pass tries only
-    those that get the search past the next return event. For example, if a read of 3 returns next, these are the
-    updates that write 3. A second pass tries the remaining candidates.
+    `rounds` is the number of passes over the candidate operations. With 1, they are tried in order. With 2, the first
+    pass tries only the promising ones, and the second pass tries the rest. A candidate is promising if it is the next
+    operation to return, or if that operation is a read and the candidate writes the value that was read.
     """
     operations, events, path = event_table.operations, event_table.events, store.path
     depth = cursor[_DEPTH]

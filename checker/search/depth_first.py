@@ -138,8 +138,7 @@ def run_depth_first_search(
         if move is None:
             path.pop()
             if not path:
-                # There is no linearization. Report the operation at which the most successful attempt got stuck,
-                # because no order could linearize that operation.
+                # There is no linearization. Report the first operation whose return no attempted order got past.
                 return Invalid(problem.operations_at([table.returning_ops[furthest]]))
             continue
         node, linearized = move
@@ -158,14 +157,15 @@ def run_depth_first_search(
 
 
 class _VisitedNodes:
-    """Remembers which points the depth-first search has reached, so that it does not repeat work.
+    """Remembers the visited nodes of the depth-first search tree, so that the search does not repeat work.
 
-    Suppose that the search reaches the same point twice, but needs an extra indeterminate write to get there the second
-    time. The second visit is skipped too. The first visit still had that write to spare, so it had every option that
-    the second one has.
+    A new node is skipped in two cases:
+    - It equals a visited node.
+    - It differs from a visited node only by having used up more indeterminate operations. The visited node can still
+      use those operations, so it has every option that the new node has.
 
-    This misses no linearization. Either the first visit has already tried all its options and failed, or it will try
-    the rest when the search backtracks.
+    This misses no linearization. Either all options of the visited node have already failed, or the search will try the
+    rest when it backtracks.
     """
 
     def __init__(self) -> None:
@@ -217,11 +217,10 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
             )
             yield successor, [index, *readers]
     for group, (op_class, indices) in enumerate(table.info_ops):
-        # Identical indeterminate operations, such as several indeterminate write(1), are interchangeable. So the search
-        # only counts how many of them it has linearized, in `used[group]`.
+        # Try one unused operation from this group of identical indeterminate operations, such as several timed-out
+        # calls of write(1). It does not matter which one, so `used[group]` only counts how many are used up.
         #
-        # Try the next operation of this group, but only if it changes the state and some operation could see the
-        # change.
+        # The operation is worth trying only if it changes the state, and another operation could see the change.
         if used[group] < table.available[passed][group]:
             next_state = step(state, op_class)
             if next_state not in {ILLEGAL, state} and _can_any_op_observe_state(

@@ -113,10 +113,10 @@ class ProblemArrays(NamedTuple):
         return dense_classes
 
     def select(self, indices: Int64Array, returned: Int64Array) -> ProblemArrays:
-        """Returns a copy that contains only the operations at `indices`.
+        """Returns a copy that contains only the operations at `indices`, with new return times.
 
-        The argument `returned` replaces `self.returned`, and must have the same length. The IDs of the model's states
-        do not change.
+        `returned` holds the new times, with one entry for each original operation. The IDs of the model's states do not
+        change.
         """
         assert self.has_assignment_form
         return self._replace(
@@ -195,9 +195,9 @@ def encode_non_register_history(
 ) -> tuple[ProblemArrays, Transitions] | None:
     """Encodes a history as arrays, for a model that is more complex than a register.
 
-    For speed, operations with equal fields are grouped, and the model examines only one operation per group. The
-    grouping is unsafe if the model overrides `effect` or `identity`, or reads custom fields of the events. In those
-    cases this returns None.
+    For speed, this assumes that operations with the same function, argument and outcome behave the same, and shows only
+    one of them to the model. Returns None if the model might tell them apart: if it reads custom fields, or overrides
+    `effect` or `identity`.
 
     Operations that cannot affect the verdict are left out. The result's `rows` gives the index in `operations` of each
     remaining one.
@@ -240,8 +240,9 @@ def _group_equal_rows(columns: list[Int64Array]) -> tuple[Int64Array, Int64Array
     row_keys = np.zeros(len(columns[0]), np.int64)
     for column in columns:
         radix = int(column.max(initial=0)) + 1
-        # To compare rows quickly, pack each row into one integer, one column at a time. If the next column would
-        # overflow 64 bits, first renumber the integers from 0. For example, [900, 50, 900] becomes [1, 0, 1].
+        # To compare rows quickly, pack each row into one integer, one column at a time. If adding the next column could
+        # overflow 64 bits, first shrink the integers by replacing each with its rank. For example, [900, 50, 900]
+        # becomes [1, 0, 1].
         if int(row_keys.max(initial=0)) >= (1 << 62) // radix:
             row_keys = np.unique(row_keys, return_inverse=True)[1]
         row_keys = row_keys * radix + column
@@ -394,12 +395,13 @@ class TransitionTable:
     def __init__(self, transitions: Transitions, class_count: int) -> None:
         self._transitions = transitions
         self.width = max(1, class_count)
-        # Each cached transition has the lookup key `state * width + op_class`, where `op_class` is the ID that
-        # identical operations share. The cache has two layouts, and `numba_helpers.look_up_model_state_after_operation`
-        # reads both:
-        # - While it is small, it is a plain array. `cells[key]` is the next state, and `keys` is empty.
-        # - Once it is large, it is a hash table with linear probing. `keys` holds the keys, and `cells` the next
-        #   states.
+        # The cache maps a state and an operation to the next state. Its key packs their two IDs into one number: `state
+        # * width + op_class`.
+        #
+        # - A small cache is a plain array. `cells[key]` is the next state, and `keys` is empty.
+        # - A large cache is a hash table with linear probing. `keys` holds the keys, and `cells` the next states.
+        #
+        # `numba_helpers.look_up_model_state_after_operation` reads both layouts.
         self.keys: Int64Array = np.zeros(0, np.int64)
         self.cells: Int32Array = np.full(self.width * _INITIAL_TABLE_ROWS, UNKNOWN, np.int32)
         self._entry_count = 0

@@ -87,7 +87,7 @@ class Transitions:
             self._signature = partial(user_model_validation.make_cache_key_for_operation, model)
         self.states: list[State] = [model.init]
         self._state_numbers: dict[State, int] = {model.init: 0}
-        self._representatives: list[Op] = []  # This list holds one example operation of each class.
+        self._representatives: list[Op] = []  # One example from each set of identical operations.
         self._class_numbers: dict[Hashable, int] = {}
         self._rows: list[dict[int, int]] = [{}]
         self.size_bytes = 0
@@ -95,8 +95,8 @@ class Transitions:
     def class_of(self, op: Op, effect: Effect | None) -> int:
         """Returns the operation's class: an ID that it shares with all operations that behave identically.
 
-        If `Model.effect` describes two operations, they are identical if their effects are equal. Other operations must
-        be equal in every field that `Model.step` may read.
+        If `effect` is given (the state that the operation needs and the state that it leaves), operations are compared
+        by that alone. Otherwise, they are compared by every field that `Model.step` may read.
         """
         class_key: Hashable = effect
         if effect is None:

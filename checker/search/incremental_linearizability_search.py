@@ -153,9 +153,10 @@ class OnlineSweep:
                 continue
             _, is_return, op = heapq.heappop(self._waiting_events)
             if is_return:
-                # A violation found here is real, but the history may prove it only a few events later. That is because
-                # the search already uses the results of operations that are still running at this event. For example,
-                # it knows which element a running dequeue will return.
+                # The search may detect a violation a few events before the history itself shows it. That is because the
+                # search lags behind the history, and already knows the results of the operations that are running at
+                # this event. For example, it knows which element a running dequeue will return. The violation is real
+                # all the same.
                 if not self._process_return(op):
                     return op
             elif op.returned is None:

@@ -56,9 +56,10 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
     producer_counts[arrays.initial_state] += 1
     dropped: list[Int64Array] = []
     while len(info_ops):
-        # Drop each indeterminate operation that writes an unneeded value. A value is needed if a completed read or cas
-        # saw it, or if an indeterminate cas could turn it into a needed value. For example, if 2 is needed, then an
-        # indeterminate cas(1, 2) makes 1 needed too.
+        # Drop the indeterminate operations that cannot help to explain the history, because nothing needs the value
+        # that they write. A value is needed in two cases:
+        # - A completed read or cas saw it.
+        # - An indeterminate cas could turn it into a needed value. If 2 is needed, then cas(1, 2) makes 1 needed too.
         #
         # This never changes the verdict. Every remaining read or cas expects a needed value, and all writes of needed
         # values are kept. So a valid linearization stays valid without the dropped operations.
@@ -67,12 +68,11 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
         np.subtract.at(producer_counts, arrays.produces[info_ops[~is_observable]], 1)
         info_ops = info_ops[is_observable]
 
-        # An indeterminate operation must have taken effect if it is the only source of a value that a completed read or
-        # cas saw. (The initial value counts as a source too.)
+        # Find the indeterminate operations that must have taken effect, and treat them as completed.
         #
-        # For example, an indeterminate write(5) is the only source of 5, and the first read of 5 returns at event 10.
-        # Then treat the write as if it had returned at event 10. If the write was invoked after event 10, the history
-        # is invalid.
+        # For example, a read returned 5 at event 10. The initial value is not 5, and only one operation writes 5: an
+        # indeterminate write(5). That write must have taken effect, so treat it as if it had returned at event 10. If
+        # it was invoked after event 10, the history is invalid.
         produced = arrays.produces[info_ops]
         is_forced = (producer_counts[produced] == 1) & (observations.first_return[produced] != NEVER)
         if not is_forced.any():
@@ -103,10 +103,10 @@ def _record_observations(
 
 
 def _observable_states(arrays: ProblemArrays, observations: _Observations, info_ops: Int64Array) -> BoolArray:
-    """Returns a mask of the register values that some completed operation may depend on.
+    """Returns a mask of the register values that may be needed to explain the completed operations.
 
-    These are the values that completed operations saw, and the values from which indeterminate cas operations could
-    lead to them.
+    A value is included if a completed operation saw it, or if an indeterminate cas could turn it into an included
+    value.
 
     For example, write(1) and cas(1, 2) are indeterminate, and a read returns 2. The mask then has both 2 and 1. No read
     returned 1, but the cas needed the 1 to produce the 2.

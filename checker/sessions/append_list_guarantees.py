@@ -161,9 +161,11 @@ def _writes_follow_reads_violations(
     """
     for session in sessions:
         for read in representatives:
-            # Suppose that this session read 1 and 2, and then appended 3. If `read` contains 3, it must show both 1 and
-            # 2 before the 3. So track which of the elements that the session has read appears last in `read`, and check
-            # only that one. An element that is missing from `read` counts as appearing last.
+            # Check that `read` lists each of the session's appends after everything that the session had seen by then.
+            # For example, if the session saw 1 and 2 and then appended 3, both 1 and 2 must come before 3.
+            #
+            # It is enough to check whichever of 1 and 2 comes last in `read`. That is `last_element`. An element that
+            # is missing from `read` counts as coming last.
             last_element: Hashable = None
             last_index = -1
             for op in session:

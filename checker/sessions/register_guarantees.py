@@ -79,8 +79,9 @@ class _Versions(NamedTuple):
     gets one extra index, after those of all operations.
     """
 
-    # True for each update that is known to have taken effect. This array and the next three have one entry per
-    # operation, plus a last entry for the register's initial value. In this array, the last entry is True.
+    # True for each update that is known to have taken effect, and for the register's initial value.
+    #
+    # This array and the next three have one entry per operation, plus a last entry for the initial value.
     is_version: BoolArray
     # A chain of updates such as write(1), cas(1, 2), cas(2, 3) is called a block. This holds the ID of each update's
     # block. The register's initial value belongs to block 0.
@@ -137,9 +138,9 @@ def check_register_session_guarantees(
     if register is None:
         return make_all_guarantees_undecided("some operation is not a plain read, write or cas"), None
     ops = register.ops
-    # Work out which indeterminate updates took effect. If a value was read before its write was invoked,
-    # `resolve_indeterminate_operations` would only report that violation. To get an answer even then, pretend that
-    # every operation was invoked at time 0.
+    # Use `resolve_indeterminate_operations` to work out which indeterminate updates took effect. That function stops
+    # early if a value was read before its write was invoked, but we need its answer even then. So pretend that every
+    # operation was invoked at time 0.
     resolved = resolve_info_ops.resolve_indeterminate_operations(
         ops._replace(rows=np.arange(len(ops.rows)), invoked=np.zeros_like(ops.invoked))
     )
@@ -251,10 +252,12 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
     spans = _BlockSpans(*np.full((2, len(roots) + 1), BEFORE_ALL, np.int64))
     spans.ends[block[roots]] = end[roots]
     np.maximum.at(spans.starts, block[updates], ops.invoked[updates])
-    # Guess the order of the blocks. A block is a write and the cas operations that build on it. Its sort key is the
+    # Guess the order in which the updates took effect. A good guess saves most of a topological sort later.
+    #
+    # A chain of updates such as write(1), cas(1, 2) must stay together, and is called a block. Sort the blocks by the
     # earlier of two times:
-    # - the time by which its write had taken effect, and
-    # - the last invocation of an operation that read or wrote one of its values.
+    # - the time by which the block's write had taken effect, and
+    # - the last invocation of an operation that read or wrote one of the block's values.
     starts_with_reads = spans.starts.copy()
     np.maximum.at(starts_with_reads, block[by_state[ops.requires[observers]]], ops.invoked[observers])
     sort_keys = 2 * np.minimum(spans.ends, starts_with_reads) + (spans.ends < starts_with_reads)
@@ -275,21 +278,24 @@ def _tighten_effect_deadlines(
 
     `updates` must be sorted by chain, and then by position within the chain.
 
-    Returns the event index by which each update must have taken effect. Also returns False if the order of some chain
-    contradicts real time, and True otherwise.
+    Returns a pair:
+    - for each update, the event index by which it must have taken effect
+    - whether the order within every chain agrees with real time
     """
-    # We need a running maximum within each chain of updates, but NumPy can compute one only over the whole array. So
-    # add an offset per chain: for example, 100 to the first chain's event indices and 200 to the second's. Each chain
-    # then has higher numbers than all earlier chains, so the maximum starts afresh. The same trick works for the
-    # running minimum further down, which goes through the array backward.
+    # `updates` lists several chains of updates, such as write(1), cas(1, 2), one chain after another. We need a running
+    # maximum of the invocation times that restarts with each chain, but NumPy's cannot restart.
+    #
+    # So temporarily add an offset to each chain's times, for example 100 for the first chain and 200 for the second. An
+    # earlier chain's times are then too low to affect the maximum. The same offsets serve the backward running minimum
+    # below.
     limit = 2 + int(max(ops.invoked.max(initial=0), ops.returned[ops.returned != NEVER].max(initial=0)))
     offset = block[updates] * limit
     latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
     # Check that each chain of updates agrees with real time. For example, in the chain write(1), cas(1, 2), the cas
     # cannot have taken effect before both operations were invoked.
     is_consistent = not (end[updates] < latest_invocation).any()
-    # `offset` gives each chain of updates its own range of `limit` event indices. The huge sentinel NEVER would
-    # overflow that range, so temporarily replace it with the highest index that fits.
+    # `offset` keeps the times of different chains of updates apart, but only if all times are below `limit`. So
+    # temporarily replace NEVER, the huge number that means "never completed", with `limit - 1`.
     stand_in_for_never = limit - 1
     shifted_ends = np.minimum(end[updates], stand_in_for_never) + offset
     tightened = np.minimum.accumulate(shifted_ends[::-1])[::-1] - offset
@@ -297,13 +303,13 @@ def _tighten_effect_deadlines(
 
 
 def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -> bool:
-    """Checks whether the register's writes have an order that respects both real time and the constraints in `edges`.
+    """Checks whether the register's writes can be ordered so that they respect both real time and `edges`.
 
     A chain of updates such as write(1), cas(1, 2) must stay together, and is called a block. A row (a, b) of `edges`
     demands that block a comes before block b.
 
     A full topological sort would be slow. So this starts from a guessed order, `rank`, and sorts only the parts that
-    break a constraint. In a linearizable history there are no such parts, and usually there are few.
+    break a constraint. A linearizable history has no such parts, and most other histories have only a few.
     """
     backward_edges = edges[rank[edges[:, 0]] > rank[edges[:, 1]]]
     # `rank` is a guess at the order of the writes. Find the places where it contradicts real time: it puts write A
@@ -315,12 +321,12 @@ def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -
     if not len(backward_edges) and not has_backward_time_edge.any():
         return True
 
-    # Find the parts of the guessed order (`rank`) that could contain a cycle. Suppose that the write at position 7 must
-    # precede the write at position 3. This constraint points backward, so mark positions 3 to 7. Do the same for every
-    # backward constraint.
+    # The writes can be ordered unless their "must precede" constraints form a cycle. To save time, look for a cycle
+    # only where the guessed order (`rank`) breaks a constraint. For example, if the write at position 7 must precede
+    # the write at position 3, mark positions 3 to 7.
     #
-    # Only marked positions can be on a cycle. A cycle has to get from its highest position back to its lowest. It can
-    # do so only along backward constraints, and those mark every position on the way.
+    # This misses no cycle. A cycle has to get from its highest position back to its lowest. Only broken constraints
+    # lead backward, and they mark every position on the way.
     range_starts = np.concatenate([rank[backward_edges[:, 1]], rank[has_backward_time_edge]])
     range_ends = np.concatenate([rank[backward_edges[:, 0]], max_predecessor_rank[has_backward_time_edge]])
     coverage_changes = np.zeros(len(rank) + 1, np.int64)
@@ -370,12 +376,13 @@ class _SessionAccesses:
         previous_write = np.maximum.accumulate(np.where(self._is_write, np.arange(len(self._op_index)), -1))[reads]
         next_write = np.append(writes, -1)[np.searchsorted(writes, reads)]
         spans = self._versions.spans
-        # "Monotonic writes" requires a session's writes to take effect in the order in which they were sent. If we
-        # assumed that writes follow real time, this check could never fail. So pretend that all writes are concurrent.
-        # Their order is then revealed only by cas operations: cas(1, 2) shows that 1 came before 2.
+        # "Monotonic writes" requires a session's writes to take effect in the order in which they were sent. To check
+        # this, only cas operations count as evidence of the order: cas(1, 2) shows that 1 came before 2.
         #
-        # Reads do not reveal the order. A client may read 2 and then 1 simply because it switched to a stale replica,
-        # which violates only "monotonic reads".
+        # - Real time does not count, so pretend that all writes are concurrent. Ordering them by real time would assume
+        #   the very thing that we want to check.
+        # - Reads do not count. A client may read 2 and then 1 because it switched to a stale replica, which violates
+        #   only "monotonic reads".
         is_initial = np.arange(len(spans.ends)) == 0
         timeless_spans = _BlockSpans(
             ends=np.where(is_initial, BEFORE_ALL - 1, NEVER), starts=np.where(is_initial, BEFORE_ALL - 1, BEFORE_ALL)
@@ -458,8 +465,8 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
     """
     ops, metadata = register.ops, register.metadata
     updates = np.flatnonzero(versions.is_version[: len(ops.rows)])
-    # For each i, find the update in `updates[i:]` that was the first known to have taken effect, that is, the one with
-    # the smallest `versions.end`. `earliest_from[i]` is its index in `updates`.
+    # To find out when a value was overwritten, we need to know which of the later updates took effect first. So for
+    # each i, precompute `earliest_from[i]`: the index of the update in `updates[i:]` whose effect was confirmed first.
     earliest_from = len(updates) - 1 - _running_argmin(versions.end[updates][::-1])[::-1]
 
     # A read is stale if its value was overwritten before the read began. We know that this happened if another update
@@ -516,9 +523,9 @@ def _measure_stale_reads(
         is_possibly_missed = (
             (candidate_starts < (op.returned or 0)) & (candidate_ends >= written_at) & (candidate_starts != written_at)
         )
-        # The earlier the read's value was overwritten, the staler the read is. So the upper bound on staleness uses the
-        # earliest possible time. For example, the read returned 1 and may have missed write(2). The 1 cannot have been
-        # overwritten until both write(1) and write(2) were invoked, so take the later of those two invocations.
+        # For the upper bound on staleness, find the earliest time at which the read's value could have been
+        # overwritten. For example, the read returned 1 and may have missed write(2). The 1 cannot have been overwritten
+        # until both write(1) and write(2) were invoked, so take the later of those two invocations.
         earliest = int(candidates[is_possibly_missed][0])
         if version != initial:
             earliest = max(earliest, version)

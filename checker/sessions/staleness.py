@@ -208,13 +208,12 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
     certain_count = sum(1 for append in missing if append.end < op.invoked)
     possibly_missed = [append for append in missing if append.invoked < _return_position(op)]
     # For the upper bound on staleness, find the earliest time at which the read's result could have become outdated.
-    # The bound is the time from then until the read returned.
     #
-    # For example, a read returned [1, 2] and missed 3. That result cannot have been outdated before both append(2) and
-    # append(3) were invoked, so take the later of the two invocations.
-    #
-    # But ignore append(2) if it began after append(3) had already taken effect. Reading 2 without 3 then means that 3
-    # was lost, not that the read lagged behind.
+    # For example, a read returned [1, 2] and missed 3. There are two cases:
+    # - Normally, the list went from [1, 2] to [1, 2, 3]. That needs both append(2) and append(3), so take the later of
+    #   their invocations.
+    # - If append(2) began after append(3) had taken effect, then 3 was lost, and [1, 2] was never up to date. So ignore
+    #   the invocation of append(2).
     included = (append for append in appends if append.element in present and append.invoked < first_missed.end)
     earliest = min(possibly_missed, key=lambda append: append.invoked)
     newest_included = max(included, key=lambda append: append.invoked, default=None)

@@ -22,9 +22,9 @@ def can_order_writes_by_time_and_edges(
         if source != target:
             in_degree[target] += 1
             successors.setdefault(source, []).append(target)
-    # `by_end` and `ready` hold the groups of writes (blocks) that have not been placed in the order yet. Deleting from
-    # the middle of a stack or heap is slow. So a placed block is only marked in `is_removed`, and is popped when it
-    # reaches the top.
+    # The stack `by_end` and the heap `ready` hold the groups of writes (blocks) that still have to be ordered. Both use
+    # lazy deletion, because deleting from the middle is slow: a finished block is only marked in `is_removed`, and is
+    # popped when it reaches the top.
     by_end = sorted(range(len(ends)), key=ends.__getitem__, reverse=True)  # a stack, with the earliest end on top
     # A heap of the blocks of writes that have no remaining predecessor in `edges`, with the earliest start on top.
     ready = [(starts[block], block) for block in by_end if not in_degree[block]]
@@ -38,11 +38,13 @@ def can_order_writes_by_time_and_edges(
             by_end.pop()
         while ready and is_removed[ready[0][1]]:
             heappop(ready)
-        # Choose the next group of writes (block) to place. A block can go next if it is in `ready`, so that no edge
-        # makes it wait, and if no other remaining block ends before it starts.
+        # Choose the group of writes (block) that goes next in the order. It must meet two conditions:
+        # - It has no remaining predecessor in `edges`. The heap `ready` holds these blocks.
+        # - No other remaining block ends before it starts.
         #
-        # Only two candidates need a test. One is the block in `ready` that starts first. The other is the block that
-        # ends first: its own end does not count, so its start is compared with the second earliest end.
+        # The block in `ready` that starts first has the best chance, so compare its start with the earliest end. If
+        # that fails, only the block with that earliest end can still qualify. It need not wait for itself, so compare
+        # its start with the second earliest end.
         if ready and ready[0][1] != first_to_end and ready[0][0] <= ends[first_to_end]:
             chosen = ready[0][1]
             by_end.append(first_to_end)

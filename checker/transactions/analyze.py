@@ -149,13 +149,14 @@ def decide_consistency(
     # possible order adds edges to the graph. So the code below must search for an order that creates no forbidden
     # cycle.
     serializable_model = consistency_models.SERIALIZABLE_BY_SUFFIX[query.suffix]
-    # Skip the search for an order of the writes if a list-append history has no dependency cycle at all. Such a history
-    # is serializable, so it satisfies the requested model too. (Process and real-time edges count only if the requested
-    # model uses them.)
+    # A list-append history without any dependency cycle is serializable. It then satisfies the requested consistency
+    # model too, so there is no need to search for an order of its writes.
     #
-    # We know that there is no cycle in two cases:
-    # - The requested model forbids every cycle (G2-item), and the check above found nothing forbidden.
+    # The history is known to have no cycle in either of these cases:
+    # - The requested model forbids every kind of cycle, even G2-item. A cycle would have been reported above.
     # - None of the anomalies that were found violates serializability.
+    #
+    # Cycles with process or real-time edges count here only if the requested model uses those edges.
     if findings.is_list_append and (
         query.cycle_kind == G2_ITEM or not _forbids_any_anomaly(serializable_model, counts)
     ):

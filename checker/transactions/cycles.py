@@ -61,11 +61,9 @@ _EDGES_PER_BUDGET_STEP = 64
 class CycleStep(msgspec.Struct, frozen=True):
     """One dependency in a cycle, from one transaction to another.
 
-    Usually a dependency is one edge of the graph. `first_mop` and `last_mop` are then equal: both are the index of the
-    read or write (micro-operation) that causes the edge.
-
-    To save edges, `EdgeList.add_all_pairs` stores some dependencies as longer paths. The two fields then come from the
-    first and the last edge of the path.
+    In the graph, a dependency is a path of one or more edges (see `EdgeList.add_all_pairs`). Each edge is caused by a
+    micro-operation (mop), which is a single read or write. `first_mop` and `last_mop` are the indices of the
+    micro-operations behind the first and the last edge. Usually the path has just one edge, so the two are equal.
     """
 
     source: int
@@ -222,14 +220,14 @@ def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) ->
         starts, _ = _find_realtime_starts(graph, kind)
         return len(starts) > 0
 
-    # The last kind of cycle in `candidates` is the most general one, so test that kind first. Usually it is absent, and
-    # then the other kinds need no test.
+    # Test the last kind of cycle in `candidates` first, because its test also detects all the other kinds. Usually it
+    # finds nothing, and then no further test is needed.
     if not candidates or not has_path_to_the_past(candidates[-1]):
         return []
     kinds = {kind for kind in candidates if kind != "G-nonadjacent" and has_path_to_the_past(kind)}
-    # Skip the expensive G-nonadjacent test if a G0, G1c or G-single cycle was found. The test looks for any cycle
-    # without two anti-dependency (rw) edges in a row. Those cycles have at most one rw edge, so the test would be sure
-    # to find them.
+    # The G-nonadjacent test is expensive, so skip it if it is sure to succeed. It looks for any cycle without two
+    # anti-dependency (rw) edges in a row. A G0, G1c or G-single cycle has at most one rw edge. So if one of these was
+    # found, the test would succeed.
     if "G-nonadjacent" in candidates and (kinds & {"G0", "G1c", "G-single"} or has_path_to_the_past("G-nonadjacent")):
         kinds.add("G-nonadjacent")
     return [kind for kind in candidates if kind in kinds]
@@ -279,8 +277,8 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
         earliest_via_rw,
     )
     if kind == "G-single":
-        # A G-single cycle has exactly one anti-dependency (rw) edge. The first pass above computed the results for
-        # paths with no rw edge. A second pass builds on those to cover the paths with one.
+        # A G-single cycle has exactly one anti-dependency (rw) edge. The call above only followed paths without rw
+        # edges. Call the function again to extend its results to the paths with one rw edge.
         run_interpreted_or_compiled(
             dependency_graph_numba_loops.find_earliest_end_among_graph_descendants,
             columns,
@@ -365,12 +363,12 @@ class _ComponentSearch:
         starts = np.flatnonzero(subgraph.kind == pattern.first_edge)
         component, starts = _keep_edges_on_cycles(subgraph, mask, starts)
         round_size = len(starts)
-        # If a cycle could start at many edges, search from a few at a time, and then delete those edges from the graph.
-        # Begin with the edges that point furthest back in time.
+        # If there are many edges to search from, save time by taking a few at a time, starting with those that point
+        # furthest back in time. Delete each edge after its search. This breaks cycles, so fewer of the other edges need
+        # a search.
         #
-        # This does not work for G2-item (LEADING_RW). That search finds a cycle through an edge E only if an
-        # anti-dependency (rw) edge directly follows E. Deleting E could destroy G2-item cycles that have not been found
-        # yet.
+        # Deleting an edge is safe only if its search covered all cycles through it. That is not true for G2-item (the
+        # mode LEADING_RW), whose search covers only the cycles in which an anti-dependency (rw) edge comes next.
         if round_size > _MAX_STARTS_IN_ONE_ROUND and rule.mode != LEADING_RW:
             time_advance = self.invoked[subgraph.target[starts]] - self.invoked[subgraph.source[starts]]
             starts = starts[np.argsort(time_advance, kind="stable")]
@@ -433,8 +431,8 @@ class _ComponentSearch:
         the same kind or a more severe one. The search finds that cycle separately, so the figure eight can be dropped.
         """
         steps = _edges_to_steps(self.graph, [int(self.original_edges[edge]) for edge in edges])
-        # Reject a path that visits a transaction twice. Such a path can occur because the path search treats two visits
-        # as different if, for example, one arrives by an anti-dependency (rw) edge and the other does not.
+        # Reject a path that visits a transaction twice. The path search can return such a path, because it may visit
+        # each transaction in two ways: for example, once by an anti-dependency (rw) edge and once by another edge.
         if len({step.source for step in steps}) < len(steps):
             return None
         return Cycle(classify_cycle(steps), steps)
@@ -554,11 +552,12 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     )
     path_steps = _edges_to_steps(graph, path)
     steps = (*path_steps, CycleStep(path_steps[-1].target, path_steps[0].source, REALTIME))
-    # Connected cycles must count as one anomaly, because the report counts strongly connected components. Each cycle
-    # has one real-time edge, which spans the time from one transaction's return to another's invocation.
+    # Count the anomalies for the report. Cycles in the same strongly connected component count as one anomaly.
     #
-    # Two cycles are connected if these time spans overlap: if A -> B overlaps C -> D, then A -> D and C -> B are
-    # real-time edges too. So merge the overlapping spans, and count the merged ones.
+    # The graph does not store real-time edges, so work out from the times which cycles are connected. Each cycle has
+    # one real-time edge A -> B, which spans the time from A's return to B's invocation. If that span overlaps the span
+    # of another cycle's edge C -> D, then A -> D and C -> B are real-time edges too, and connect the two cycles. So
+    # each group of overlapping spans is one anomaly.
     report.add(Cycle(classify_cycle(steps), steps), _count_merged_intervals(returned, invoked))
 
 

@@ -49,8 +49,8 @@ LEADING_RW = 3
 
 # These constants are indices into `SearchBuffers.counters`.
 EDGES_LEFT = 0  # This entry says how many more edges the search may examine.
-# The index of the counter that holds the current search's ID. A search marks a node by storing its ID in `visited`.
-# Each search gets a new ID, so `visited` never needs clearing.
+# This counter holds the ID of the current search. A search marks a node by writing this ID to the node's entry in
+# `visited`. Each search gets a new ID, so `visited` never needs clearing.
 VISIT_STAMP = 1
 BEST_START = 2  # The search stores here which of its start nodes gave the shortest path, as an index into `starts`.
 BEST_LENGTH = 3  # Output: the number of dependencies on the shortest path that the search found.
@@ -82,8 +82,8 @@ class InternalCheckColumns(NamedTuple):
     is_premature: Column
     # For an append, this is 1 if it is its transaction's last append to that key, and 0 otherwise.
     is_final: Column
-    # If a transaction reads a key and then appends to it for the first time, the append's entry is the index of the
-    # latest such read. All other entries are -1.
+    # For a transaction's first append to a key: the index of the transaction's latest read of that key before the
+    # append. The entry is -1 if there is no such read, and for all other micro-operations.
     prior_read: Column
 
 

@@ -75,14 +75,14 @@ class EdgeList:
     def _connect_through_auxiliary_nodes(
         self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int
     ) -> None:
-        """Adds a dependency from every source to every other transaction in `targets`, with only O(n) edges.
+        """Adds a dependency from each transaction in `sources` to each one in `targets`, with only O(n) edges.
 
-        The edges pass through extra graph nodes that are not transactions. A path through them counts as one
-        dependency.
+        To save edges, the dependencies pass through shared extra graph nodes, which are not transactions. A path
+        through them counts as one dependency.
 
-        A single extra node would not work. A transaction that is both a source and a target would reach itself,
-        creating a false cycle. So there is one extra node for each prefix of `targets`, and one for each suffix. For
-        example, if the targets are A, B, C and D, then the source C points to the nodes for [A, B] and for [D].
+        A transaction that is in both lists must not reach itself, because that would be a false cycle. So a single
+        shared node would not work. Instead, there is one node for each prefix of `targets`, and one for each suffix.
+        For example, if the targets are A, B, C and D, then the source C points to the nodes for [A, B] and for [D].
         """
         size = len(targets)
         index_of_target = {target: index for index, (target, _) in enumerate(targets)}

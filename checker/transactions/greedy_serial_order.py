@@ -5,8 +5,9 @@ The search simulates running the transactions one at a time, under two rules:
 - A transaction runs only after its predecessors, which include the writers of the values that it reads.
 - A transaction may overwrite a value only after all readers of that value have run.
 
-Suppose that T writes x, and R reads that value but may not be able to run right after T. Running T then blocks all
-other writers of x until R has run. Such a T is called *risky*.
+Running a transaction too early can lead to a dead end. Suppose that T writes x, and R reads that value. Once T has run,
+all other writers of x must wait for R. If R is itself waiting for one of them, the search is stuck. So T is called
+*risky* if R may be unable to run right after T.
 
 Risky transactions run only when no others can, normally the earliest first. That choice is a guess, so getting stuck
 does not prove that no order exists.
@@ -62,8 +63,9 @@ class GreedyScheduler:
         # Two heaps of the transactions to try next, as (event index, graph node), earliest first. An entry can become
         # outdated when its transaction runs or has to wait again, so each entry is rechecked when it is popped.
         #
-        # `_risky_heap` is used only when `_ready_heap` is empty. It holds the transactions that might lead to a dead
-        # end, because the readers of their writes may be unable to run right after them.
+        # `_risky_heap` is used only when `_ready_heap` is empty. A transaction is risky if it writes a value whose
+        # reader may be unable to run right away. Nothing may overwrite the value until that reader has run, which can
+        # lead to a dead end.
         self._ready_heap: list[tuple[int, int]] = []
         self._risky_heap: list[tuple[int, int]] = []
 
@@ -166,9 +168,9 @@ class GreedyScheduler:
         self._has_run[node] = True
         for key in self._keys_read[node]:
             self._pending_readers[key] -= 1
-            # A transaction may overwrite a value only after all other readers of the value have run. Retry the waiting
-            # writers when one reader is left, not just when none is. That last reader may be a waiting writer itself,
-            # and would otherwise wait for its own read forever.
+            # Wake the transactions that are waiting to overwrite this key. Each waits until all other readers of the
+            # current value have run. Wake them even if one reader is left, because that reader may be one of the
+            # waiting transactions. Otherwise it would wait for itself forever.
             if self._pending_readers[key] <= 1:
                 self._mark_ready(self._blocked_writers[key])
                 self._blocked_writers[key] = []
@@ -180,8 +182,9 @@ class GreedyScheduler:
             if not self._pending_predecessors[successor]:
                 heappush(self._ready_heap, (self._time_hints[successor], successor))
             elif self._pending_predecessors[successor] == 1:
-                # `successor` now waits for only one transaction, T. Perhaps T was postponed because `successor` reads
-                # from T and could not have run right after T. That obstacle may be gone now, so try T again.
+                # The search postpones a writer if one of its readers could not run right after it. `successor` may be
+                # such a reader, and it now waits for only one transaction. If that transaction was postponed, try it
+                # again.
                 self._mark_ready([other for other in self._predecessors[successor] if self._is_risky[other]])
 
     def _mark_ready(self, nodes: list[int]) -> None:

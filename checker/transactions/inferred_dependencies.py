@@ -63,9 +63,11 @@ class Findings:
         # True for each transaction that is known to have committed.
         # An indeterminate transaction starts as False, and becomes True if some read turns out to have seen its writes.
         self.committed: Ints = table.status == COMMITTED
-        # A sort key for each append: of two appends to the same list, the earlier has the lower number. The numbers run
-        # on from one list to the next, so they are not list indices. An entry is -1 if the longest read of the key
-        # lacks the appended element. The field is None unless this is a list-append history.
+        # Records the order of the appends in a list-append history. For other histories, this is None.
+        #
+        # Of two appends to the same list, the earlier one has the lower number. The numbers are not list indices,
+        # because they do not restart at 0 for each list. An entry is -1 if the longest read of the list lacks the
+        # appended element.
         self.append_position: Ints | None = None
         # Explains why dependencies cannot be inferred, for example because a value was written twice. Otherwise None.
         self.malformed_reason: str | None = None
