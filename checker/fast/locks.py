@@ -94,8 +94,8 @@ def _split_into_critical_sections(
         if problem.operations[index].f == "acquire":
             # Assume that an acquire with an unknown outcome never took effect. This cannot cause a false violation,
             # because holding the lock could only block other clients. This client does not need the lock either,
-            # because it has no later operation. (That would overlap the unfinished acquire, and the caller gives up on
-            # overlaps.)
+            # because it has no later operation. (That would overlap the unfinished acquire, and overlaps were
+            # ruled out above.)
             if is_info:
                 continue
             if hold_count and not reentrant:

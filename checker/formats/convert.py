@@ -96,8 +96,8 @@ def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, s
             with open(temporary_path, "wb") as file:
                 messages = write(histories[target], file)
             if len(histories) > 1:
-                # Show each warning once, not once per output file. Warnings have the form "summary: details", so drop
-                # the details to make the duplicates equal.
+                # Show each warning once, not once per output file. The details after the colon can differ between
+                # files, so drop them to make the duplicates equal.
                 messages = [message.partition(": ")[0] for message in messages]
             losses += messages
         for target, temporary_path in temporary_paths.items():

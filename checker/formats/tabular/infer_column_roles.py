@@ -181,9 +181,8 @@ def _correct_role_by_content(role: str | None, name: str, cells: Sequence[Any]) 
     For example, a column named "type" may hold "read" and "write". A column named "result" may hold "ok" and "fail".
     """
     if role == "type" and is_http_status_field_name(name) and are_http_statuses(cells):
-        return (
-            None  # Leave HTTP status columns without a role. `set_outcomes_from_http_statuses` interprets them later.
-        )
+        # Treat a column of HTTP statuses as unrecognized for now. `set_outcomes_from_http_statuses` reads it later.
+        return None
     if role in {"f", "result"} and all(map(is_status_word, cells)):
         return "type"
     if strip_and_lowercase_cell(name) == "type" and not any(map(is_status_word, cells)):
