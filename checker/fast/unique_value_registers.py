@@ -23,8 +23,8 @@ import numpy as np
 
 from ..search.encode_operations_as_arrays import NONE, Int64Array, OrderFound, ProblemArrays, Refuted
 from ..search.encode_operations_as_integers import NEVER
-from ..transactions.dependency_graph_numba_loops import Column
 from ..transactions.jit import run_interpreted_or_compiled
+from ..transactions.numba_graph_loops import Column
 from ..verdict import GaveUp
 
 _INITIAL_PRODUCER = -2

@@ -92,7 +92,7 @@ def compile_with_numba(function: _Function) -> _Function:
 def jit_compile_with_callees(loop: FunctionType) -> Callable[..., int]:
     """Compiles a plain Python function with numba, together with the functions that it calls.
 
-    The functions in `transactions/dependency_graph_numba_loops.py` are compiled this way.
+    The functions in `transactions/numba_graph_loops.py` are compiled this way.
     """
     for name in loop.__code__.co_names:
         callee = loop.__globals__.get(name)

@@ -26,10 +26,10 @@ from ..history import History
 from ..verdict import INVALID, UNKNOWN, VALID, Verdict
 from . import consistency_models, explain, list_append, rw_register, version_order_search
 from .cycles import Cycle, CycleReport, find_cycles
-from .dependency_graph_numba_loops import RW
 from .graph import DependencyGraph
 from .inferred_dependencies import Anomaly, AnomalyExample, Findings
 from .lost_writes import find_lost_writes
+from .numba_graph_loops import RW
 from .transaction_table import TransactionTable, build_transaction_table
 from .version_order_constraints import G2_ITEM, OrderFacts
 from .violation_proof import Refutation

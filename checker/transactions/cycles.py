@@ -21,8 +21,10 @@ import msgspec
 import numpy as np
 
 from ..budget import BudgetMeter
-from . import dependency_graph_numba_loops
-from .dependency_graph_numba_loops import (
+from . import numba_graph_loops
+from .graph import CsrGraph, DependencyGraph
+from .jit import compile_kernels_if_total_input_is_large, run_interpreted_or_compiled
+from .numba_graph_loops import (
     AUXILIARY,
     BASE_ONLY,
     LEADING_RW,
@@ -35,8 +37,6 @@ from .dependency_graph_numba_loops import (
     WW,
     PathRule,
 )
-from .graph import CsrGraph, DependencyGraph
-from .jit import compile_kernels_if_total_input_is_large, run_interpreted_or_compiled
 from .transaction_table import NEVER, Ints
 
 _MAX_COMPONENTS = 1_000
@@ -265,11 +265,11 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
     order = np.argsort(component, kind="stable")
     earliest = np.full(search_graph.node_count, NEVER, np.int64)
     earliest_via_rw = np.full(search_graph.node_count, NEVER, np.int64)
-    columns = dependency_graph_numba_loops.GraphColumns(
+    columns = numba_graph_loops.GraphColumns(
         search_graph.first_edge, search_graph.target, search_graph.kind, np.zeros(0, np.int32), returned
     )
     run_interpreted_or_compiled(
-        dependency_graph_numba_loops.find_earliest_end_among_graph_descendants,
+        numba_graph_loops.find_earliest_end_among_graph_descendants,
         columns,
         order,
         base_edges,
@@ -280,7 +280,7 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
         # A G-single cycle has exactly one anti-dependency (rw) edge. The call above only followed paths without rw
         # edges. Call the function again to extend its results to the paths with one rw edge.
         run_interpreted_or_compiled(
-            dependency_graph_numba_loops.find_earliest_end_among_graph_descendants,
+            numba_graph_loops.find_earliest_end_among_graph_descendants,
             columns,
             order,
             base_edges,
@@ -448,7 +448,7 @@ def _keep_edges_on_cycles(graph: CsrGraph, mask: int, edges: Ints) -> tuple[Ints
 
 
 class _PathFinder:
-    """Runs `numba_kernels.find_shortest_path` on one graph, and reuses its buffers from one search to the next."""
+    """Runs `numba_graph_loops.find_shortest_path` on one graph, and reuses its buffers from one search to the next."""
 
     def __init__(self, graph: CsrGraph, returned: Ints | None = None) -> None:
         if returned is None:
@@ -457,7 +457,7 @@ class _PathFinder:
         self.returned = returned
         self.edges_visited = 0  # This counts the edges that the most recent search visited.
         columns = [np.zeros(2 * graph.node_count, np.int64) for _ in range(6)]
-        self._buffers = dependency_graph_numba_loops.SearchBuffers._make([*columns, np.zeros(4, np.int64)])
+        self._buffers = numba_graph_loops.SearchBuffers._make([*columns, np.zeros(4, np.int64)])
 
     def find_shortest_path(
         self, starts: Ints, goals: Ints, limits: Ints, component: Ints, rule: PathRule, max_visits: int
@@ -471,16 +471,14 @@ class _PathFinder:
         """
         graph = self.graph
         counters = self._buffers.counters
-        counters[dependency_graph_numba_loops.EDGES_LEFT] = max_visits
-        columns = dependency_graph_numba_loops.GraphColumns(
-            graph.first_edge, graph.target, graph.kind, component, self.returned
-        )
+        counters[numba_graph_loops.EDGES_LEFT] = max_visits
+        columns = numba_graph_loops.GraphColumns(graph.first_edge, graph.target, graph.kind, component, self.returned)
         endpoints = [column.astype(np.int64) for column in (starts, goals, limits)]
         edge_count = run_interpreted_or_compiled(
-            dependency_graph_numba_loops.find_shortest_path, *endpoints, columns, rule, self._buffers
+            numba_graph_loops.find_shortest_path, *endpoints, columns, rule, self._buffers
         )
-        self.edges_visited = max_visits - int(counters[dependency_graph_numba_loops.EDGES_LEFT])
-        return self._buffers.path[:edge_count][::-1].tolist(), int(counters[dependency_graph_numba_loops.BEST_START])
+        self.edges_visited = max_visits - int(counters[numba_graph_loops.EDGES_LEFT])
+        return self._buffers.path[:edge_count][::-1].tolist(), int(counters[numba_graph_loops.BEST_START])
 
 
 def _edges_to_steps(graph: DependencyGraph, edges: list[int]) -> tuple[CycleStep, ...]:

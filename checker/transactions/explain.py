@@ -7,8 +7,8 @@ from typing import Any
 from ..explain import text_formatting
 from ..history import INFO, OK, Op
 from .cycles import Cycle, CycleStep
-from .dependency_graph_numba_loops import PROCESS, REALTIME, RW, WR, WW
 from .inferred_dependencies import Findings
+from .numba_graph_loops import PROCESS, REALTIME, RW, WR, WW
 from .transaction_table import WRITE, TransactionTable
 
 _MAX_ITEMS = 12

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from . import dependency_graph_numba_loops
+from . import numba_graph_loops
 from .jit import run_interpreted_or_compiled
 from .transaction_table import NEVER, Ints, TransactionTable
 
@@ -67,7 +67,7 @@ class EdgeList:
             return
         for source, source_mop in sources:
             for target, target_mop in distinct_targets:
-                if kind == dependency_graph_numba_loops.WW:
+                if kind == numba_graph_loops.WW:
                     self.add(source, target, kind, target_mop)
                 else:
                     self.add(source, target, kind, source_mop)
@@ -94,11 +94,11 @@ class EdgeList:
         suffix = self.node_count + size
         self.node_count += 2 * size
         for index, (target, mop) in enumerate(targets):
-            self._edges.append((prefix + index + 1, target, dependency_graph_numba_loops.AUXILIARY, mop))
-            self._edges.append((suffix + index, target, dependency_graph_numba_loops.AUXILIARY, mop))
+            self._edges.append((prefix + index + 1, target, numba_graph_loops.AUXILIARY, mop))
+            self._edges.append((suffix + index, target, numba_graph_loops.AUXILIARY, mop))
             if index:
-                self._edges.append((prefix + index + 1, prefix + index, dependency_graph_numba_loops.AUXILIARY, mop))
-                self._edges.append((suffix + index - 1, suffix + index, dependency_graph_numba_loops.AUXILIARY, mop))
+                self._edges.append((prefix + index + 1, prefix + index, numba_graph_loops.AUXILIARY, mop))
+                self._edges.append((suffix + index - 1, suffix + index, numba_graph_loops.AUXILIARY, mop))
         for source, mop in sources:
             index = index_of_target.get(source, -1)
             if index > 0:
@@ -144,13 +144,13 @@ class CsrGraph:
         """
         if mask not in self._components_by_mask:
             component, *buffers = (np.full(self.node_count, -1, np.int32) for _ in range(6))
-            columns = dependency_graph_numba_loops.GraphColumns(
+            columns = numba_graph_loops.GraphColumns(
                 self.first_edge, self.target, self.kind, component, np.zeros(0, np.int64)
             )
             count = run_interpreted_or_compiled(
-                dependency_graph_numba_loops.find_strongly_connected_components,
+                numba_graph_loops.find_strongly_connected_components,
                 columns,
-                mask | dependency_graph_numba_loops.AUXILIARY,
+                mask | numba_graph_loops.AUXILIARY,
                 *buffers,
             )
             self._components_by_mask[mask] = component, count
@@ -205,7 +205,7 @@ class DependencyGraph(CsrGraph):
         later = txns[1:][is_same_process]
         edges = EdgeList(self.node_count)
         edges.extend(self.source, self.target, self.kind, self.mop)
-        edges.extend(earlier, later, dependency_graph_numba_loops.PROCESS, np.full(len(earlier), -1, np.int64))
+        edges.extend(earlier, later, numba_graph_loops.PROCESS, np.full(len(earlier), -1, np.int64))
         return DependencyGraph(table, edges)
 
     def completion_indices(self) -> Ints:

@@ -42,7 +42,7 @@ def compile_kernels_if_total_input_is_large(total_element_count: int) -> context
 
 
 def run_interpreted_or_compiled(kernel: Callable[..., int], *arguments: Any) -> int:
-    """Calls a function from `dependency_graph_numba_loops.py` and returns its result.
+    """Calls a function from `numba_graph_loops.py` and returns its result.
 
     The function runs as plain Python on a small input, and is compiled on a large one. Each argument is a number, an
     array, or a named tuple of numbers and arrays. The function may modify the arrays in place.

@@ -17,7 +17,7 @@ import numpy as np
 import numpy.typing as npt
 
 from ..budget import BudgetMeter
-from . import dependency_graph_numba_loops
+from . import numba_graph_loops
 from .inferred_dependencies import AnomalyExample, Findings, make_anomalous_read_example, make_lost_update_example
 from .jit import run_interpreted_or_compiled
 from .transaction_table import ABORTED, COMMITTED, INDETERMINATE, NEVER, READ, WRITE, Ints, TransactionTable
@@ -39,7 +39,7 @@ class ListVersions:
         key_count = len(table.keys)
         self.longest_read = np.full(key_count, -1, np.int64)
         run_interpreted_or_compiled(
-            dependency_graph_numba_loops.find_longest_list_read_per_key,
+            numba_graph_loops.find_longest_list_read_per_key,
             table.kind,
             table.key,
             table.length,
@@ -60,7 +60,7 @@ class ListVersions:
         self.duplicate_appends = np.full(2, -1, np.int64)
         columns = table.kind, table.key, table.value, table.txn, table.status
         run_interpreted_or_compiled(
-            dependency_graph_numba_loops.build_write_hash_table, *columns, self._slots, self.duplicate_appends
+            numba_graph_loops.build_write_hash_table, *columns, self._slots, self.duplicate_appends
         )
         # For each element in `value`, the index of the append that wrote it, or -1 if there is none.
         self.writer = self.look_up_appends(self.key, self.value)
@@ -82,7 +82,7 @@ class ListVersions:
         table = self.table
         columns = table.kind, table.key, table.start, table.length, table.elements
         run_interpreted_or_compiled(
-            dependency_graph_numba_loops.compare_reads_with_longest_read, *columns, self.longest_read, self.mismatch
+            numba_graph_loops.compare_reads_with_longest_read, *columns, self.longest_read, self.mismatch
         )
         self.is_consistent[table.key[self.mismatch >= 0]] = False
         # Mark the keys whose longest read contains an element twice, such as [7, 8, 7]. `self.position` stores only one
@@ -98,7 +98,7 @@ class ListVersions:
         table = self.table
         appends = np.full(len(keys), -1, np.int64)
         run_interpreted_or_compiled(
-            dependency_graph_numba_loops.find_write_of_each_queried_value,
+            numba_graph_loops.find_write_of_each_queried_value,
             table.key,
             table.value,
             self._slots,
@@ -164,10 +164,10 @@ def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_k
 # ---- Finding the anomalies that involve no cycle
 
 
-def _check_within_transactions(versions: ListVersions) -> dependency_graph_numba_loops.InternalCheckColumns:
+def _check_within_transactions(versions: ListVersions) -> numba_graph_loops.InternalCheckColumns:
     table = versions.table
     mop_count = len(table.kind)
-    output = dependency_graph_numba_loops.InternalCheckColumns(
+    output = numba_graph_loops.InternalCheckColumns(
         is_inconsistent=np.zeros(mop_count, np.int8),
         is_premature=np.zeros(mop_count, np.int8),
         is_final=np.zeros(mop_count, np.int8),
@@ -175,10 +175,10 @@ def _check_within_transactions(versions: ListVersions) -> dependency_graph_numba
     )
     offsets = np.where(versions.is_consistent[table.key], versions.position - versions.first[table.key], np.int64(-1))
     offsets[versions.position < 0] = -1
-    mops = dependency_graph_numba_loops.MopColumns(
+    mops = numba_graph_loops.MopColumns(
         table.txn, table.kind, table.key, table.value, table.start, table.length, table.elements
     )
-    run_interpreted_or_compiled(dependency_graph_numba_loops.check_internal_consistency, mops, offsets, output)
+    run_interpreted_or_compiled(numba_graph_loops.check_internal_consistency, mops, offsets, output)
     return output
 
 
@@ -416,7 +416,7 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
     is_same_key = versions.key[positions][1:] == versions.key[positions][:-1]
     earlier = versions.writer[positions[:-1][is_same_key]]
     later = versions.writer[positions[1:][is_same_key]]
-    edges.extend(table.txn[earlier], table.txn[later], dependency_graph_numba_loops.WW, later)
+    edges.extend(table.txn[earlier], table.txn[later], numba_graph_loops.WW, later)
 
     # Add the wr edges. A read depends on the transaction that appended the last element in the read's result.
     reads = versions.consistent_reads()
@@ -434,9 +434,7 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
     reads_own_append = (last_appends >= 0) & (table.txn[last_appends] == table.txn[reads])
     has_rw_edge = (overwrites < versions.first[table.key[reads] + 1]) & ~reads_own_append
     reads = reads[has_rw_edge]
-    edges.extend(
-        table.txn[reads], table.txn[versions.writer[overwrites[has_rw_edge]]], dependency_graph_numba_loops.RW, reads
-    )
+    edges.extend(table.txn[reads], table.txn[versions.writer[overwrites[has_rw_edge]]], numba_graph_loops.RW, reads)
 
 
 def _add_read_dependencies(findings: Findings, reads: Ints, last_appends: Ints) -> None:
@@ -447,9 +445,7 @@ def _add_read_dependencies(findings: Findings, reads: Ints, last_appends: Ints) 
     """
     txn = findings.table.txn
     has_edge = (last_appends >= 0) & findings.committed[txn[last_appends]]
-    findings.edges.extend(
-        txn[last_appends[has_edge]], txn[reads[has_edge]], dependency_graph_numba_loops.WR, reads[has_edge]
-    )
+    findings.edges.extend(txn[last_appends[has_edge]], txn[reads[has_edge]], numba_graph_loops.WR, reads[has_edge])
 
 
 def _add_edges_of_inconsistent_keys(findings: Findings, versions: ListVersions, suspect_reads: Ints) -> None:
@@ -487,12 +483,10 @@ def _add_unread_append_edges(findings: Findings, versions: ListVersions) -> None
         for position in reversed(range(int(versions.first[key]), int(versions.first[key + 1]))):
             if next_committed[position] == position:
                 last_writer = int(table.txn[versions.writer[position]])
-                findings.edges.add_all_pairs(
-                    [(last_writer, appenders[0][1])], appenders, dependency_graph_numba_loops.WW
-                )
+                findings.edges.add_all_pairs([(last_writer, appenders[0][1])], appenders, numba_graph_loops.WW)
                 break
         readers = [(txn, read) for txn, read in readers_by_key.get(key, ()) if txn != last_writer]
-        findings.edges.add_all_pairs(readers, appenders, dependency_graph_numba_loops.RW)
+        findings.edges.add_all_pairs(readers, appenders, numba_graph_loops.RW)
 
 
 def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[int, int]]]:
@@ -532,7 +526,7 @@ def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order
                 later_txn = int(table.txn[later_append])
                 if earlier_txn != later_txn:
                     write_orders.append(WriteOrder(key, earlier_txn, later_txn))
-                    findings.edges.add(earlier_txn, later_txn, dependency_graph_numba_loops.WW, later_append)
+                    findings.edges.add(earlier_txn, later_txn, numba_graph_loops.WW, later_append)
     return write_orders
 
 

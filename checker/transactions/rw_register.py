@@ -21,7 +21,7 @@ from functools import partial
 import numpy as np
 
 from ..budget import BudgetMeter
-from . import dependency_graph_numba_loops
+from . import numba_graph_loops
 from .inferred_dependencies import AnomalyExample, Findings, make_anomalous_read_example, make_lost_update_example
 from .transaction_table import ABORTED, COMMITTED, INDETERMINATE, NIL, READ, WRITE, TransactionTable
 from .version_order import Version, VersionOrder, order_versions_by_revision_and_time, report_cyclic_versions
@@ -194,7 +194,7 @@ def _add_dependency_edges(
         readers.setdefault(version, []).append((txn[read], read))
         write = mops.write_by_version.get(version)
         if write is not None and committed[txn[write]]:
-            edges.add(txn[write], txn[read], dependency_graph_numba_loops.WR, read)
+            edges.add(txn[write], txn[read], numba_graph_loops.WR, read)
     # `committed_writes[key][value]` is the index of the committed write that stored `value` in `key`.
     committed_writes: dict[int, dict[int, int]] = {}
     for (key, value), write in mops.write_by_version.items():
@@ -219,19 +219,15 @@ def _add_dependency_edges(
                     values_with_predecessor |= later_values
                 later_writers = find_writers(key, later_values)
                 if order is assumed_order:
-                    edges.add_all_pairs(
-                        find_writers(key, [earlier_value]), later_writers, dependency_graph_numba_loops.WW
-                    )
-                edges.add_all_pairs(
-                    readers.get((key, earlier_value), ()), later_writers, dependency_graph_numba_loops.RW
-                )
+                    edges.add_all_pairs(find_writers(key, [earlier_value]), later_writers, numba_graph_loops.WW)
+                edges.add_all_pairs(readers.get((key, earlier_value), ()), later_writers, numba_graph_loops.RW)
         # A transaction that read the key's initial value must come before every writer of the key. It is enough to add
         # anti-dependency (rw) edges to the writes that have no known earlier write. Every other write is already known
         # to follow one of those.
         first_writers = [
             (txn[write], write) for value, write in write_by_value.items() if value not in values_with_predecessor
         ]
-        edges.add_all_pairs(readers.get((key, NIL), ()), first_writers, dependency_graph_numba_loops.RW)
+        edges.add_all_pairs(readers.get((key, NIL), ()), first_writers, numba_graph_loops.RW)
 
 
 def _build_order_facts(findings: Findings, mops: _RegisterMops, assumed_order: VersionOrder) -> OrderFacts:

@@ -14,7 +14,7 @@ from itertools import groupby, pairwise
 from operator import itemgetter
 from typing import TypeAlias
 
-from . import dependency_graph_numba_loops
+from . import numba_graph_loops
 from .graph import DependencyGraph, EdgeList
 from .inferred_dependencies import AnomalyExample, Findings
 from .transaction_table import NEVER, NIL, WRITE, TransactionTable
@@ -117,9 +117,9 @@ def _find_version_cycles(table: TransactionTable, order: VersionOrder) -> list[l
         for earlier, later_values in successors.items():
             source = nodes.setdefault((key, earlier), len(nodes))
             for later in later_values:
-                edges.add(source, nodes.setdefault((key, later), len(nodes)), dependency_graph_numba_loops.WW, 0)
+                edges.add(source, nodes.setdefault((key, later), len(nodes)), numba_graph_loops.WW, 0)
     edges.node_count = len(nodes)
-    component, _ = DependencyGraph(table, edges).find_components(dependency_graph_numba_loops.WW)
+    component, _ = DependencyGraph(table, edges).find_components(numba_graph_loops.WW)
     members: dict[int, list[Version]] = {}
     for version, node in nodes.items():
         members.setdefault(int(component[node]), []).append(version)

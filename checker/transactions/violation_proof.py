@@ -13,9 +13,9 @@ from typing import NamedTuple
 from ..budget import Budget, BudgetMeter
 from . import consistency_models, explain
 from .cycles import Cycle, CycleReport, find_cycles
-from .dependency_graph_numba_loops import RW, WR, WW
 from .graph import DependencyGraph, EdgeList
 from .inferred_dependencies import Findings
+from .numba_graph_loops import RW, WR, WW
 from .transaction_table import NIL, READ, WRITE, TransactionTable
 from .version_order_constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
 from .version_order_search import minimize_transactions_without_valid_order

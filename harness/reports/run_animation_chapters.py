@@ -12,7 +12,7 @@ import msgspec
 
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.correctness_rule_descriptions import RuleDescription, find_violated_rule
-from splitbrain.harness.reports.find_messages_leading_to_last_event import find_messages_leading_to_last_event
+from splitbrain.harness.reports.find_causal_messages import find_messages_leading_to_last_event
 from splitbrain.harness.reports.read_events_to_animate import (
     iter_replication_events,
     read_non_replication_events,

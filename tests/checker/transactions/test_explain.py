@@ -11,7 +11,7 @@ import pytest
 from splitbrain.checker import History, check, make_model
 from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.history import Op
-from splitbrain.checker.transactions import dependency_graph_numba_loops, explain
+from splitbrain.checker.transactions import explain, numba_graph_loops
 from splitbrain.checker.transactions.analyze import TransactionAnalysis, analyze_history, decide_consistency
 from splitbrain.checker.transactions.cycles import classify_cycle
 from splitbrain.checker.transactions.violation_proof import Refutation
@@ -33,12 +33,12 @@ def _values_of(op: Op, function: str, key: object) -> list[Any]:
 
 def _has_edge(kind: int, source: Op, target: Op, history: History) -> bool:
     """Checks, by the definition, whether an edge of this kind leads from `source` to `target`."""
-    if kind == dependency_graph_numba_loops.REALTIME:
+    if kind == numba_graph_loops.REALTIME:
         return source.returned is not None and source.returned < target.invoked
-    if kind == dependency_graph_numba_loops.PROCESS:
+    if kind == numba_graph_loops.PROCESS:
         return source.process == target.process and source.invoked < target.invoked
     for function, key, value in target.result or target.value:
-        if kind == dependency_graph_numba_loops.WR:
+        if kind == numba_graph_loops.WR:
             if function == "r" and value and value[-1] in _values_of(source, "append", key):
                 return True
         elif function == "append":
@@ -57,7 +57,7 @@ def _is_overwritten_by(kind: int, source: Op, target: Op, key: object, element: 
         preceding = longest
     else:
         return False
-    if kind == dependency_graph_numba_loops.WW:
+    if kind == numba_graph_loops.WW:
         return any(earlier in preceding for earlier in _values_of(source, "append", key))
     for read in _values_of(source, "r", key):
         if read == preceding:
@@ -128,8 +128,8 @@ def test_reported_cycles_have_the_expected_edges() -> None:
     meter = BudgetMeter(Budget())
     cycle = analyze_history(concurrent_history("ax1 ay1", "rx1 ry"), meter, of_lists=True).cycles.shortest["G-single"]
     assert sorted(step.kind for step in cycle.steps) == [
-        dependency_graph_numba_loops.WR,
-        dependency_graph_numba_loops.RW,
+        numba_graph_loops.WR,
+        numba_graph_loops.RW,
     ]
     assert sorted((step.source, step.target) for step in cycle.steps) == [(0, 1), (1, 0)]
     assert analyze_history(serial_history("ax1", "rx1"), meter, of_lists=True).cycles.shortest == {}
@@ -138,8 +138,8 @@ def test_reported_cycles_have_the_expected_edges() -> None:
     assert facts is not None
     cycle = Refutation(analysis.findings, facts, "strict-serializable", meter).proof[-1].cycle
     assert sorted(step.kind for step in cycle.steps) == [
-        dependency_graph_numba_loops.WW,
-        dependency_graph_numba_loops.REALTIME,
+        numba_graph_loops.WW,
+        numba_graph_loops.REALTIME,
     ]
 
 

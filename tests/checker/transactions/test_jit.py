@@ -9,7 +9,7 @@ from typing import Any
 from splitbrain.checker import History, check, make_model
 from splitbrain.checker.search import precompile
 from splitbrain.checker.search.numba_helpers import jit_compile_with_callees
-from splitbrain.checker.transactions import dependency_graph_numba_loops
+from splitbrain.checker.transactions import numba_graph_loops
 from splitbrain.checker.transactions.jit import override_min_input_size_for_jit
 from tests.support.checker import transaction_histories as stores
 
@@ -53,12 +53,12 @@ def test_each_kernel_is_compiled_for_one_signature_only() -> None:
             check(stores.as_registers(history), make_model("rw-register"))
     functions = [
         function
-        for _, function in inspect.getmembers(dependency_graph_numba_loops, inspect.isfunction)
-        if function.__module__ == dependency_graph_numba_loops.__name__
+        for _, function in inspect.getmembers(numba_graph_loops, inspect.isfunction)
+        if function.__module__ == numba_graph_loops.__name__
     ]
     compiled_kernels: list[Any] = [
         jit_compile_with_callees(function)
         for function in functions
-        if function is not dependency_graph_numba_loops.extend_path_unless_too_many_rw_edges
+        if function is not numba_graph_loops.extend_path_unless_too_many_rw_edges
     ]
     assert [len(kernel.signatures) for kernel in compiled_kernels] == [1] * len(compiled_kernels)

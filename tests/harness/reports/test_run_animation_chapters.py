@@ -13,7 +13,7 @@ from splitbrain.harness.campaigns.bug_detection_stats import read_bug_detection_
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.correctness_rule_descriptions import RULE_DESCRIPTIONS
-from splitbrain.harness.reports.find_messages_leading_to_last_event import (
+from splitbrain.harness.reports.find_causal_messages import (
     TRACE_FILE,
     find_messages_leading_to_last_event,
 )

@@ -490,8 +490,8 @@ TRANSACTIONS = [
     Mutant(
         "transactions: the version order is reversed",
         _APPENDS,
-        "edges.extend(table.txn[earlier], table.txn[later], numba_kernels.WW, later)",
-        "edges.extend(table.txn[later], table.txn[earlier], numba_kernels.WW, later)",
+        "edges.extend(table.txn[earlier], table.txn[later], numba_graph_loops.WW, later)",
+        "edges.extend(table.txn[later], table.txn[earlier], numba_graph_loops.WW, later)",
         "a later element of a list was appended later",
         "transactions",
     ),
