@@ -391,13 +391,11 @@ def write_jepsen_log(history: History, file: BinaryIO) -> list[str]:
     losses = _write_event_lines(filtered_history, file, "jepsen-log", prefix)
     omitted_count = len(history) - len(filtered_history)
     if omitted_count:
-        losses.append(f"jepsen-log: {omitted_count:,} failed operations are left out, which changes nothing")
+        losses.append(f"jepsen-log omits failed operations: {omitted_count:,} are left out, which changes nothing")
     if not all(
         value is None or (is_integer(value) and value >= 0) for value in _iter_register_values(filtered_history)
     ):
-        losses.append(
-            "jepsen-log: Porcupine's tests read only values that are whole numbers from 0, and skip all others"
-        )
+        losses.append("Porcupine's tests skip all values in a jepsen-log that are not non-negative integers")
     return losses
 
 

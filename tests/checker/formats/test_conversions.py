@@ -275,11 +275,9 @@ def test_register_log_omits_failures_that_porcupine_would_misread(tmp_path: Path
         "0\t:invoke\t:cas\t[1 5]",
         "0\t:ok\t:cas\t[1 5]",
     ]
-    assert conversion.lost[1:] == ["jepsen-log: 3 failed operations are left out, which changes nothing"]
+    assert conversion.lost[1:] == ["jepsen-log omits failed operations: 3 are left out, which changes nothing"]
     conversion, _ = convert_events(tmp_path, operation_events(0, "write", "a"), "jepsen.log")
-    assert conversion.lost == [
-        "jepsen-log: Porcupine's tests read only values that are whole numbers from 0, and skip all others"
-    ]
+    assert conversion.lost == ["Porcupine's tests skip all values in a jepsen-log that are not non-negative integers"]
 
 
 @pytest.mark.parametrize("target", ["history.edn", "history.json", "history.txt"])
@@ -454,3 +452,11 @@ def test_keys_that_look_alike_get_separate_files(tmp_path: Path, keys: list[obje
     convert_events(tmp_path, events, "h.json")
     conversion = convert(tmp_path / "source.jsonl", tmp_path / "of-{key}.edn")
     assert [[op.value for op in load(file)] for file in conversion.files] == [[number] for number in range(len(keys))]
+
+
+def test_warnings_about_a_jepsen_log_are_kept_with_one_file_per_key(tmp_path: Path) -> None:
+    writes = [*operation_events(0, "write", "a"), *operation_events(0, "write", "b", "fail")]
+    convert_events(tmp_path, [{**event, "key": key} for key in ("x", "y") for event in writes], "h.json")
+    conversion = convert(tmp_path / "source.jsonl", tmp_path / "of-{key}.log")
+    assert any("failed operations" in message for message in conversion.lost)
+    assert any("Porcupine's tests" in message for message in conversion.lost)
