@@ -555,6 +555,25 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
 
 
 @jit_compile_without_refcounting
+def _must_wait_for_identical_update(must_go_first: int, hideable: int, bit: int) -> bool:
+    """Returns whether an update may not be linearized yet, because an identical update has to go first.
+
+    Identical updates can usually swap places, so the search tries them in only one order. For example, if calls A and B
+    are both write(1) and A returns first, then B waits until A is linearized. An indeterminate call never returns, so
+    it goes last.
+
+    All arguments are bit masks of operations. `bit` is this update, and `must_go_first` holds the identical updates
+    that return earlier and are not linearized yet.
+    """
+    # Identical writes are not always interchangeable. Suppose that A and B are both write(1), and that a write(2) was
+    # linearized after A began but before B began. A can still be inserted before the write(2), so it is in `hideable`,
+    # but B cannot. So B does not wait for A.
+    if not hideable & bit:
+        must_go_first &= ~hideable
+    return must_go_first != 0
+
+
+@jit_compile_without_refcounting
 def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     """Tries to extend a partial linearization by one operation (`move`), and stores the result.
 
@@ -571,18 +590,7 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
         bit = 1 << move
         is_blind = scalars[BLIND_WRITES] & bit != 0
         is_unobserved = is_blind
-    # Identical updates can usually swap places, so try them in only one order. For example, if calls A and B are both
-    # write(1) and A returns first, then B waits until A is linearized. An indeterminate call never returns, so it goes
-    # last.
-    must_go_first = moves[GOES_AFTER, move] & ~done
-    # Normally, an update waits until the identical updates that return earlier are linearized. Here is the exception.
-    #
-    # Suppose that A and B are both write(1), and that a write(2) was linearized after A began but before B began. A can
-    # still be inserted before the write(2), so it is in `hideable`, but B cannot. The two are no longer
-    # interchangeable, so B does not wait for A.
-    if not hideable & bit:
-        must_go_first &= ~hideable
-    if must_go_first:
+    if _must_wait_for_identical_update(moves[GOES_AFTER, move] & ~done, hideable, bit):
         return CONTINUE
     next_state = _look_up_transition(memory, state, moves[CLASS, move])
     if next_state == UNKNOWN:

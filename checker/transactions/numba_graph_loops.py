@@ -344,7 +344,7 @@ def find_earliest_end_among_graph_descendants(
     return 0
 
 
-def extend_path_unless_too_many_rw_edges(kind: int, state: int, mode: int, base_edges: int) -> int:
+def extend_path_within_rw_edge_limit(kind: int, state: int, mode: int, base_edges: int) -> int:
     """Checks whether a path may continue with an edge of type `kind`, without using too many rw edges.
 
     `state` is a flag that tracks the path's anti-dependency (rw) edges. For example, the mode SINGLE_RW allows one rw
@@ -405,9 +405,7 @@ def find_shortest_path(
                 counters[EDGES_LEFT] -= graph.first_edge[node + 1] - graph.first_edge[node]
                 for edge in range(graph.first_edge[node], graph.first_edge[node + 1]):
                     target = graph.target[edge]
-                    state = extend_path_unless_too_many_rw_edges(
-                        graph.kind[edge], entry & 1, rule.mode, rule.base_edges
-                    )
+                    state = extend_path_within_rw_edge_limit(graph.kind[edge], entry & 1, rule.mode, rule.base_edges)
                     successor = target * 2 + state
                     if state < 0 or graph.component[target] != graph.component[node] or visited[successor] == stamp:
                         continue

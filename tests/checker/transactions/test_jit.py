@@ -59,6 +59,6 @@ def test_each_kernel_is_compiled_for_one_signature_only() -> None:
     compiled_kernels: list[Any] = [
         jit_compile_with_callees(function)
         for function in functions
-        if function is not numba_graph_loops.extend_path_unless_too_many_rw_edges
+        if function is not numba_graph_loops.extend_path_within_rw_edge_limit
     ]
     assert [len(kernel.signatures) for kernel in compiled_kernels] == [1] * len(compiled_kernels)
