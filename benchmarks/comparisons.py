@@ -53,10 +53,10 @@ NODE_SLOWDOWN_FACTOR = 1.5
 # This code is appended to raftnode/server.py. Before each response, it spins for a share of the request's duration.
 SLOWDOWN_PATCH = """
 
-_submit, _reply, _arrivals = submit_request, reply_to_client, {}
+_submit, _reply, _arrivals = submit_client_request, reply_to_client, {}
 
 
-def submit_request(node, request, connection):
+def submit_client_request(node, request, connection):
     token = _submit(node, request, connection)
     _arrivals[token] = time.monotonic()
     return token

@@ -23,7 +23,7 @@ from splitbrain.checker.terminal_escaping import escape_unencodable_output, prin
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util import signals
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.program_name import PROGRAM, PROGRAM_NAME, VERSION
 from splitbrain.harness.util.progress import EscapingFormatter
@@ -214,7 +214,7 @@ def build_app(arguments: list[str]) -> typer.Typer:
     """Builds the typer app. It imports only the requested command, so that `kv get` does not wait for pandas."""
     requested = next((argument for argument in arguments if not argument.startswith("-")), None)
     if requested:
-        raise_if_name_is_unknown("command", requested, COMMANDS)
+        require_known_name("command", requested, COMMANDS)
     app = typer.Typer(
         name="splitbrain",
         cls=TidyHelpGroup,

@@ -43,7 +43,7 @@ from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS, choose_cluster_start_function
 from splitbrain.harness.topology import generate_node_names
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import escape_for_terminal, join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -200,9 +200,7 @@ class ClusterUnderTest:
 
     def node(self, name: str) -> NodeControl:
         """Returns a handle with which the test can kill a node, start it, or stop it at a chosen file system call."""
-        return NodeControl(
-            self._observed_nodes[raise_if_name_is_unknown("node", name, self.nodes)], self._await_recovery
-        )
+        return NodeControl(self._observed_nodes[require_known_name("node", name, self.nodes)], self._await_recovery)
 
     # --- Operations ---
 
@@ -215,7 +213,7 @@ class ClusterUnderTest:
             ClusterError: A node has exited unexpectedly.
         """
         if node:
-            client_node = raise_if_name_is_unknown("node", node, self.client_nodes)
+            client_node = require_known_name("node", node, self.client_nodes)
         else:
             client_node = self.client_nodes[next(self._sequence_numbers) % len(self.client_nodes)]
         # Fail now if the cluster has already failed. The background thread that collects responses has then exited, so
@@ -474,12 +472,12 @@ def _load_workload(name_or_file: str) -> str:
     """
     file, separator, name = name_or_file.partition(".py:")
     if separator:
-        return raise_if_name_is_unknown("workload", name, copy_plan_with_workloads(Plan(), [f"{file}.py"]).workloads)
+        return require_known_name("workload", name, copy_plan_with_workloads(Plan(), [f"{file}.py"]).workloads)
     names = copy_plan_with_workloads(Plan(), [name_or_file]).workloads
     if len(names) > 1:
         example = f"{Path(name_or_file).name}:{names[0]}"
         raise UsageError(f"{name_or_file} has the workloads {join_with_and(names)}: choose one, as in {example}")
-    return raise_if_name_is_unknown("workload", names[0], WORKLOADS)
+    return require_known_name("workload", names[0], WORKLOADS)
 
 
 def _format_setting(name: str, value: object) -> str:
@@ -500,7 +498,7 @@ def open_test_cluster(mark_arguments: dict[str, Any], folder: Path, recorder: Re
         mark = msgspec.convert(mark_arguments, ClusterMarkArguments)
     except msgspec.ValidationError as error:
         raise UsageError(f"{error}; it takes {', '.join(ClusterMarkArguments.__struct_fields__)}") from error
-    raise_if_name_is_unknown("cluster", mark.cluster, CLUSTER_OPENERS)
+    require_known_name("cluster", mark.cluster, CLUSTER_OPENERS)
     node_counts = parse_node_counts(mark.nodes, "nodes")
     node_count = node_counts.total_or(DEFAULT_NODE_COUNT)
     validate_node_count(node_count, "nodes")

@@ -256,7 +256,7 @@ def _start_node(core: Core, now: int) -> None:
 
 def _on_configuration_committed(core: Core, now: int) -> None:
     membership.drop_superseded_configurations(core)
-    if core.role == LEADER and core.rules.is_leader_removed_from_voters(
+    if core.role == LEADER and core.rules.is_leader_removal_committed(
         core.id, core.configuration, core.configured_at, core.commit
     ):
         elections.become_follower(core, now, core.term, "", "it has no vote any more")

@@ -130,7 +130,7 @@ def may_campaign(node_id: str, configurations: Sequence[IndexedConfiguration], c
     )
 
 
-def is_leader_removed_from_voters(node_id: str, configuration: Configuration, configured_at: int, commit: int) -> bool:
+def is_leader_removal_committed(node_id: str, configuration: Configuration, configured_at: int, commit: int) -> bool:
     """Checks whether a committed configuration has removed the leader from the voters (Raft thesis, section 4.2.2)."""
     return node_id not in configuration.voters and node_id not in configuration.old and configured_at <= commit
 
@@ -623,7 +623,7 @@ class Rules:
     membership_change_error: Callable[[int, int, int, bool], str | None] = membership_change_error
     is_learner_caught_up: Callable[[int, int, int], bool] = is_learner_caught_up
     may_campaign: Callable[[str, Sequence[IndexedConfiguration], int], bool] = may_campaign
-    is_leader_removed_from_voters: Callable[[str, Configuration, int, int], bool] = is_leader_removed_from_voters
+    is_leader_removal_committed: Callable[[str, Configuration, int, int], bool] = is_leader_removal_committed
     has_same_data_directory: Callable[[int, int], bool] = has_same_data_directory
     may_follow_leader: Callable[[int, int, int, int], bool] = may_follow_leader
 

@@ -319,7 +319,7 @@ def pass_event_to_raft_core(node: RunningNode, event: Event, now_ns: int) -> Non
     effects = step(node.core, event, now_ns)
     if node.traces:
         update_request_traces(node.traces.values(), node.core, event, effects, time.monotonic_ns())
-    perform_raft_core_actions(node, effects)
+    perform_raft_core_effects(node, effects)
 
 
 def drain_input_queues_into_events(node: RunningNode) -> list[Event]:
@@ -361,7 +361,7 @@ def expire_requests(node: RunningNode, now_ns: int) -> None:
             connection.send_response(attach_trace_to_response(node, token, node.build.answers.timed_out(asked)))
 
 
-def perform_raft_core_actions(node: RunningNode, effects: list[Effect]) -> None:
+def perform_raft_core_effects(node: RunningNode, effects: list[Effect]) -> None:
     for effect in effects:
         match effect:
             case Send() | Reply():

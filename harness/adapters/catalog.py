@@ -43,7 +43,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose.project_containers import Deployment
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.topology import Topology
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.operating_system import explain_why_real_clusters_cannot_run
 
 ADAPTERS_FOLDER = Path(__file__).resolve().parent
@@ -256,9 +256,7 @@ def find_adapter(adapter_name: str) -> AdapterChoice:
     if not file.endswith(".py"):
         if Path(f"{file}.py").is_file():
             raise UsageError(f"unknown system {adapter_name!r}; did you mean {file}.py?")
-        raise_if_name_is_unknown(
-            "system", adapter_name, [*SHIPPED_ADAPTERS, "the path of an adapter, which ends in .py"]
-        )
+        require_known_name("system", adapter_name, [*SHIPPED_ADAPTERS, "the path of an adapter, which ends in .py"])
     if not Path(file).is_file():
         raise UsageError(
             f"there is no adapter {file}: a Python file is expected, or one of {', '.join(SHIPPED_ADAPTERS)}"

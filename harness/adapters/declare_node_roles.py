@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from splitbrain.harness.topology import SYMBOLIC_TARGETS, RoleLayout
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 
 # Names of roles and nodes are restricted to these characters, because they appear in folder names, host names and the
 # `--faults` option. A comma, colon or slash would be taken for a separator there.
@@ -91,7 +91,7 @@ def assign_node_names_to_roles(
     for name, role in roles.items():
         validate_role(name, role, list(roles))
     for name in counts:
-        if roles[raise_if_name_is_unknown("role", name, roles)].names:
+        if roles[require_known_name("role", name, roles)].names:
             raise UsageError(f"--nodes cannot change the role {name}, because its adapter names each of its nodes")
     _validate_leaders(roles, has_is_leader=defaults.has_leader)
     all_serve_clients = not any(role.clients for role in roles.values())

@@ -21,7 +21,7 @@ from splitbrain.harness.compose.project_model import Project
 from splitbrain.harness.compose.service_images import ensure_service_images
 from splitbrain.harness.containers.docker_engine import connect_to_engine
 from splitbrain.harness.topology import NO_PORT, RoleLayout
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import join_with_and
 
 MAX_ONE_SHOT_CONTAINERS = 50
@@ -106,7 +106,7 @@ def assign_compose_services_to_roles(
     containers.
     """
     for name in declaration.one_shot:
-        raise_if_name_is_unknown("service in `one_shot`:", name, project.services)
+        require_known_name("service in `one_shot`:", name, project.services)
     one_shots = {*declaration.one_shot, *project.find_awaited_one_shots()}
     roles = {
         name: dataclasses.replace(role, services=tuple(role.services) or (name,))

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.config import Campaign
-from splitbrain.harness.util.errors import raise_if_name_is_unknown
+from splitbrain.harness.util.errors import require_known_name
 
 
 def restrict_campaign_to_systems(campaign: Campaign, names: Sequence[str]) -> Campaign:
@@ -20,7 +20,7 @@ def restrict_campaign_to_systems(campaign: Campaign, names: Sequence[str]) -> Ca
     available = {_shorten_system_name(system) for matrix in campaign.matrix for system in matrix.systems}
     names = [_shorten_system_name(name) for name in names]
     for name in names:
-        raise_if_name_is_unknown("system", name, sorted(available))
+        require_known_name("system", name, sorted(available))
     matrices = []
     for matrix in campaign.matrix:
         if systems := tuple(system for system in matrix.systems if _shorten_system_name(system) in names):

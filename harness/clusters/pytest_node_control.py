@@ -18,7 +18,7 @@ from splitbrain.harness.disk.crash_point_coverage import WRITE_CALL
 from splitbrain.harness.disk.disk_fault_interface import Disks, TrapMode, TrapSpec
 from splitbrain.harness.disk.name_crash_points import SYSCALL_SIGNATURES, replace_path_counters_with_wildcards
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import escape_for_terminal
 
 POLL_INTERVAL_SECONDS = 0.01
@@ -301,7 +301,7 @@ def _build_hold_trap(before: str | None, after: str | None) -> TrapSpec:
     kind, _, path = point.partition(" ")
     if not path or path.startswith("/"):
         raise UsageError(f"a crash point is a call and a path in the data folder, like 'sync wal/*.wal', not {point!r}")
-    raise_if_name_is_unknown("kind of call", kind, CALL_KINDS)
+    require_known_name("kind of call", kind, CALL_KINDS)
     mode = TrapMode.BEFORE if before else TrapMode.AFTER
     # Numbers in file names are recorded as `*`: `wal/0007.wal` becomes `wal/*.wal`. The user's path is converted in the
     # same way, or it would never match.

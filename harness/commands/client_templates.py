@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 
 TEMPLATES_FOLDER = ADAPTERS_FOLDER / "skeleton" / "clients"
 
@@ -53,7 +53,7 @@ def write_client_template(language: str, adapter_path: Path) -> WrittenClient:
 
     Raises `UsageError` if the folder exists or cannot be written.
     """
-    template = CLIENT_TEMPLATES[raise_if_name_is_unknown("client language", language, CLIENT_TEMPLATES)]
+    template = CLIENT_TEMPLATES[require_known_name("client language", language, CLIENT_TEMPLATES)]
     folder = adapter_path.with_name(f"{adapter_path.stem}_client")
     if folder.exists():
         raise UsageError(f"{folder} already exists: choose another name")

@@ -14,7 +14,7 @@ from splitbrain.checker.formats.history_loader import FORMATS
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.commands.terminal_output import JsonOption, print_json, print_notice, print_plain
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.text import format_count
 
@@ -66,9 +66,9 @@ def convert_history_format(
     json: JsonOption = False,
 ) -> None:
     if from_ is not None:
-        raise_if_name_is_unknown("format", from_, FORMATS)
+        require_known_name("format", from_, FORMATS)
     if to is not None:
-        raise_if_name_is_unknown("format", to, list_writable_formats())
+        require_known_name("format", to, list_writable_formats())
     source_name, target_name = escape_single_line(source), escape_single_line(target)
     try:
         conversion = convert(source, target, from_, to, allow_torn_tail=allow_torn_tail)

@@ -22,7 +22,7 @@ from splitbrain.harness.driver.scenario import encode_scenario
 from splitbrain.harness.failures.export_scenario import NODE_START_NS, ExportResult, convert_scenario_for_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 
@@ -76,7 +76,7 @@ def export_failing_run(
         write_bug_report_and_exit(source, MEASUREMENT_BUDGET_SECONDS, Path(out), file, json=json, only_measure=True)
     if len(requested_clusters) != 1:
         raise UsageError("choose a cluster: --cluster local or --cluster docker")
-    cluster = raise_if_name_is_unknown("cluster", requested_clusters.pop(), NODE_START_NS)
+    cluster = require_known_name("cluster", requested_clusters.pop(), NODE_START_NS)
     require_builtin_store(source.scenario, run)
     target = Path(file) if file else source.scenario_path.with_name(f"{source.scenario_path.stem}-{cluster}.json")
     if not target.absolute().parent.is_dir():

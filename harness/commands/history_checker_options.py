@@ -13,7 +13,7 @@ from splitbrain.checker import MODELS, Budget
 from splitbrain.checker.check_history_file import ORDERS, parse_initial_value, resolve_model
 from splitbrain.checker.formats.history_loader import FORMATS
 from splitbrain.checker.user_models import is_model_file_path
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.workloads.catalog import WORKLOADS
 
 # `rich_help_panel` starts a new section in `--help`. The options that follow are listed in the same section.
@@ -181,13 +181,13 @@ def validate_check_settings(settings: CheckSettings, files: list[Path]) -> None:
         ModelError: The model does not accept the initial value or one of its options.
     """
     if settings.model is not None and not is_model_file_path(settings.model):
-        raise_if_name_is_unknown("model", settings.model, MODELS)
+        require_known_name("model", settings.model, MODELS)
     if settings.workload is not None:
-        raise_if_name_is_unknown("workload", settings.workload, WORKLOADS)
+        require_known_name("workload", settings.workload, WORKLOADS)
     if settings.format is not None:
-        raise_if_name_is_unknown("format", settings.format, FORMATS)
+        require_known_name("format", settings.format, FORMATS)
     if settings.order is not None:
-        raise_if_name_is_unknown("order", settings.order, ORDERS)
+        require_known_name("order", settings.order, ORDERS)
     if settings.report_folder is not None and settings.follow_idle_seconds is not None:
         raise UsageError("--report needs a complete history: omit --follow, or check again when the file is complete")
     initial_value = settings.initial_value

@@ -13,7 +13,7 @@ import typer
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.dev_cluster import DevClusterAccess, read_dev_cluster_connection_info
 from splitbrain.harness.commands.terminal_output import JsonOption, print_json, print_plain
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.access import read_token
 from splitbrain.raftnode.bodies import PAGE_ITEMS, BatchBody, ChangeBody, Status, TxnBody
@@ -153,7 +153,7 @@ def send_key_value_request(
 
 
 def _validate_subcommand(subcommand: str, arguments: list[str]) -> None:
-    expected = SUBCOMMANDS[raise_if_name_is_unknown("kv command", subcommand, SUBCOMMANDS)].arguments
+    expected = SUBCOMMANDS[require_known_name("kv command", subcommand, SUBCOMMANDS)].arguments
     if len(arguments) != len(expected.split()):
         given = " ".join(arguments) or "nothing"
         raise UsageError(f"kv {subcommand} takes {expected or 'nothing'}, not {given}; see `splitbrain kv --help`")
@@ -222,7 +222,7 @@ def _run_admin_subcommand(
 ) -> dict[str, object]:
     """Runs a subcommand that inspects nodes or changes the membership, and returns the fields to print."""
     if subcommand in {"members", "snapshot", "join", "log"}:
-        raise_if_name_is_unknown("node", arguments[0], nodes)
+        require_known_name("node", arguments[0], nodes)
     match subcommand, arguments:
         case "members", [node]:
             return msgspec.structs.asdict(client.members(node))

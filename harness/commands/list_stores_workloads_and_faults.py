@@ -22,7 +22,7 @@ from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES, list_all_fault_variants
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.workloads.catalog import WORKLOADS
 
@@ -66,7 +66,7 @@ def print_available_choices(
     if measured:
         _print_detection_table(json=json)
         return
-    entries = LISTERS[raise_if_name_is_unknown("list", category, LISTERS)]()
+    entries = LISTERS[require_known_name("list", category, LISTERS)]()
     if json:
         print_json({category: entries})
         return

@@ -13,7 +13,7 @@ from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
 from splitbrain.harness.commands.client_templates import CLIENT_TEMPLATES, replace_python_client, write_client_template
 from splitbrain.harness.commands.new_compose_adapter import DEFAULT_COMPOSE_ADAPTER_NAME, write_compose_adapter
 from splitbrain.harness.commands.terminal_output import print_plain
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 
 HELP = """Create a starter adapter for your own store.
@@ -45,7 +45,7 @@ def create_starter_adapter(
         typer.Option(metavar="FILE", help="Test the services of this Compose file. Repeat it for override files."),
     ] = [],  # noqa: B006
 ) -> None:
-    raise_if_name_is_unknown("kind of file", kind, TEMPLATE_KINDS)
+    require_known_name("kind of file", kind, TEMPLATE_KINDS)
     if not name and not compose:
         raise UsageError(f"the adapter needs a name, as in `{PROGRAM} new system my_store`")
     name = name or DEFAULT_COMPOSE_ADAPTER_NAME

@@ -37,7 +37,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process import pdeathsig
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run_result import RunResult
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.signals import defer_interrupts
@@ -132,7 +132,7 @@ def reproduce_published_report(
         for name, path in shipped.items():
             print_plain(f"{name:<32} {read_published_bug_report(path).title}")
         return
-    path = Path(report) if report.endswith(".toml") else shipped[raise_if_name_is_unknown("report", report, shipped)]
+    path = Path(report) if report.endswith(".toml") else shipped[require_known_name("report", report, shipped)]
     published = read_published_bug_report(path)
     common_options = [f"--out={out}"]
     if cluster:

@@ -46,7 +46,7 @@ from splitbrain.harness.commands.terminal_output import (
     split_comma_option,
 )
 from splitbrain.harness.run_dir import relative_to_cwd
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import format_count
 
@@ -128,7 +128,7 @@ def find_campaign_folder(results: Path, name: str) -> Path:
         candidates = sorted(real_folders, key=lambda path: _read_outline_or_fail(path).began)[-1:]
     if not candidates:
         if name and all_folders:
-            raise_if_name_is_unknown("campaign", name, {path.name for path in all_folders})
+            require_known_name("campaign", name, {path.name for path in all_folders})
         raise UsageError(
             f"there is no campaign in {results}: run one with `{PROGRAM} campaign`,"
             " or name another folder with --results"
@@ -168,9 +168,7 @@ def _make_entries_for_groups(
     if ids_option == "all":
         ids = list(groups_by_id)
     else:
-        ids = [
-            raise_if_name_is_unknown("failure", group_id, groups_by_id) for group_id in split_comma_option(ids_option)
-        ]
+        ids = [require_known_name("failure", group_id, groups_by_id) for group_id in split_comma_option(ids_option)]
     if not ids:
         raise UsageError(f"--{status} names no failure: {', '.join(groups_by_id) or 'there is none'}")
     entries = []

@@ -20,7 +20,7 @@ from splitbrain.harness.config.node_counts import (
 )
 from splitbrain.harness.config.plan_validation import validate_node_count
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS, choose_cluster_start_function
-from splitbrain.harness.util.errors import raise_if_name_is_unknown
+from splitbrain.harness.util.errors import require_known_name
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
@@ -61,7 +61,7 @@ def check_adapter_conformance(
     node_count = node_counts.total_or(DEFAULT_NODE_COUNT)
     validate_node_count(node_count)
     log_message = make_progress_reporter().print_message
-    raise_if_name_is_unknown("cluster", cluster, CLUSTER_OPENERS)
+    require_known_name("cluster", cluster, CLUSTER_OPENERS)
     settings = {"cluster": cluster, "seed": 1, "node_count": node_count}
     adapter = find_and_set_up_adapter(
         system, build, settings, log_message, tuple(options), role_counts=parse_node_count_per_role(node_counts.by_role)

@@ -15,7 +15,7 @@ from splitbrain.harness.compose.docker_compose_cli import (
 from splitbrain.harness.compose.host_names import find_static_ips_in_mounted_files, list_static_ips
 from splitbrain.harness.compose.project_model import FileDefinition, Project, Service
 from splitbrain.harness.compose.unsupported_keys import find_unsupported_keys
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 
 
 class LoadedProject(msgspec.Struct, frozen=True):
@@ -50,7 +50,7 @@ def load_project(source: ComposeSource, skipped: Collection[str] = ()) -> Loaded
         raise UsageError(f"{source.label} has a value that Splitbrain does not understand: {error}") from error
     notes = [*resolved.warnings, *_describe_disabled_profiles(source, project)]
     for name in skipped:
-        raise_if_name_is_unknown(f"service of {source.label} in `skip`:", name, project.services)
+        require_known_name(f"service of {source.label} in `skip`:", name, project.services)
     services = {name: service for name, service in project.services.items() if name not in skipped}
     if unscaled := [name for name, service in services.items() if service.replica_count == 0]:
         notes.append(f"left out, because they have no replicas: {', '.join(unscaled)}")
@@ -77,7 +77,7 @@ def load_project(source: ComposeSource, skipped: Collection[str] = ()) -> Loaded
 def _describe_disabled_profiles(source: ComposeSource, project: Project) -> list[str]:
     all_profiles = list_profiles(source)
     for profile in source.profiles:
-        raise_if_name_is_unknown(f"profile of {source.label}:", profile, all_profiles)
+        require_known_name(f"profile of {source.label}:", profile, all_profiles)
     enabled = {profile for service in project.services.values() for profile in service.profiles}
     if disabled := sorted(set(all_profiles) - enabled):
         return [f"the services of these profiles are not started: {', '.join(disabled)}"]

@@ -38,7 +38,7 @@ from splitbrain.harness.faults.parse_targeted_fault_names import (
 from splitbrain.harness.faults.power_cut import POWER
 from splitbrain.harness.faults.trigger_store_maintenance import MAINTENANCE, NO_MAINTENANCE_ACTIONS
 from splitbrain.harness.topology import Topology
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
@@ -214,7 +214,7 @@ def _choose_workloads(
             " it needs at least read and write, or append and elements"
         )
     for name in workloads:
-        if reason := unsupported_reasons[raise_if_name_is_unknown("workload", name, WORKLOADS)]:
+        if reason := unsupported_reasons[require_known_name("workload", name, WORKLOADS)]:
             raise UsageError(f"workload {name!r} {reason}")
     return workloads
 

@@ -11,7 +11,7 @@ from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, expand_short_fa
 from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target
 from splitbrain.harness.faults.schedule_targeted_faults import build_scheduling_rules_for_fault_type
 from splitbrain.harness.topology import Topology
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 
 
 def build_fault_from_name(
@@ -25,7 +25,7 @@ def build_fault_from_name(
     full_name = expand_short_fault_name(name)
     fault_type, _, rest = full_name.partition(":")
     fault_types = (*SCHEDULABLE_TYPES, *custom_faults)
-    raise_if_name_is_unknown("fault", fault_type, (*fault_types, *FAULT_NAMES_BY_KIND))
+    require_known_name("fault", fault_type, (*fault_types, *FAULT_NAMES_BY_KIND))
     if fault_type not in fault_types:
         qualified_names = " or ".join(FAULT_NAMES_BY_KIND[fault_type])
         raise UsageError(f"several fault types have the kind {name!r}: choose {qualified_names}")

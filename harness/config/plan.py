@@ -16,7 +16,7 @@ from splitbrain.harness.faults.catalog import (
     list_all_fault_variants,
 )
 from splitbrain.harness.topology import RoleLayout, Topology, generate_node_names, make_uniform_topology
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.units import SECOND
 
 # The internal name for `--cluster external`. Plans and saved files still use this older name, and the command line
@@ -248,7 +248,7 @@ def parse_cluster_type(name: str) -> str:
     """
     if name in {EXTERNAL_CLUSTER, EXTERNAL_CLUSTER_OPTION}:
         return EXTERNAL_CLUSTER
-    return raise_if_name_is_unknown("cluster", name, CLUSTER_OPTION_VALUES)
+    return require_known_name("cluster", name, CLUSTER_OPTION_VALUES)
 
 
 def parse_seed_range(text: str, option: str = "--seeds") -> range:

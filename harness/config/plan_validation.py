@@ -44,7 +44,7 @@ from splitbrain.harness.faults.parse_targeted_fault_names import (
     expand_fault_name_per_target,
 )
 from splitbrain.harness.faults.version_change import VERSION
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
@@ -59,7 +59,7 @@ def validate_plan(plan: Plan) -> Plan:
     plan = msgspec.structs.replace(plan, cluster=parse_cluster_type(plan.cluster))
     plan = set_plan_workloads_from_adapter(register_user_workloads(plan), plan.workloads)
     for name in plan.workloads:
-        _validate_workload(plan, WORKLOADS[raise_if_name_is_unknown("workload", name, WORKLOADS)])
+        _validate_workload(plan, WORKLOADS[require_known_name("workload", name, WORKLOADS)])
     if CHAOS in plan.faults:
         _validate_chaos_faults(plan)
     else:
@@ -139,11 +139,11 @@ def _validate_named_faults(plan: Plan) -> None:
         if may_be_custom_fault(fault_type, plan.system):
             continue
         if colon:
-            raise_if_name_is_unknown("fault", fault_type, SCHEDULABLE_TYPES)
+            require_known_name("fault", fault_type, SCHEDULABLE_TYPES)
             if kind not in list_all_fault_variants(fault_type):
                 _validate_aimed_fault(plan, name)
             continue
-        raise_if_name_is_unknown("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
+        require_known_name("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
         # Reject an ambiguous short name. Users may shorten `partition:isolate-leader` to `isolate-leader`. All
         # unambiguous short names were expanded before this function was called, so one that is still short matches
         # several fault types.
@@ -211,7 +211,7 @@ def _validate_chaos_faults(plan: Plan) -> None:
     if excluded_types >= set(timed_types) - {CRASH.name}:
         raise UsageError("this leaves chaos no faults to draw; use --faults none to run without faults")
     if plan.strategy:
-        raise_if_name_is_unknown("strategy", plan.strategy, STRATEGIES)
+        require_known_name("strategy", plan.strategy, STRATEGIES)
     _require_value_in_range("block", plan.block, 1, 1_000_000)
 
 

@@ -12,7 +12,7 @@ from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
 from splitbrain.harness.config.plan import CHAOS, FAULT_NAMES_BY_KIND
 from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_NAME_PATTERN
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 
 RESERVED_NAMES = frozenset({*FAULT_TYPES, *FAULT_NAMES_BY_KIND, CHAOS, "none"})
 
@@ -46,7 +46,7 @@ def validate_custom_fault_names(system: str, declared_names: Collection[str], fa
     for name in fault_names:
         fault_type = parse_fault_type_from_name(name.removeprefix("-"))
         if fault_type not in RESERVED_NAMES:
-            raise_if_name_is_unknown("fault", fault_type, (*SCHEDULABLE_TYPES, CHAOS, *declared_names))
+            require_known_name("fault", fault_type, (*SCHEDULABLE_TYPES, CHAOS, *declared_names))
 
 
 def _is_valid_custom_name(name: str) -> bool:

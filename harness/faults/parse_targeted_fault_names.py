@@ -33,7 +33,7 @@ from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.faults.version_change import VERSION
 from splitbrain.harness.topology import RoleLayout, Topology
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import format_count
 
 SIDE_SEPARATOR = "/"
@@ -76,7 +76,7 @@ def _list_aims(topology: Topology) -> list[str]:
     return list(dict.fromkeys([*(role.name for role in topology.roles if role.name), *topology.node_ids]))
 
 
-def resolve_fault_target_to_node_group(target_name: str, topology: Topology) -> RoleLayout:
+def resolve_fault_target_to_role(target_name: str, topology: Topology) -> RoleLayout:
     """Returns the role (a named group of nodes) called `target_name`. Given a node's name, returns that node's role."""
     return topology.role_of(target_name) if target_name in topology.node_ids else topology.role_named(target_name)
 
@@ -100,10 +100,10 @@ def expand_fault_name_per_target(name: str, topology: Topology) -> list[list[str
         return [_expand_partition_between_sides(FaultName(fault_type, aim, kind), topology)]
     known_kinds = _list_all_kinds(fault_type)
     if aim:
-        raise_if_name_is_unknown("role or node", aim, _list_aims(topology))
+        require_known_name("role or node", aim, _list_aims(topology))
     if kind:
         choices = known_kinds if aim else [*known_kinds, *_list_aims(topology)]
-        raise_if_name_is_unknown(
+        require_known_name(
             f"kind of {fault_type} fault" if aim else f"role, node or kind of {fault_type}", kind, choices
         )
     kinds = [kind] if kind else list_default_fault_variants_by_priority(fault_type)
@@ -170,14 +170,14 @@ def _expand_partition_between_sides(name: FaultName, topology: Topology) -> list
             f"{name.fault_type}:{name.aim} is not a fault: only a partition has two sides, as in partition:app/cache"
         )
     left, right = (
-        resolve_fault_target_to_nodes(raise_if_name_is_unknown("role or node", side, _list_aims(topology)), topology)
+        resolve_fault_target_to_nodes(require_known_name("role or node", side, _list_aims(topology)), topology)
         for side in sides
     )
     if shared := [node for node in left if node in right]:
         raise UsageError(f"partition:{name.aim} has {shared[0]} on both sides")
     if name.kind:
         kinds: Sequence[str] = [
-            raise_if_name_is_unknown("kind of partition between two sides", name.kind, KINDS_BETWEEN_SIDES)
+            require_known_name("kind of partition between two sides", name.kind, KINDS_BETWEEN_SIDES)
         ]
     elif len(left) == len(right) == 1:
         kinds = KINDS_BETWEEN_SIDES[:1]
@@ -216,7 +216,7 @@ class _Effect(NamedTuple):
 
 def _predict_effect(fault_type: str, kind: str, aim: str, topology: Topology) -> _Effect:
     nodes = resolve_fault_target_to_nodes(aim, topology)
-    has_leader = resolve_fault_target_to_node_group(aim, topology).has_leader and len(nodes) > 1
+    has_leader = resolve_fault_target_to_role(aim, topology).has_leader and len(nodes) > 1
     if fault_type == PARTITION.name and kind in TARGET_BY_ISOLATION_KIND:
         node_count = len(nodes) if kind == "isolate-all" else 1
         return _Effect("isolate", node_count, has_leader and kind == "isolate-leader", frozenset())
@@ -229,7 +229,7 @@ def _predict_effect(fault_type: str, kind: str, aim: str, topology: Topology) ->
 
 def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> str | None:
     """Returns why this fault cannot run on the node or group of nodes named `aim`, or None if it can."""
-    role, nodes = resolve_fault_target_to_node_group(aim, topology), resolve_fault_target_to_nodes(aim, topology)
+    role, nodes = resolve_fault_target_to_role(aim, topology), resolve_fault_target_to_nodes(aim, topology)
     definition = FAULT_TYPES[fault_type]
     is_administrative = bool(definition.real and definition.real.adapter_methods)
     names_leader = not LEADER_WORDS.isdisjoint(kind.split("-"))

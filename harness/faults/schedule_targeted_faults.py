@@ -25,8 +25,8 @@ from splitbrain.harness.faults.parse_targeted_fault_names import (
     TARGET_BY_ISOLATION_KIND,
     does_fault_name_specify_target,
     expand_fault_name_per_target,
-    resolve_fault_target_to_node_group,
     resolve_fault_target_to_nodes,
+    resolve_fault_target_to_role,
 )
 from splitbrain.harness.faults.partition import BETWEEN_SIDES, PARTITION
 from splitbrain.harness.faults.targets import ROLE_PARAMETER, resolve_targets
@@ -85,7 +85,7 @@ def _aim_at_nodes(fault: Fault, aim: str, topology: Topology) -> Fault:
     A target such as "any one node" is replaced with a node name. Targets that depend on the leader are resolved only
     when the fault starts, because the leader may change.
     """
-    role = resolve_fault_target_to_node_group(aim, topology)
+    role = resolve_fault_target_to_role(aim, topology)
     nodes = _select_nodes_in_order(fault, resolve_fault_target_to_nodes(aim, topology))
     is_isolation = fault.family == PARTITION.name and fault.kind in TARGET_BY_ISOLATION_KIND
     if is_isolation:

@@ -17,7 +17,7 @@ class HostError(Exception):
     """
 
 
-def raise_if_name_is_unknown(kind: str, name: str, known_names: Collection[str], listed: Collection[str] = ()) -> str:
+def require_known_name(kind: str, name: str, known_names: Collection[str], listed: Collection[str] = ()) -> str:
     """Returns `name` if it is one of `known_names`.
 
     Raises:

@@ -148,7 +148,7 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
         (("b", [(0, TWO_VOTERS), (3, Configuration(("a",), ("a", "b"))), (4, ONE_VOTER)], 3), True),
     ],
     # Thesis 4.2.2: (leader, active configuration, its index, commit index).
-    "is_leader_removed_from_voters": [
+    "is_leader_removal_committed": [
         (("b", ONE_VOTER, 4, 4), True),
         (("b", ONE_VOTER, 4, 3), False),
         (("a", ONE_VOTER, 4, 4), False),

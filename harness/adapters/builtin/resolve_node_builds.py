@@ -34,7 +34,7 @@ from splitbrain.harness.adapters.select_container_image import (
 )
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import rename_folder_unless_exists
 from splitbrain.harness.util.operating_system import explain_why_real_clusters_cannot_run
 from splitbrain.raftnode.bugs import BUGS, Bug
@@ -112,7 +112,7 @@ def validate_build_for_simulator(build: str) -> None:
     """Raises `UsageError` unless the simulator can import the code of this build into its own process."""
     kind, _, name = build.partition(":")
     if kind == "bug":
-        raise_if_name_is_unknown("bug", name, BUGS)
+        require_known_name("bug", name, BUGS)
     elif kind == "git" and name:
         _project_repository().resolve_commit(name)
     elif build != CURRENT.name:
@@ -183,7 +183,7 @@ def resolve_build(text: str, cluster: str) -> NodeBuild:
     if cluster != "sim" and (explanation := explain_why_real_clusters_cannot_run()):
         raise ClusterError(explanation)
     kind, _, name = text.partition(":")
-    raise_if_name_is_unknown("build", kind, BUILD_KINDS)
+    require_known_name("build", kind, BUILD_KINDS)
     if kind == "current" and name:
         raise UsageError(f"the build `current` takes no name, {text!r} has one")
     if kind != "current" and not name:
@@ -198,7 +198,7 @@ def resolve_build(text: str, cluster: str) -> NodeBuild:
 def _resolve_working_tree_build(build_name: str, bug_name: str) -> NodeBuild:
     node_options: tuple[str, ...] = ()
     if bug_name:
-        raise_if_name_is_unknown("bug", bug_name, BUGS)
+        require_known_name("bug", bug_name, BUGS)
         node_options = ("--build", build_name)
     metadata = {**read_git_revision_and_dirty_flag(), "digest": hash_source_files(PROJECT_ROOT)}
     return _build_from_source_folder(build_name, PROJECT_ROOT, node_options, metadata)

@@ -50,7 +50,7 @@ from splitbrain.harness.runner.simulate_git_revision import (
     is_build_from_other_git_revision,
     require_compatible_revision,
 )
-from splitbrain.harness.util.errors import UsageError, raise_if_name_is_unknown
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.progress import ProgressReporter
 
@@ -95,7 +95,7 @@ def parse_performance_limits(text: str) -> dict[str, float]:
         match = PERCENT_PATTERN.fullmatch(percent.strip())
         if match is None:
             raise UsageError(f"a limit must be like 20% or p99=20%, not {part!r}")
-        keys = [raise_if_name_is_unknown("figure", name.strip(), METRIC_KEYS)] if equals_sign else METRIC_KEYS
+        keys = [require_known_name("figure", name.strip(), METRIC_KEYS)] if equals_sign else METRIC_KEYS
         limits |= dict.fromkeys(keys, float(match[1]) / 100)
     return limits
 

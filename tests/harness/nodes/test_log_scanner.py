@@ -14,10 +14,10 @@ GO_STACK = (
 JAVA_STACK = "\tat java.base/java.util.HashMap.get(HashMap.java:5)\n\tat org.kv.Learner.sync(Learner.java:655)\n"
 TRACEBACK = (
     'Traceback (most recent call last):\n  File "threading.py", line 9, in run\n    self._target()\n'
-    '  File "kv_client.py", line 2, in apply\n    state[key]\n'
+    '  File "kv.py", line 2, in apply\n    state[key]\n'
 )
 JAVA_WRAPPER = "java.io.IOException: failed\n\tat org.kv.Peer.run(Peer.java:3)\nCaused by: "
-HANDLED_TRACEBACK = 'Traceback (most recent call last):\n  File "kv_client.py", line 7, in load\n    cache[key]\n'
+HANDLED_TRACEBACK = 'Traceback (most recent call last):\n  File "kv.py", line 7, in load\n    cache[key]\n'
 CHAIN = "\nDuring handling of the above exception, another exception occurred:\n\n"
 
 BUG_REPORTS_WITH_FRAMES = [
