@@ -20,7 +20,7 @@ from benchmarks.figures import ROOT, Figure, format_heading, format_table
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.campaigns.aggregate_results import group_failures_by_similar_symptoms
 from splitbrain.harness.campaigns.config import read_campaign
-from splitbrain.harness.campaigns.execute_test_job import count_symptoms_under_varied_timing
+from splitbrain.harness.campaigns.execute_test_job import count_violations_in_retimed_reruns
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.outcome import Outcome
@@ -83,7 +83,7 @@ def collect_failure_signatures(build: str) -> list[SignatureCounts]:
         run = simulate(scenario)
         if run.outcome == Outcome.VIOLATION:
             signature_counts.append(
-                count_symptoms_under_varied_timing(scenario, compute_violation_signatures(run.analysis.findings)[0])
+                count_violations_in_retimed_reruns(scenario, compute_violation_signatures(run.analysis.findings)[0])
             )
     return signature_counts
 

@@ -24,12 +24,12 @@ from .models import infer_meaning_of_update_results
 from .models.ambiguous_history_interpretation import Interpretation, MeaningChoice
 from .models.base import Model, ModelError, format_frozen_value, validate_operations
 from .models.check_values_returned_by_updates import ResultCheckingModel
-from .models.detect_unchecked_results import describe_results_that_model_ignores
 from .models.extract_keys_from_values import (
-    reject_keys_passed_as_read_arguments,
+    reject_reads_with_key_in_value_field,
     require_keys_on_reads,
     split_keys_from_values,
 )
+from .models.find_results_that_model_ignores import describe_results_that_model_ignores
 from .models.history_warnings import collect_history_warnings, collect_type_mismatch_warnings
 from .models.operation_name_aliases import translate_operation_names_for_model
 from .models.user_model_validation import is_builtin_model, validate_model_instance
@@ -107,7 +107,7 @@ def check(
     attempt = _InterpretationSearch(meter, workers, progress).find_best_attempt(interpretations)
     verdict = attempt.verdict
     if verdict.verdict == INVALID and attempt.key_checks is not None:
-        reject_keys_passed_as_read_arguments(normalized, model)
+        reject_reads_with_key_in_value_field(normalized, model)
 
     verdict.warnings = [*verdict.warnings, *_collect_warnings(keyed, normalized, attempt)]
     verdict.ignored = [*find_unused_fields(history, model), *verdict.ignored, *attempt.interpretation.ignored]

@@ -117,7 +117,7 @@ def check_file(
     return verdict
 
 
-def record_input_dropped_by_conversion(
+def report_data_lost_in_format_conversion(
     verdict: Verdict, original: History, budget: Budget, init: Any, options: Mapping[str, Any] | None
 ) -> None:
     """Adds to `verdict.ignored` the input that was lost when the user's history file was converted.

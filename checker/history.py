@@ -330,17 +330,17 @@ class HistoryBuilder:
         columns, order = self.columns.finish()
         inexact_ops = self._inexact_ops
         if order is not None and inexact_ops:
-            inexact_ops = remap_operation_row_numbers(inexact_ops, order)
+            inexact_ops = renumber_ops_for_selected_rows(inexact_ops, order)
         return History.of_columns(columns, inexact_ops)
 
 
-def remap_operation_row_numbers(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
-    """Updates the row numbers in `inexact_ops` after the rows of a history were filtered or reordered.
+def renumber_ops_for_selected_rows(ops_by_row: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
+    """Updates the row numbers in `ops_by_row` after the rows of a history were filtered or reordered.
 
-    `inexact_ops` maps row numbers to the operations that cannot be stored exactly in integer columns, such as one with
+    `ops_by_row` maps row numbers to the operations that cannot be stored exactly in integer columns, such as one with
     a fractional timestamp. `rows[i]` is the old number of the row that is now row i.
     """
-    return {new_row: inexact_ops[row] for new_row, row in enumerate(rows.tolist()) if row in inexact_ops}
+    return {new_row: ops_by_row[row] for new_row, row in enumerate(rows.tolist()) if row in ops_by_row}
 
 
 class History:
@@ -468,7 +468,7 @@ class History:
             workload_codes = np.zeros(len(columns), dtype=np.int64)
         rows: Integers = np.flatnonzero(workload_codes == code)
         return History.of_columns(
-            columns.take(rows), remap_operation_row_numbers(self._inexact_ops, rows)
+            columns.take(rows), renumber_ops_for_selected_rows(self._inexact_ops, rows)
         ).with_notes_of(self)
 
     def with_notes_of(self, original: History) -> History:
@@ -665,13 +665,11 @@ def rename_columns_clashing_with_event_fields(extra: Mapping[str, Any]) -> dict[
 
 
 def parse_completion_value_as_result(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str, Any] | None]:
-    """Converts the `value` of a completion event to the pair (`Op.result`, `Op.result_fields`).
+    """Decides where to store the value that an operation returned. Returns (`Op.result`, `Op.result_fields`).
 
-    If the operation succeeded, the value is its result. Otherwise the value is kept as an extra field, unless it is
-    None or only repeats the argument.
-
-    Messages that were sent to or polled from a log such as Kafka are an exception. They count as the result even if the
-    operation did not succeed, because the client has still seen them.
+    - If the operation succeeded, the value is its result.
+    - Kafka-style messages are the result even if the operation did not succeed, because the client has seen them.
+    - Any other value goes into `result_fields`. It is dropped if it is None, or equal to the operation's `argument`.
     """
     if kind == OK or has_kafka_style_messages(returned):
         return returned, None

@@ -11,7 +11,7 @@ from typing import overload
 
 import numpy as np
 
-from .history import ColumnarOperations, History, Op, remap_operation_row_numbers
+from .history import ColumnarOperations, History, Op, renumber_ops_for_selected_rows
 from .history_columns import Columns
 from .models.base import Model, needs_whole_history
 from .models.extract_keys_from_values import has_keyed_and_unkeyed_operations
@@ -72,7 +72,7 @@ class SelectedOperations(Sequence[Op]):
         if self._rows is not None:
             rows = self._rows[indices]
         return tuple(
-            ColumnarOperations(self.history_columns.take(rows), remap_operation_row_numbers(self._inexact_ops, rows))
+            ColumnarOperations(self.history_columns.take(rows), renumber_ops_for_selected_rows(self._inexact_ops, rows))
         )
 
     def __len__(self) -> int:
@@ -105,7 +105,7 @@ def concatenate_per_key_operations(objects: Sequence[SelectedOperations]) -> tup
     return objects[0].history_columns.take(np.concatenate(rows_by_object)), object_indices
 
 
-def is_user_model_without_key_splitting(model: Model) -> bool:
+def is_user_model_without_partition_method(model: Model) -> bool:
     """Checks whether a model is user-defined and does not say how to split a history by key (`Model.partition`).
 
     The state of such a model may describe one key or all keys, and the checker cannot tell which.
@@ -125,7 +125,7 @@ def find_keyless_operation_name(history: History, model: Model) -> str | None:
     - The history has operations with a key and operations without one.
     - The model is user-defined and has no `partition` method.
     """
-    if not is_user_model_without_key_splitting(model) or not has_keyed_and_unkeyed_operations(history):
+    if not is_user_model_without_partition_method(model) or not has_keyed_and_unkeyed_operations(history):
         return None
     return next(op.f for op in history if op.key is None)
 

@@ -32,7 +32,7 @@ from .models.operation_name_aliases import resolve_function_alias
 from .models.user_model_validation import describe_exception, get_validated_partition_key, validate_model_instance
 from .report_ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from .search.incremental_linearizability_search import CannotCheckOnlineError, OnlineSweep
-from .split_history import is_user_model_without_key_splitting
+from .split_history import is_user_model_without_partition_method
 from .timestamp_order import TimestampMonitor
 from .verdict import INVALID, UNKNOWN, VALID, Verdict, worst_verdict
 
@@ -312,7 +312,7 @@ class Checker:
         self._open_keys[process] = key
         if (
             self._objects
-            and is_user_model_without_key_splitting(self.model)
+            and is_user_model_without_partition_method(self.model)
             and (key is None) != (None in self._objects)
         ):
             raise ModelError(

@@ -23,12 +23,12 @@ from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError, ClusterReport, Completion, Fault, FaultProgress
 from splitbrain.harness.clusters.pytest_node_control import NodeControl, ObservedNode
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.config.node_counts import (
+from splitbrain.harness.config.parse_fault_from_name import build_fault_from_name
+from splitbrain.harness.config.parse_nodes_option import (
     parse_node_count_per_role,
     parse_node_counts,
     validate_node_counts_against_roles,
 )
-from splitbrain.harness.config.parse_fault_from_name import build_fault_from_name
 from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.plan_validation import validate_node_count
 from splitbrain.harness.config.validate_custom_fault_names import validate_custom_fault_names

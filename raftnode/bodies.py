@@ -57,7 +57,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     """
 
     step: str
-    node: str  # the node on which the step happened
+    node: str  # the node that handled this stage of the traced request
     ns: int  # nanoseconds from the request's arrival to this step, on the responding node's monotonic clock
     index: int = 0
     term: int = 0

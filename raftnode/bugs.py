@@ -530,7 +530,7 @@ def ignore_clock_drift_in_lease(start: int, election_min: int, _drift: int) -> i
 )
 @cite_real_world_bugs("a former bug of the built-in Raft store")
 @plant_bug("lease-by-own-timeout", 0, RAFT.voter_no_vote_period, Limits(lease_drift=110_000))
-def ignore_voter_election_timeouts_in_lease(_reported: int, leader_period: int) -> int:
+def compute_lease_from_leader_timeout_only(_reported: int, leader_period: int) -> int:
     """Computes the length of the leader's lease from its own election timeout instead of from the voters' timeouts.
 
     A voter with a shorter timeout can then help to elect a new leader while the lease is still running.
@@ -568,7 +568,7 @@ def keep_lease_during_leadership_transfer(now: int, end: int, _is_transferring: 
 @document_broken_rule("a voter does not vote while a lease may run, even after a restart (thesis 6.4.1)")
 @document_how_detected("lease-kept, read-safety: a voter restarts, and votes while the leader still has a lease")
 @cite_real_world_bugs("databendlabs/openraft#1749 (similar)")
-@plant_bug("restart-forgets-lease", 0, RAFT.no_vote_period_after_restart, LEASES_WITH_LOW_DRIFT)
+@plant_bug("restart-forgets-lease", 0, RAFT.time_to_refuse_votes_after_restart, LEASES_WITH_LOW_DRIFT)
 def vote_during_leader_lease_after_restart(_promised: int) -> int:
     """Votes immediately after a restart, instead of first waiting for the leader's lease to expire.
 

@@ -141,15 +141,16 @@ def build_final_configuration(configuration: Configuration) -> Configuration:
     return Configuration(configuration.voters, (), configuration.learners, members)
 
 
-def add_data_directory_ids(configuration: Configuration, reported: dict[str, int]) -> Configuration:
-    """Returns a copy of the configuration with the data directory ids from `reported` filled in.
+def add_data_directory_ids(configuration: Configuration, directory_id_by_node: dict[str, int]) -> Configuration:
+    """Returns a copy of the configuration with the data directory ids from `directory_id_by_node` filled in.
 
-    `reported` maps member names to ids. An id that the configuration already has is never replaced.
+    `directory_id_by_node` maps member names to ids. An id that the configuration already has is never replaced.
     """
     members = {member.id: member for member in configuration.members}
-    # Besides directory ids, `reported` may contain the cluster id and the maximum number of client sessions. This loop
-    # copies those too, because a configuration stores them as fake entries in its member list (see `SETTINGS`).
-    for node_id, incarnation in reported.items():
+    # Besides directory ids, `directory_id_by_node` may contain the cluster id and the maximum number of client
+    # sessions. This loop copies those too, because a configuration stores them as fake entries in its member list (see
+    # `SETTINGS`).
+    for node_id, incarnation in directory_id_by_node.items():
         member = members.get(node_id, Member(node_id))
         if not member.incarnation:
             members[node_id] = Member(node_id, member.peer, member.client, incarnation)

@@ -202,7 +202,7 @@ def _dispatch_event(core: Core, event: Event, now: int) -> None:
     elif type(event) is ConnectionLost:
         replication.on_connection_lost(core, event.peer)
         if event.peer == core.leader:
-            reads.on_leader_lost(core)
+            reads.fail_reads_waiting_for_old_leader(core)
             elections.on_leader_disconnected(core, now)
     elif type(event) is Forgotten:
         replication.drop_cancelled_requests(core, event.tokens)
@@ -210,7 +210,7 @@ def _dispatch_event(core: Core, event: Event, now: int) -> None:
         reads.drop_cancelled_requests(core, event.tokens)
         leader_transfers.drop_cancelled_requests(core, event.tokens)
     elif type(event) is SnapshotReady:
-        snapshots.on_snapshot_ready(core, event)
+        snapshots.on_snapshot_durable(core, event)
     elif type(event) is SnapshotWanted:
         core.snapshot_requested = True
         snapshots.maybe_take_snapshot(core)
@@ -237,7 +237,7 @@ def _set_deadline(core: Core) -> None:
 def _start_node(core: Core, now: int) -> None:
     core.started = True
     randomize_election_timeout(core)
-    core.bound_until = now + core.rules.no_vote_period_after_restart(core.startup_no_vote_period_ns)
+    core.bound_until = now + core.rules.time_to_refuse_votes_after_restart(core.startup_no_vote_period_ns)
     reset_election_timer(core, now)
     snapshot_index = 0
     if core.snapshot is not None:

@@ -65,7 +65,7 @@ def _set_leader(core: Core, leader: str) -> None:
     """Records the current leader ("" for none). If it changed, reads that were waiting for the old leader fail."""
     if core.leader != leader:
         core.leader = leader
-        reads.on_leader_lost(core)
+        reads.fail_reads_waiting_for_old_leader(core)
 
 
 def on_leader_disconnected(core: Core, now: int) -> None:

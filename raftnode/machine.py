@@ -168,7 +168,9 @@ def execute_command(data: SortedStore, command: Operation | Batch | Txn, index: 
 
 
 def _execute_txn(data: SortedStore, txn: Txn, index: int) -> Answer:
-    succeeded = all(evaluate_condition(compare, compare.key in data, data.get(compare.key)) for compare in txn.compares)
+    succeeded = all(
+        key_satisfies_txn_condition(compare, compare.key in data, data.get(compare.key)) for compare in txn.compares
+    )
     if succeeded:
         answer = _execute_in_order(data, txn.then, index, atomic=True)
     else:
@@ -212,7 +214,7 @@ def _roll_back(data: SortedStore, undo_log: list[tuple[str, bool, Value]]) -> No
 _ORDERING_OPERATORS: dict[str, Callable[[Any, Any], bool]] = {"<": lt, "<=": le, ">": gt, ">=": ge}
 
 
-def evaluate_condition(compare: Compare, exists: bool, value: Value) -> bool:  # noqa: FBT001 - describes the key
+def key_satisfies_txn_condition(compare: Compare, exists: bool, value: Value) -> bool:  # noqa: FBT001 - describes the key
     """Returns whether a transaction's condition holds for a key. `value` is None if the key does not exist.
 
     A comparison such as `<` is false unless both sides are numbers or both are strings.

@@ -15,9 +15,9 @@ from .machine import (
     KEY_VALUE,
     Session,
     State,
-    evaluate_condition,
     get_cached_response_for_retry,
     json_equal,
+    key_satisfies_txn_condition,
     restore_state,
 )
 from .messages import (
@@ -277,7 +277,7 @@ def check_txn_on_propose_instead_of_apply(command: Command, get_value: Callable[
     if not isinstance(command, Txn):
         return command
     values = [(compare, get_value(compare.key)) for compare in command.compares]
-    if all(evaluate_condition(compare, value is not None, value) for compare, value in values):
+    if all(key_satisfies_txn_condition(compare, value is not None, value) for compare, value in values):
         return Txn((), command.then)
     return command
 

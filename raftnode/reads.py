@@ -227,7 +227,7 @@ def on_step_down(core: Core) -> None:
     core.read_waits = []
 
 
-def on_leader_lost(core: Core) -> None:
+def fail_reads_waiting_for_old_leader(core: Core) -> None:
     """Fails the reads that are waiting for a ReadIndexReply, after the leader has changed or become unreachable.
 
     Their clients can then retry at once.

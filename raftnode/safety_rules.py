@@ -150,10 +150,8 @@ def may_follow_leader(recorded_id: int, reported_id: int, local_cluster_id: int,
     A node that loses its disk gets a new data directory id. So a lost disk shows as a difference between `reported_id`,
     which the leader sent, and `recorded_id`, which this node has on record for the leader. 0 means unknown.
     """
-    # Follow the leader in two cases:
-    #
-    # - The id of the leader's data directory is the expected one, which shows that its disk was not wiped.
-    # - The leader sent no id, so there is nothing to check. An old release (commit 9a751d1) sends none.
+    # A leader's disk is intact if its data directory id matches the id that this node has recorded for it. A leader of
+    # release 0.1.0 sends no id, so it is trusted without a check.
     if reported_id in {0, recorded_id}:
         return True
     if recorded_id:
@@ -581,13 +579,13 @@ def may_read_by_lease(now: int, end: int, is_transferring: bool) -> bool:
     return now < end and not is_transferring
 
 
-def no_vote_period_after_restart(promised: int) -> int:
+def time_to_refuse_votes_after_restart(promised_period_ns: int) -> int:
     """Returns how long a node must refuse to vote after a restart (Raft thesis, section 6.4.1).
 
     A leader may still hold a lease, but the node has forgotten when it got the last heartbeat. To be safe, the node
     waits as if it had received a heartbeat at the moment of the restart.
     """
-    return promised
+    return promised_period_ns
 
 
 def is_read_confirmed_by_quorum(
@@ -681,7 +679,7 @@ class Rules:
     voter_no_vote_period: Callable[[int, int], int] = voter_no_vote_period
     lease_end: Callable[[int, int, int], int] = lease_end
     may_read_by_lease: Callable[[int, int, bool], bool] = may_read_by_lease
-    no_vote_period_after_restart: Callable[[int], int] = no_vote_period_after_restart
+    time_to_refuse_votes_after_restart: Callable[[int], int] = time_to_refuse_votes_after_restart
     is_read_confirmed_by_quorum: Callable[[Quorum, VoterSets, Mapping[str, int], int], bool] = (
         is_read_confirmed_by_quorum
     )

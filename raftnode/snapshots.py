@@ -75,7 +75,7 @@ def _take_snapshot(core: Core) -> None:
     core.effects.append(SaveSnapshot(last, configured, dict.copy(core.state.data), sessions))
 
 
-def on_snapshot_ready(core: Core, event: SnapshotReady) -> None:
+def on_snapshot_durable(core: Core, event: SnapshotReady) -> None:
     """Handles a snapshot that has become durable, whether this node took it or received it from the leader."""
     snapshot = event.snapshot
     last = snapshot.last

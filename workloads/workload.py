@@ -11,8 +11,8 @@ import msgspec
 from splitbrain.checker import Model, make_model
 from splitbrain.checker.user_models import is_model_file_path, load_model
 from splitbrain.workloads.check_user_invariants import INVARIANTS_HOLD, MODEL_NAME, UserInvariants
+from splitbrain.workloads.generate_user_declared_operations import InvariantGenerator
 from splitbrain.workloads.generator import Generator, Op, is_read
-from splitbrain.workloads.invariant_workload_generator import InvariantGenerator
 from splitbrain.workloads.invariants import InvariantWorkload, Read
 
 

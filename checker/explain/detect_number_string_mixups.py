@@ -24,7 +24,9 @@ from ..verdict import Valid
 from . import text_formatting
 
 
-def describe_type_mismatch(model: Model, impossible_op: Op, all_ops: Sequence[Op], meter: BudgetMeter) -> str | None:
+def detect_number_string_mixup(
+    model: Model, impossible_op: Op, all_ops: Sequence[Op], meter: BudgetMeter
+) -> str | None:
     """Describes a value that was written as one type and read back as another, or returns None if there is none.
 
     The description also says whether the mismatch is the history's only problem. To find out, the history is checked

@@ -374,7 +374,7 @@ def _store_analysis_in_verdict(
         else:
             verdict.core_from = "the initial state"
 
-    mismatch = detect_number_string_mixups.describe_type_mismatch(
+    mismatch = detect_number_string_mixups.detect_number_string_mixup(
         model, failure.impossible, ops_by_key[failure.key], meter
     )
     if mismatch is not None:
@@ -423,7 +423,7 @@ def _add_weaker_guarantees(
     undecided_count = sum(1 for row in verdict.per_key if row["verdict"] == UNKNOWN)
     undecided_count += len(invalid) - len(ops_by_key)
     lost_from = {key: violation.lost_from for key, violation in violations.items()}
-    verdict.promises = guarantees.summarize_guarantees(
+    verdict.promises = guarantees.summarize_guarantees_that_still_held(
         model, ops_by_key, undecided_keys=undecided_count, lost=lost_from
     )
     if verdict.promises["sentence"]:

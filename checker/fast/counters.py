@@ -506,9 +506,9 @@ def _iter_add_subsets_with_sum(
             if count > completed_count:
                 info_count = used_so_far[group] + count - completed_count
                 next_used = (*used_so_far[:group], info_count, *used_so_far[group + 1 :])
-            # Equal adds give the same sum, so there is no need to try every choice of `count` of them. Take those that
-            # return soonest, because the others can still be linearized later. See reductions 2 and 4 in
-            # `search/encode_operations_as_integers.py`.
+            # Adds with the same amount are interchangeable, so only their number matters. Pick the `count` adds that
+            # complete first, because the rest can still be linearized later. `search/encode_operations_as_integers.py`
+            # explains why this loses no valid order (reductions 2 and 4).
             yield from choose_from(pool_index + 1, missing - count * amount, next_used, chosen + indices[:count])
 
     if target_sum > 0 or not grows:

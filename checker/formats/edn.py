@@ -251,7 +251,7 @@ def _float_to_edn(value: float) -> str:
 
 
 def quote_string(text: str) -> str:
-    """Serializes the text as an EDN string, even if it starts with a colon."""
+    """Returns the text as a quoted EDN string. Text such as ":ok" stays a string, and does not become a keyword."""
     return f'"{_NEEDS_ESCAPE.sub(_escape_character, text)}"'
 
 

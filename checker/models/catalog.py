@@ -14,7 +14,7 @@ from .cockroachdb_workloads import Comments, Monotonic, Sequential
 from .counters import Counter, EventualCounter
 from .etcd import EtcdModel
 from .extract_keys_from_values import split_keys_from_values
-from .infer_meaning_of_update_results import list_choices_for_meaning_option
+from .infer_meaning_of_update_results import list_ways_to_interpret_return_values
 from .kafka import Kafka
 from .key_value import KeyValue
 from .lists import AppendList
@@ -104,7 +104,7 @@ def make_model(name: str, init: Any = None, **options: Any) -> Model:
 
 
 def _parse_meaning_option(text: str, model: Model) -> dict[str, str]:
-    allowed = MEANING_NAMES if isinstance(model, Versioned) else list_choices_for_meaning_option(model)
+    allowed = MEANING_NAMES if isinstance(model, Versioned) else list_ways_to_interpret_return_values(model)
     meanings = {}
     for choice in text.split(","):
         subject, _, meaning = choice.strip().partition("=")

@@ -83,7 +83,7 @@ def require_keys_on_reads(history: History, model: Model) -> None:
             )
 
 
-def reject_keys_passed_as_read_arguments(history: History, model: Model) -> None:
+def reject_reads_with_key_in_value_field(history: History, model: Model) -> None:
     """Raises `HistoryError` if reads seem to name different keys, although the history has no `key` field.
 
     For example, a history has read("x") and read("y"), and "x" and "y" never occur as values. They are then probably

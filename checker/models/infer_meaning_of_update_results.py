@@ -174,7 +174,7 @@ def get_possible_return_value_meanings(model: Model) -> Mapping[str, tuple[Meani
     return next((_MEANINGS[cls] for cls in type(inner).__mro__ if cls in _MEANINGS), {})
 
 
-def list_choices_for_meaning_option(model: Model) -> dict[str, list[str]]:
+def list_ways_to_interpret_return_values(model: Model) -> dict[str, list[str]]:
     """Returns the valid choices for the option `--meaning`, for each kind of update.
 
     For example, a counter's add has the choice "old". With `--meaning add=old`, an add is expected to return the old

@@ -71,9 +71,9 @@ class InvariantModel(BuiltInModel):
     def __init__(self, init: Any = None, name: str = "", *, linearizable: bool = False) -> None:
         super().__init__(init, name)
         self.linearizable = linearizable
-        # A linearizability check is stricter than an invariant check, so it turns off two relaxations:
+        # Two options suit only the invariant check, so turn them off when checking linearizability:
         #
-        # - `waits` postpones an "invalid" verdict, because later events may still make the history valid.
+        # - `waits` lets later events justify a result that looks invalid now.
         # - `any_start` accepts any initial value.
         self.waits &= not linearizable
         self.any_start &= not linearizable

@@ -175,8 +175,8 @@ def _parse_transactions(operations: Iterable[Op]) -> list[_KafkaTransaction]:
     polled_ids = _message_ids(message for op, _, polled in parsed if op.type == OK for message in polled)
     transactions = []
     for op, sent, polled in parsed:
-        # A transaction commits all of its sends or none. So an indeterminate operation committed if a successful poll
-        # returned any of its messages.
+        # A transaction commits all of its sends or none. So if a successful poll returned a message from an
+        # indeterminate transaction, then that whole transaction has committed.
         is_committed = op.type == OK or (op.type == INFO and not polled_ids.isdisjoint(_message_ids(sent)))
         transactions.append(_KafkaTransaction(op, sent, polled, is_committed))
     return transactions

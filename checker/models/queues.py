@@ -231,10 +231,9 @@ class UnorderedQueue(DrainableQueue):
         element = freeze(op.result)
         if element not in state:
             return None
-        # If the queue holds several copies of the dequeued element, assume that the newest copy came out. This is the
-        # most lenient choice, so it cannot cause a false alarm. The reason: a copy that stays behind may turn out to
-        # have been removed by a dequeue that timed out. An older copy was available to at least as many of those
-        # dequeues as a newer one.
+        # If the queue holds several copies of the dequeued element, remove the newest one. This choice cannot cause a
+        # false alarm. If a remaining copy goes missing later, a timed-out dequeue must have taken it. And any dequeue
+        # that could have taken a newer copy could also have taken an older one.
         index = len(state) - 1 - state[::-1].index(element)
         return _canonical_state(state[:index] + state[index + 1 :])
 

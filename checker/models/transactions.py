@@ -81,7 +81,7 @@ class DependencyGraphModel(BuiltInModel):
         """
         from ..transactions import analyze  # Imported late: most histories have no transactions.
 
-        analysis = analyze.analyze_history(
+        analysis = analyze.infer_dependencies_and_find_cycles(
             history, meter, of_lists=isinstance(self, ListAppend), linearizable_keys=self.linearizable_keys
         )
         return analyze.build_verdict(analysis, self.name, self.consistency, meter)

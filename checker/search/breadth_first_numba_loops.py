@@ -565,9 +565,10 @@ def _must_wait_for_identical_update(must_go_first: int, hideable: int, bit: int)
     All arguments are bit masks of operations. `bit` is this update, and `must_go_first` holds the identical updates
     that return earlier and are not linearized yet.
     """
-    # Identical writes are not always interchangeable. Suppose that A and B are both write(1), and that a write(2) was
-    # linearized after A began but before B began. A can still be inserted before the write(2), so it is in `hideable`,
-    # but B cannot. So B does not wait for A.
+    # Identical writes are normally tried in one fixed order, but there is an exception. Suppose that A and B are both
+    # write(1), and that a write(2) was linearized between their starts. Only A can still be placed just before the
+    # write(2), where no read sees it; `hideable` holds such writes. So the search may choose B now, and save A for
+    # later.
     if not hideable & bit:
         must_go_first &= ~hideable
     return must_go_first != 0

@@ -195,7 +195,7 @@ class Sweep:
         return None
 
     def process_invocation(self, index: int) -> None:
-        """Processes the invocation event of an operation that is not indeterminate."""
+        """Handles the invocation of an operation whose outcome is known."""
         used_bits = sum(self.bits.values())
         bit = ~used_bits & (used_bits + 1)  # This expression isolates the lowest zero bit of `used_bits`.
         self.bits[index] = bit

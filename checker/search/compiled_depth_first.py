@@ -86,8 +86,8 @@ _RETURN_EVENT = 3  # This column holds the index of the operation's return in `e
 _GROUP = 4  # An index that identical indeterminate operations share. It is -1 for a completed operation.
 _OPERATION_COLUMNS = 5
 
-# Column indices of the `groups` array. It has one row for each distinct indeterminate operation. For example, all
-# indeterminate write(1) share a row, and are called a group.
+# Column indices of the `groups` array, which has one row per group. A group is a set of identical indeterminate
+# operations, such as all calls of write(1) that timed out.
 _GROUP_CLASS = 0
 # This column is 1 if the operation depends on the current state, as a cas does, and 0 for an unconditional write.
 _IS_OBSERVER = 1

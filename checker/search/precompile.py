@@ -16,7 +16,7 @@ import sys
 from ..budget import Budget, BudgetMeter
 from ..history import OK, History, Op
 from ..models.registers import Register
-from ..transactions.analyze import analyze_history
+from ..transactions.analyze import infer_dependencies_and_find_cycles
 from ..transactions.jit import override_min_input_size_for_jit
 from . import numba_helpers
 from .choose_python_or_numba_search import ObjectSearch
@@ -78,7 +78,7 @@ def precompile_transaction_checker() -> None:
         for n, transaction in enumerate(transactions)
     ]
     with override_min_input_size_for_jit(0):
-        analyze_history(History(ops), BudgetMeter(Budget(seconds=None)), of_lists=True)
+        infer_dependencies_and_find_cycles(History(ops), BudgetMeter(Budget(seconds=None)), of_lists=True)
 
 
 def _disable_compile_notice() -> None:

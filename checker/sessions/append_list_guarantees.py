@@ -20,7 +20,7 @@ from .guarantee_definitions import (
     READ_YOUR_WRITES,
     WRITES_FOLLOW_READS,
     GuaranteeResult,
-    make_all_guarantees_undecided,
+    build_undecided_result_per_guarantee,
     make_violated_guarantee_result,
     split_into_sessions,
 )
@@ -56,14 +56,16 @@ def check_list_session_guarantees(initial: Sequence[Hashable], operations: Seque
     append_counts.update(freeze(op.value) for op in operations if op.f == "append" and op.type != FAIL)
     has_repeated_append = any(count > 1 for count in append_counts.values())
     if has_repeated_append or any(len(set(elements)) < len(elements) for elements in reads.values()):
-        return make_all_guarantees_undecided("an element was appended, or appears in a read, more than once")
+        return build_undecided_result_per_guarantee("an element was appended, or appears in a read, more than once")
 
     effective_ops = [op for op in operations if op.invoked in reads or (op.f == "append" and op.type != FAIL)]
     representatives = []
     for op in select_reads_needed_to_check_order(effective_ops, reads):
         representatives.append(_IndexedRead(op, {element: index for index, element in enumerate(reads[op.invoked])}))
     if len(representatives) > 1 and len(representatives) * sum(map(len, reads.values())) > MAX_COMPARISONS:
-        return make_all_guarantees_undecided("the reads do not agree on one order, and there are too many to compare")
+        return build_undecided_result_per_guarantee(
+            "the reads do not agree on one order, and there are too many to compare"
+        )
     sessions = split_into_sessions(effective_ops)
     return {
         READ_YOUR_WRITES: next(_read_your_writes_violations(sessions, reads), HOLDS),

@@ -32,7 +32,7 @@ def make_violated_guarantee_result(reason: str, *evidence: Op) -> GuaranteeResul
     return GuaranteeResult(holds=False, because=reason, evidence=evidence)
 
 
-def make_all_guarantees_undecided(reason: str) -> dict[str, GuaranteeResult]:
+def build_undecided_result_per_guarantee(reason: str) -> dict[str, GuaranteeResult]:
     """Returns an undecided result for every guarantee, all with the same reason."""
     return dict.fromkeys(GUARANTEES, GuaranteeResult(holds=None, because=reason))
 

@@ -40,7 +40,7 @@ from .guarantee_definitions import (
     READ_YOUR_WRITES,
     WRITES_FOLLOW_READS,
     GuaranteeResult,
-    make_all_guarantees_undecided,
+    build_undecided_result_per_guarantee,
     make_violated_guarantee_result,
 )
 from .staleness import (
@@ -136,7 +136,7 @@ def check_register_session_guarantees(
     """
     register = _encode_register(model, operations)
     if register is None:
-        return make_all_guarantees_undecided("some operation is not a plain read, write or cas"), None
+        return build_undecided_result_per_guarantee("some operation is not a plain read, write or cas"), None
     ops = register.ops
     # Use `resolve_indeterminate_operations` to work out which indeterminate updates took effect. That function stops
     # early if a value was read before its write was invoked, but we need its answer even then. So pretend that every
@@ -147,10 +147,10 @@ def check_register_session_guarantees(
     assert not isinstance(resolved, Refuted)
     ambiguity = _describe_ambiguous_value(register, resolved)
     if ambiguity is not None:
-        return make_all_guarantees_undecided(ambiguity), None
+        return build_undecided_result_per_guarantee(ambiguity), None
     blocks = unique_value_registers.group_operations_by_cas_chain(resolved)
     if not isinstance(blocks, unique_value_registers.Blocks):
-        return make_all_guarantees_undecided("the updates have no order: cas operations form a cycle"), None
+        return build_undecided_result_per_guarantee("the updates have no order: cas operations form a cycle"), None
     versions = _build_versions(ops, resolved, blocks)
     stale_reads = None
     if versions.respects_real_time:
@@ -390,7 +390,7 @@ class _SessionAccesses:
         results = {MONOTONIC_WRITES: self._check_access_pair_order(writes[:-1], writes[1:], timeless_spans)}
         if not self._versions.respects_real_time:
             reason = "the updates alone, whatever was read, have no order that respects real time"
-            return make_all_guarantees_undecided(reason) | results
+            return build_undecided_result_per_guarantee(reason) | results
         return results | {
             READ_YOUR_WRITES: self._check_access_pair_order(previous_write, reads, spans),
             MONOTONIC_READS: self._check_access_pair_order(reads[:-1], reads[1:], spans),

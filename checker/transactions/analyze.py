@@ -81,7 +81,7 @@ class TransactionAnalysis:
         return {kind: counts[kind] for kind in sorted(counts, key=rules.severity)}
 
 
-def analyze_history(
+def infer_dependencies_and_find_cycles(
     history: History, meter: BudgetMeter, *, of_lists: bool, linearizable_keys: bool = False
 ) -> TransactionAnalysis:
     """Infers the dependencies between a history's transactions, and searches them for cycles.
@@ -163,7 +163,7 @@ def decide_consistency(
         return ConsistencyDecision(VALID)
     try:
         facts = findings.build_order_facts()
-        unorderable = version_order_search.find_transactions_without_valid_order(
+        unorderable = version_order_search.find_txns_cyclic_in_every_version_order(
             facts, query.cycle_kind, query.suffix, meter
         )
     except (OutOfBudgetError, version_order_search.UndecidedError) as error:

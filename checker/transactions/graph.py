@@ -89,8 +89,8 @@ class EdgeList:
         # Add one graph node for each prefix of `targets`. Node number `prefix + i` leads to all of `targets[:i]`, for i
         # from 1 to `size`. So one edge to that node replaces i separate edges.
         prefix = self.node_count - 1
-        # Add one graph node for each suffix of `targets`. Node number `suffix + i` leads to all of `targets[i:]`. In
-        # particular, one edge to node number `suffix` reaches all targets.
+        # To save edges, add one helper node for each tail of the list `targets`. These nodes are numbered from `suffix`
+        # on, and the i-th one leads to all of `targets[i:]`. So one edge to the first of them reaches all targets.
         suffix = self.node_count + size
         self.node_count += 2 * size
         for index, (target, mop) in enumerate(targets):

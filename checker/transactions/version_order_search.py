@@ -33,7 +33,7 @@ class UndecidedError(Exception):
     """Raised when a quick search finds no valid order of writes, and the history is too large to try all orders."""
 
 
-def find_transactions_without_valid_order(
+def find_txns_cyclic_in_every_version_order(
     facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter
 ) -> OrderFacts | None:
     """Finds transactions that form a forbidden dependency cycle no matter how their writes are ordered.
@@ -87,7 +87,7 @@ def _with_read_dependency_neighbors(facts: OrderFacts, txns: set[int]) -> set[in
     return txns | readers | writers
 
 
-def minimize_transactions_without_valid_order(
+def minimize_txns_cyclic_in_every_version_order(
     facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter
 ) -> OrderFacts:
     """Shrinks a set of transactions whose writes have no valid order to a minimal counterexample.

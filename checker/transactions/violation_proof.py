@@ -18,7 +18,7 @@ from .inferred_dependencies import Findings
 from .numba_graph_loops import RW, WR, WW
 from .transaction_table import NIL, READ, WRITE, TransactionTable
 from .version_order_constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
-from .version_order_search import minimize_transactions_without_valid_order
+from .version_order_search import minimize_txns_cyclic_in_every_version_order
 
 _MAX_TRANSACTIONS = 24
 """The maximum number of transactions in a counterexample for which a proof is built.
@@ -52,7 +52,7 @@ class Refutation:
         # This assertion only narrows the type. `cycle_kind` is None only for weak consistency models such as read
         # committed. Those are checked without trying different orders of the writes, so they never reach this code.
         assert query.cycle_kind is not None
-        core = minimize_transactions_without_valid_order(facts, query.cycle_kind, query.suffix, meter)
+        core = minimize_txns_cyclic_in_every_version_order(facts, query.cycle_kind, query.suffix, meter)
         self._findings = findings
         self.txns = core.transactions()
         self.proof: list[ProofStep] = []

@@ -14,7 +14,7 @@ from threading import Event
 import msgspec
 
 from splitbrain.harness.adapter_check.findings import AdapterFinding
-from splitbrain.harness.adapter_check.run_steps_on_cluster import ClusterCheckResult
+from splitbrain.harness.adapter_check.run_checks_on_cluster import ClusterCheckResult
 from splitbrain.harness.adapter_check.step_catalog import CheckStep
 
 # The maximum number of times that a step of the adapter check is run. Even a correct adapter may fail once on a busy

@@ -1,7 +1,7 @@
 """Runs the adapter check, which tests on real nodes that an adapter reports correctly what the store does.
 
-This module starts the clusters and combines their results. `step_catalog.py` lists the steps, `run_steps_on_cluster.py`
-runs them once, and `confirm_findings.py` decides which of them to repeat.
+This module starts the clusters and combines their results. `step_catalog.py` lists the steps,
+`run_checks_on_cluster.py` runs them once, and `confirm_findings.py` decides which of them to repeat.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from splitbrain.harness.adapter_check.confirm_findings import (
     run_checks_and_confirm_findings,
 )
 from splitbrain.harness.adapter_check.findings import AdapterFinding
-from splitbrain.harness.adapter_check.run_steps_on_cluster import ClusterCheckResult, run_adapter_check_steps
+from splitbrain.harness.adapter_check.run_checks_on_cluster import ClusterCheckResult, run_adapter_check_steps
 from splitbrain.harness.adapter_check.step_catalog import STEPS, CheckStep
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cache_directory import cache_folder

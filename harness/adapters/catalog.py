@@ -272,7 +272,7 @@ def _split_command(command: str) -> list[str]:
         raise UsageError(f"{command!r} is not a command: {error}") from error
 
 
-def hash_store_code(
+def fingerprint_code_under_test(
     adapter_name: str, build: str, cluster: str, print_message: LogMessage, options: tuple[str, ...] = ()
 ) -> str:
     """Returns a hash of the code under test. Raises the same errors as `find_and_set_up_adapter`.

@@ -276,8 +276,8 @@ class AdapterClient:
         # For each node, this dict holds the address that the client is really connected to. That may be another node's
         # address, because some client libraries look up the leader and connect to it instead.
         self._connection_addresses: dict[str, str] = {}
-        # A client library that was pointed at one node may open sockets to other nodes too. This dict maps that first
-        # node to all addresses that the library has contacted.
+        # Maps the node that a client was told to use to all addresses that the client has contacted. Some client
+        # libraries connect to other nodes on their own.
         self._contacted_addresses: dict[str, set[str]] = {}
         self._program: ProgramSession | None = None
         if program := find_client_program(group.system):
@@ -348,9 +348,9 @@ class AdapterClient:
         prefix = self._group.prefix
         if not prefix:
             return self._run_attempts(request)
-        # The operation id needs the run's prefix too, because the id contains the client's name. A store may use that
-        # name to detect retries or to identify a lock's holder. Without the prefix, the store could mistake this client
-        # for one of the same name from an earlier run.
+        # An operation id contains the client's name, which a store may use to detect retries or to identify a lock's
+        # holder. So add a prefix that is unique to this run. Otherwise the store could confuse clients of different
+        # runs.
         prefixed = msgspec.structs.replace(request, op=prefix + request.op, key=f"{prefix}{request.key}")
         if request.f != "transact":
             return self._run_attempts(prefixed)

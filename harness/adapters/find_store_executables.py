@@ -20,7 +20,7 @@ NODE_COUNT = 3
 COMMAND_TIMEOUT_SECONDS = 10.0
 
 
-def find_files_in_start_commands(choice: AdapterChoice, capabilities: AdapterCapabilities) -> list[str]:
+def find_files_in_start_commands(selected_adapter: AdapterChoice, capabilities: AdapterCapabilities) -> list[str]:
     """Returns the existing files that the nodes' start commands mention, such as the store's executable.
 
     The adapter is asked for the command of one node of each kind (role), without starting a cluster. If the adapter
@@ -34,7 +34,7 @@ def find_files_in_start_commands(choice: AdapterChoice, capabilities: AdapterCap
         )
         for node in nodes:
             Path(node.data).mkdir(parents=True)
-        starts = [ClientStart(choice, nodes, role.nodes[0]) for role in topology.roles]
+        starts = [ClientStart(selected_adapter, nodes, role.nodes[0]) for role in topology.roles]
         words = [word for start in starts for word in _fetch_command(start)]
     # Split each argument, because paths may be embedded in a shell command, a Java class path or `--option=PATH`.
     tokens = {token for word in words for token in (word, *re.split(r"[\s:=,'\"]+", word)) if token}

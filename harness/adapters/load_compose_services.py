@@ -28,7 +28,7 @@ MAX_ONE_SHOT_CONTAINERS = 50
 
 
 def load_compose_file_and_build_images(
-    choice: AdapterChoice,
+    selected_adapter: AdapterChoice,
     capabilities: AdapterCapabilities,
     image_build: str | None,
     print_message: Callable[[str], None],
@@ -45,7 +45,7 @@ def load_compose_file_and_build_images(
     declaration = capabilities.compose
     assert declaration is not None
     source = ComposeSource(
-        _locate_files(declaration, capabilities.repository, choice.source),
+        _locate_files(declaration, capabilities.repository, selected_adapter.source),
         declaration.profiles,
         {name: _format_variable(value) for name, value in capabilities.settings.items()},
     )
@@ -56,13 +56,15 @@ def load_compose_file_and_build_images(
         capabilities.port, "", capabilities.durable, capabilities.fails_fast, capabilities.has_leader
     )
     try:
-        layouts, instances = assign_compose_services_to_roles(project, declaration, choice.role_counts, defaults)
+        layouts, instances = assign_compose_services_to_roles(
+            project, declaration, selected_adapter.role_counts, defaults
+        )
     except RoleError as error:
         raise ClusterError(f"{capabilities.name}.{error}") from error
     with contextlib.closing(connect_to_engine()) as engine:
         deployment = Deployment(project, ensure_service_images(engine, source, project, print_message), instances)
     notes = [*loaded.notes, *choose_host_paths_for_volumes(deployment).notes]
-    if choice.settings.get("cluster") == "local":
+    if selected_adapter.settings.get("cluster") == "local":
         notes.insert(0, "the services run in Docker, not on the cluster `local`")
     if unlisted := [layout.name for layout in layouts if layout.name not in declaration.roles]:
         notes.append(f"the adapter has no role for {join_with_and(unlisted)}, so no port is checked there")

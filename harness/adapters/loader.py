@@ -199,32 +199,32 @@ class LoadResult(msgspec.Struct, frozen=True):
     """The adapter's file, and the modules that it has imported from the same folder."""
 
 
-def load_adapter(choice: AdapterChoice) -> System:
+def load_adapter(selected_adapter: AdapterChoice) -> System:
     """Imports an adapter's file, and returns a configured instance of the adapter.
 
     Raises `AdapterError` if the file or the adapter in it cannot be loaded.
     """
-    path = Path(choice.file)
+    path = Path(selected_adapter.file)
     try:
-        module = _import_adapter_file(path, choice.libraries)
+        module = _import_adapter_file(path, selected_adapter.libraries)
     except Exception as error:
         message = f"{path} cannot be loaded: {format_error_with_location(error, path)}"
         if isinstance(error, ModuleNotFoundError):
             message += "; name its package in a `# /// script` block, as docs/systems.md shows"
         raise AdapterError(message) from error
-    adapter_class = _find_adapter_class(module, path, choice.name)
+    adapter_class = _find_adapter_class(module, path, selected_adapter.name)
     try:
         system = adapter_class()
     except Exception as error:
         raise AdapterError(f"{adapter_class.__name__}() failed: {format_error_with_location(error, path)}") from error
-    _configure_adapter(system, choice)
+    _configure_adapter(system, selected_adapter)
     return system
 
 
-def create_adapter_for_upgrade_test(system: System, choice: AdapterChoice) -> System:
+def create_adapter_for_upgrade_test(system: System, selected_adapter: AdapterChoice) -> System:
     """Creates a second instance of an adapter's class, to start another version of the store in an upgrade test."""
     other_system = type(system)()
-    _configure_adapter(other_system, choice)
+    _configure_adapter(other_system, selected_adapter)
     return other_system
 
 
@@ -393,7 +393,7 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
     """Reads an adapter's optional attributes, such as `maintenance`. Raises `AdapterError` if one is invalid."""
     try:
         return {
-            "varied": validate_optional_attributes.read_randomized_settings(
+            "varied": validate_optional_attributes.read_candidate_values_of_random_settings(
                 system, read_declared_settings(type(system))
             ),
             "maintenance": validate_optional_attributes.read_maintenance_actions(system),
@@ -460,12 +460,12 @@ def _mentions_roles(system: System) -> bool:
     return any(b"Role(" in Path(source).read_bytes() for source in sources)
 
 
-def load_adapter_and_call_prepare(choice: AdapterChoice) -> LoadResult:
+def load_adapter_and_call_prepare(selected_adapter: AdapterChoice) -> LoadResult:
     """Loads an adapter in this process and calls its `prepare` method.
 
     Raises `AdapterError` if the adapter is invalid or cannot be loaded. Exceptions from `prepare` propagate.
     """
-    return _apply_options_and_prepare(load_adapter(choice), choice)
+    return _apply_options_and_prepare(load_adapter(selected_adapter), selected_adapter)
 
 
 def _apply_options_and_prepare(system: System, choice: AdapterChoice) -> LoadResult:

@@ -32,7 +32,7 @@ def parse_image_build_option(build: str, cluster: str) -> str | None:
 
 
 def ensure_adapter_image(
-    choice: AdapterChoice,
+    selected_adapter: AdapterChoice,
     capabilities: AdapterCapabilities,
     image_name: str | None,
     print_message: Callable[[str], None],
@@ -41,19 +41,19 @@ def ensure_adapter_image(
 
     Raises `ClusterError` if Docker is unreachable or the build fails.
     """
-    adapter_folder = Path(choice.file).parent
+    adapter_folder = Path(selected_adapter.file).parent
     with contextlib.closing(connect_to_engine()) as engine:
         # For the built-in store, the setting `source` is the folder with the store's code. Use an image that contains
         # this code, Python and the required libraries.
-        if source := choice.settings.get("source"):
+        if source := selected_adapter.settings.get("source"):
             tag = ensure_node_image(Path(source), print_message, engine)
             return ensure_store_image(ImageRequest(image=tag), print_message, engine)
         dockerfile = (adapter_folder / capabilities.dockerfile).resolve() if capabilities.dockerfile else None
         if dockerfile and capabilities.repository and dockerfile.is_relative_to(capabilities.repository):
             # The adapter's Dockerfile is part of the store's git repository. So use the version of that file from the
             # revision under test, and not the one in the user's working tree.
-            dockerfile = Path(choice.source) / dockerfile.relative_to(capabilities.repository)
-        mounted_folders = [str(adapter_folder), str(PROJECT_ROOT), choice.libraries, choice.source]
+            dockerfile = Path(selected_adapter.source) / dockerfile.relative_to(capabilities.repository)
+        mounted_folders = [str(adapter_folder), str(PROJECT_ROOT), selected_adapter.libraries, selected_adapter.source]
         if can_bind_mount(Path.cwd()):
             mounted_folders.append(str(Path.cwd()))
         request = ImageRequest(

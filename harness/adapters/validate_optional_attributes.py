@@ -67,7 +67,9 @@ def _read_declaration(adapter: System, name: str) -> Any:
     return value
 
 
-def read_randomized_settings(adapter: System, allowed_values: Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
+def read_candidate_values_of_random_settings(
+    adapter: System, allowed_values: Mapping[str, Sequence[Any]]
+) -> dict[str, list[Any]]:
     """Validates and returns the adapter's attribute `varied`, which lists the candidate values of randomized settings.
 
     For example, `{"snap_count": (10, 100)}` lets a run pick 10 or 100. `allowed_values` maps each of the adapter's

@@ -43,7 +43,7 @@ ADDRESS_IN_USE = "address already in use"
 
 
 def record_node_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
-    """Records that a node's process has exited. This ends the run, unless the node is restarted."""
+    """Records that a node's process has exited. The test then stops, unless the node is due to be restarted."""
     classify_exit = get_store_specific_checks(log.plan.system).classify_exit
     node_exit = NodeExit(now_ns, event.fields)
     assertion = classify_exit(event.fields.get("code"), event.fields.get("last_lines", []))

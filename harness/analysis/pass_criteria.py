@@ -71,8 +71,8 @@ MIN_SUCCESSES_PER_KIND = 5
 # The minimum throughput during faults for a run to pass, as a fraction of the throughput before the faults.
 MIN_RATE_SHARE_UNDER_FAULTS = 0.10
 MIN_READ_RATE_SHARE_IN_PARTITIONS = 0.05
-# After a leader is killed, a new leader must be elected no later than this long after the killed node's restart. A slow
-# store gets proportionally more time.
+# The time limit for replacing a killed leader, counted from the killed node's restart. The limit is scaled up if the
+# adapter declares the store to be slow.
 ELECTION_GRACE_NS = 3 * SECOND
 # The longest tolerated stall of the harness itself. A longer stall means that the test machine is overloaded, so the
 # store is not blamed for responding too late.
@@ -517,7 +517,7 @@ def _final_read_criteria(log: RunLog) -> list[PassCriterion]:
 
 
 def _can_replace_leader(log: RunLog, fault: Fault) -> bool:
-    """Returns whether the nodes that a fault targets belong to a group that can elect a replacement leader."""
+    """Returns whether the replicas that a fault targets have a leader, and enough nodes to elect a new one."""
     role = log.role_of_fault(fault)
     return role.has_leader and len(role.nodes) >= 3
 

@@ -286,8 +286,8 @@ class CampaignResults:
         Only the configurations in which those failures occurred at least once are counted.
         """
         total_runs = sum(self.tallies[index].run_count for index in group.cell_indexes)
-        # A run that showed two of the failures in `group` is counted twice in `group.run_count`. So cap the count, to
-        # keep the rate at or below 100 %.
+        # `group.run_count` counts a run once per failure, so it can exceed the number of runs. Cap it, so that the
+        # failure rate is at most 100 %.
         return wilson_interval(min(group.run_count, total_runs), total_runs)
 
 

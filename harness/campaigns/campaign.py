@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT, hash_source_files
-from splitbrain.harness.adapters.catalog import hash_store_code
+from splitbrain.harness.adapters.catalog import fingerprint_code_under_test
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
 from splitbrain.harness.campaigns.campaign_folder import create_or_resume_campaign_folder
@@ -185,7 +185,7 @@ def _compute_campaign_digest(cells: Sequence[Cell], progress: ProgressReporter) 
     targets = sorted({(cell.plan.system, cell.plan.build, cell.plan.cluster, cell.plan.options) for cell in cells})
     store_digests = []
     for system, build, cluster, options in targets:
-        store_digest = hash_store_code(system, build, cluster, progress.print_message, options)
+        store_digest = fingerprint_code_under_test(system, build, cluster, progress.print_message, options)
         store_digests.append((system, build, cluster, options, store_digest))
     for cell in cells:
         ensure_open_file_limit_suffices(cell.plan)

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.analysis.findings import Finding, format_outcome_counts
 from splitbrain.harness.campaigns.seed_search import (
-    combine_seed_outcomes,
+    compute_overall_outcome,
     is_inconclusive_from_low_activity,
     simulate_seeds,
 )
@@ -184,11 +184,11 @@ def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[s
     for row in rows:
         if row.signatures and row.signatures[0] not in variants:
             scenario = generate_scenario(replace(plan, seed=row.seed))
-            variants[row.signatures[0]] = count_symptoms_under_varied_timing(scenario, row.signatures[0])
+            variants[row.signatures[0]] = count_violations_in_retimed_reruns(scenario, row.signatures[0])
     return variants
 
 
-def count_symptoms_under_varied_timing(scenario: Scenario, signature: str) -> dict[str, int]:
+def count_violations_in_retimed_reruns(scenario: Scenario, signature: str) -> dict[str, int]:
     """Simulates a failing scenario several more times with different timing, and counts how often each symptom occurs.
 
     A symptom is a label such as `stale-read/follower`. The counts include the original run, whose symptom was
@@ -272,7 +272,7 @@ def _simulate_seeds_in_memory(job: Job) -> JobResult:
     for row in rows:
         row.reasons = row.reasons[: max(MAX_REASONS_PER_SEED, len(row.signatures))]
 
-    summary = make_run_result(job.plan, combine_seed_outcomes([(row.outcome, row.is_idle) for row in rows]), [])
+    summary = make_run_result(job.plan, compute_overall_outcome([(row.outcome, row.is_idle) for row in rows]), [])
     if violation := next((record for record in records if record.outcome == Outcome.VIOLATION), None):
         summary.seed, summary.reasons = violation.seed, violation.reasons
         summary.failure, summary.findings = violation.failure, violation.findings

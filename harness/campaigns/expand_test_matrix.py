@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.campaigns.config import Campaign, Matrix, parse_duration_seconds, read_campaign
-from splitbrain.harness.config.node_counts import parse_node_counts
+from splitbrain.harness.config.parse_nodes_option import parse_node_counts
 from splitbrain.harness.config.plan import (
     FIELDS_DRAWN_BY_CHAOS,
     Plan,
@@ -28,7 +28,7 @@ from splitbrain.harness.config.plan import (
     record_settings_given_by_user,
 )
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.config.rerun_command import describe_non_default_fields
+from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.rewrite_scenario_file_paths import rebase_file_paths
 from splitbrain.harness.faults.catalog import expand_short_fault_name
@@ -256,4 +256,4 @@ def format_campaign_configuration_label(plan: Plan) -> str:
     if plan.system == BUILTIN or plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields:
         parts.append("+".join(plan.workloads))
     parts.append("+".join(plan.faults) or "no faults")
-    return ", ".join(parts) + describe_non_default_fields(plan)
+    return ", ".join(parts) + format_non_default_settings_as_suffix(plan)

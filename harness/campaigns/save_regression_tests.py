@@ -14,7 +14,7 @@ from splitbrain.harness.analysis.failure_signature import compute_violation_sign
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
 from splitbrain.harness.campaigns.progress_journal import read_campaign_metadata
 from splitbrain.harness.campaigns.recover_interrupted_run_results import read_stored_run
-from splitbrain.harness.config.node_counts import parse_node_counts
+from splitbrain.harness.config.parse_nodes_option import parse_node_counts
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, load_run_or_scenario_to_replay
 from splitbrain.harness.failures.rewrite_scenario_file_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.outcome import Outcome

@@ -72,7 +72,7 @@ class SeedSearchResult(msgspec.Struct):
                 return Outcome.INFRASTRUCTURE
             if self.interrupted:
                 return Outcome.INCONCLUSIVE
-        return combine_seed_outcomes(
+        return compute_overall_outcome(
             [(record.outcome, is_inconclusive_from_low_activity(record)) for record in self.runs]
         )
 
@@ -100,16 +100,16 @@ class SeedSearchResult(msgspec.Struct):
         return summary
 
 
-def combine_seed_outcomes(seeds: Sequence[tuple[Outcome, bool]]) -> Outcome:
+def compute_overall_outcome(seed_results: Sequence[tuple[Outcome, bool]]) -> Outcome:
     """Returns the overall outcome of many simulated runs, which is normally the worst one.
 
     With random faults, a few runs are bound to be inconclusive because too little happened in them. These "idle" runs
-    are ignored if more than half of all runs were conclusive. `seeds` holds (outcome, is_idle) for each run.
+    are ignored if more than half of all runs were conclusive. `seed_results` holds (outcome, is_idle) for each run.
     """
-    conclusive_count = sum(outcome in {Outcome.PASS, Outcome.VIOLATION} for outcome, _ in seeds)
-    if 2 * conclusive_count > len(seeds):
-        return worst_outcome(outcome for outcome, is_idle in seeds if not is_idle)
-    return worst_outcome(outcome for outcome, _ in seeds)
+    conclusive_count = sum(outcome in {Outcome.PASS, Outcome.VIOLATION} for outcome, _ in seed_results)
+    if 2 * conclusive_count > len(seed_results):
+        return worst_outcome(outcome for outcome, is_idle in seed_results if not is_idle)
+    return worst_outcome(outcome for outcome, _ in seed_results)
 
 
 def is_inconclusive_from_low_activity(result: RunResult) -> bool:

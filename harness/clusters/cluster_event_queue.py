@@ -1,7 +1,7 @@
-"""Collects reports from many threads and pipes, and passes them to the main loop.
+"""Passes reports from many threads and pipes to the main loop.
 
-A report is an operation's result, a fault's progress, or a node's event. Its timestamp comes from the queue's clock,
-which starts at 0 when the cluster is created.
+There are three kinds of report: an operation's result, a fault's progress, and news about a node, such as its election
+or exit. Timestamps count from the creation of the cluster.
 """
 
 from __future__ import annotations

@@ -131,7 +131,7 @@ def _make_node_ids(node_count: int) -> list[str]:
     return [f"n{number}" for number in range(1, node_count + 1)]
 
 
-def find_nodes_that_must_join(folder: Path, node_count: int) -> list[str]:
+def list_nodes_missing_from_saved_cluster(folder: Path, node_count: int) -> list[str]:
     """Returns the nodes that are new to an existing cluster: they have no data yet, while other nodes do.
 
     Such nodes must wait until the existing cluster adds them. If they started as initial members, they could elect a
@@ -200,7 +200,7 @@ def _build_node_configs(
     folder: Path, urls: dict[str, str], peer_ports: dict[str, int], *, secure: bool
 ) -> list[DevNodeConfig]:
     node_ids = tuple(urls)
-    joining_nodes = find_nodes_that_must_join(folder, len(node_ids))
+    joining_nodes = list_nodes_missing_from_saved_cluster(folder, len(node_ids))
     peer_addresses = {node: f"{HOST}:{port}" for node, port in peer_ports.items()}
     return [
         DevNodeConfig(

@@ -17,7 +17,7 @@ from requests.exceptions import RequestException
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep
-from splitbrain.harness.clusters.cluster_backend import ClusterBackend
+from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.container_node import ContainerNodeRuntime, ContainerSpec
 from splitbrain.harness.clusters.crash_during_first_boot import FirstStart

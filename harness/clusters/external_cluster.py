@@ -22,7 +22,7 @@ from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
-from splitbrain.harness.clusters.cluster_backend import ClusterBackend
+from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
 from splitbrain.harness.clusters.process_node import ChildProcessStarter

@@ -16,7 +16,7 @@ import msgspec
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.cluster_backend import ClusterBackend
+from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
 from splitbrain.harness.clusters.process_node import ProcessNodeRuntime

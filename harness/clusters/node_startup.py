@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterError
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.cluster_backend import ClusterBackend
+from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
 from splitbrain.harness.topology import RoleLayout, Topology

@@ -30,9 +30,9 @@ from splitbrain.harness.cluster import (
     OperationRequest,
     UnsupportedFault,
 )
-from splitbrain.harness.clusters.classify_read_or_update import has_changed_data, is_update
+from splitbrain.harness.clusters.classify_requests_as_reads_or_updates import has_changed_data, is_update
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
-from splitbrain.harness.clusters.cluster_backend import ClusterBackend
+from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
 from splitbrain.harness.clusters.leader_tracker import LeaderTracker

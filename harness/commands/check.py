@@ -21,7 +21,7 @@ from splitbrain.checker.check_history_file import (
     parse_memory_size,
     read_history,
     recheck_whole_file,
-    record_input_dropped_by_conversion,
+    report_data_lost_in_format_conversion,
     resolve_model,
 )
 from splitbrain.checker.follow_growing_file import FollowOptions, check_growing_history_file
@@ -295,7 +295,7 @@ def _check_converted_copy(copy: Path, file: Path, original: History, settings: C
     """
     result = _check_and_print_warnings(copy, replace(settings, format=copy.suffix[1:]), original_file=file)
     with _add_file_name_to_errors(file, settings):
-        record_input_dropped_by_conversion(
+        report_data_lost_in_format_conversion(
             result.verdict, original, settings.budget, settings.initial_value, settings.model_options
         )
     for warning in original.warnings:

@@ -45,7 +45,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_verdict,
     split_comma_option,
 )
-from splitbrain.harness.config.node_counts import parse_node_counts
+from splitbrain.harness.config.parse_nodes_option import parse_node_counts
 from splitbrain.harness.config.plan import (
     ADAPTER_CHECK_SKIPPED_WARNING,
     Plan,

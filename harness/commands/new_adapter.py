@@ -10,9 +10,13 @@ from typing import Annotated
 import typer
 
 from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
-from splitbrain.harness.commands.client_templates import CLIENT_TEMPLATES, replace_python_client, write_client_template
 from splitbrain.harness.commands.new_compose_adapter import DEFAULT_COMPOSE_ADAPTER_NAME, write_compose_adapter
 from splitbrain.harness.commands.terminal_output import print_plain
+from splitbrain.harness.commands.write_starter_client_program import (
+    CLIENT_TEMPLATES,
+    replace_python_client,
+    write_client_template,
+)
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.commands.client_templates import write_client_template
 from splitbrain.harness.commands.terminal_output import print_plain
+from splitbrain.harness.commands.write_starter_client_program import write_client_template
 from splitbrain.harness.compose.docker_compose_cli import ComposeSource
 from splitbrain.harness.compose.guess_service_purposes import (
     RoleGuess,

@@ -18,11 +18,11 @@ from splitbrain.harness.adapters.builtin.resolve_node_builds import NodeBuild, r
 from splitbrain.harness.clusters.dev_cluster import (
     DevClusterAccess,
     DevNodeConfig,
-    find_nodes_that_must_join,
+    list_nodes_missing_from_saved_cluster,
     run_dev_cluster,
 )
 from splitbrain.harness.commands.terminal_output import print_plain
-from splitbrain.harness.config.node_counts import MAX_NODES
+from splitbrain.harness.config.parse_nodes_option import MAX_NODES
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.clean_up_orphan_processes import temp_folder_prefix
 from splitbrain.harness.util.errors import UsageError
@@ -76,7 +76,7 @@ def start_playground_cluster(
     node_build = resolve_build(build, "local")
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as temporary_folder:
         folder = (data or Path(temporary_folder)).absolute()
-        joining_nodes = find_nodes_that_must_join(folder, nodes)
+        joining_nodes = list_nodes_missing_from_saved_cluster(folder, nodes)
         cluster = start_builtin_cluster(nodes, node_build, folder, port, secure=secure)
         with cluster as (access, running_nodes), contextlib.suppress(KeyboardInterrupt):
             for node, url in access.urls.items():

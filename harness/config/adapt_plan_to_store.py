@@ -14,7 +14,7 @@ from splitbrain.harness.adapters.consistency_levels import (
 )
 from splitbrain.harness.adapters.loader import FALLBACK_METHODS, AdapterCapabilities
 from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
-from splitbrain.harness.config.node_counts import validate_node_counts_against_roles
+from splitbrain.harness.config.parse_nodes_option import validate_node_counts_against_roles
 from splitbrain.harness.config.plan import CHAOS, EXTERNAL_CLUSTER, Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.validate_custom_fault_names import validate_custom_fault_names

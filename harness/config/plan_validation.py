@@ -14,7 +14,7 @@ from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
 from splitbrain.harness.adapters.consistency_levels import explain_why_workload_is_unsupported
 from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.node_counts import MAX_NODES, validate_node_counts_against_roles
+from splitbrain.harness.config.parse_nodes_option import MAX_NODES, validate_node_counts_against_roles
 from splitbrain.harness.config.plan import (
     CHAOS,
     EXTERNAL_CLUSTER,

@@ -75,7 +75,7 @@ def format_rerun_command_outside_campaign(plan: Plan) -> str:
     return format_run_command(msgspec.structs.replace(plan, out=Plan().out, name=Plan().name))
 
 
-def describe_non_default_fields(plan: Plan) -> str:
+def format_non_default_settings_as_suffix(plan: Plan) -> str:
     """Lists a run's non-default settings as a suffix for its name, such as ", nodes 3, seconds 60".
 
     Returns "" if there are none.

@@ -56,8 +56,8 @@ class TrapSpec(msgspec.Struct, frozen=True):
     # `modes` maps system calls to actions, such as stopping the node before the call. A key can name certain files, as
     # in "sync wal/*.wal". A key without a path, such as "sync", covers all other files.
     modes: dict[str, TrapMode] = {}
-    # The node is never stopped at these system calls while it is still starting. The start ends when
-    # `Disks.end_startup` is called.
+    # Breakpoints on these system calls are ignored during the node's startup, which lasts until `Disks.end_startup` is
+    # called.
     startup: frozenset[str] = frozenset()
 
     def mode_at(self, point: str) -> TrapMode | None:

@@ -8,7 +8,7 @@ from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_c
 from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, select_nodes_to_compare
 from splitbrain.harness.cluster import ANY_NODE
 from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, FINAL_TIMEOUT_FACTOR, LoopState, ReadId
-from splitbrain.harness.driver.poll_cluster_events import poll_cluster, wait_before_retry
+from splitbrain.harness.driver.poll_cluster_events import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.driver.submit_client_operations import invoke_operation
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -113,7 +113,7 @@ def _send_to_every_node(loop: LoopState, ops: list[Op], deadline_ns: int) -> Non
     while (pending or loop.has_operations_in_flight()) and loop.can_wait_until(deadline_ns):
         while _invoke_next_read(loop, pending, timeout_factor=1):
             pass
-        poll_cluster(loop, deadline_ns)
+        await_and_handle_cluster_events(loop, deadline_ns)
 
 
 def _invoke_next_read(loop: LoopState, pending: list[PendingFinalRead], timeout_factor: int) -> bool:
@@ -179,15 +179,15 @@ def _read_until_served(
         while _invoke_next_read(loop, pending, FINAL_TIMEOUT_FACTOR):
             pass
         if pending or loop.has_operations_in_flight():
-            poll_cluster(loop, deadline_ns)
+            await_and_handle_cluster_events(loop, deadline_ns)
             continue
         pending = _list_missing_reads(loop, reads, served)
         # Stop retrying if all required reads have succeeded. Also stop if the remaining reads are all for nodes that
         # keep crashing, or that have already missed their recovery deadline.
         if {read.node for read in pending} <= overdue_nodes | loop.log.crash_looping_nodes(started_at_ns):
             break
-        # Pause before retrying the reads that failed. `poll_cluster` is no use as a pause, because it returns as soon
-        # as any node reports an event.
+        # Pause before retrying the reads that failed. `await_and_handle_cluster_events` is no use as a pause, because
+        # it returns as soon as any node reports an event.
         wait_before_retry(loop, deadline_ns)
     return _list_missing_reads(loop, reads, served)
 

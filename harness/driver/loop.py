@@ -1,6 +1,7 @@
 """Runs the main loop of a test: starts operations and faults when they are due, and records all that comes back.
 
-`run_loop` lists the phases of a run in order. The loop knows time only as the cluster's clock. Its parts are:
+`run_all_test_phases` lists the phases of a run in order. The loop knows time only as the cluster's clock. Its parts
+are:
 
 | module | job |
 |---|---|
@@ -128,7 +129,7 @@ def _create_generated_load(plan: Plan, timing: ClusterTiming, timeouts: TimeoutS
     )
 
 
-def run_loop(loop: LoopState) -> None:
+def run_all_test_phases(loop: LoopState) -> None:
     """Runs all phases of a test, from the first election to the final reads.
 
     Raises `ClusterError` if no first leader is elected and the cause could be the machine or the adapter.

@@ -9,7 +9,7 @@ from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.submit_client_operations import handle_completion
 
 
-def poll_cluster(loop: LoopState, deadline_ns: int) -> None:
+def await_and_handle_cluster_events(loop: LoopState, deadline_ns: int) -> None:
     """Waits for operation results, fault progress or node events, and handles them. Gives up at `deadline_ns`."""
     for report in loop.cluster.poll(deadline_ns):
         match report:
@@ -30,4 +30,4 @@ def wait_before_retry(loop: LoopState, deadline_ns: int, delay_ns: int = RETRY_I
     """Waits for `delay_ns`, but not beyond the deadline, and meanwhile handles results and events from the cluster."""
     wake_at_ns = min(deadline_ns, loop.cluster.now() + delay_ns)
     while loop.can_wait_until(wake_at_ns):
-        poll_cluster(loop, wake_at_ns)
+        await_and_handle_cluster_events(loop, wake_at_ns)

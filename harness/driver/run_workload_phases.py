@@ -29,7 +29,7 @@ from splitbrain.harness.driver.fault_injection import (
     run_due_fault_actions,
 )
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
-from splitbrain.harness.driver.poll_cluster_events import poll_cluster
+from splitbrain.harness.driver.poll_cluster_events import await_and_handle_cluster_events
 from splitbrain.harness.driver.submit_client_operations import invoke_operation
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.faults.triggers import FaultScheduler
@@ -56,7 +56,7 @@ def run_load(loop: LoopState, until_ns: int) -> None:
             invoke_operation(loop, invocation)
         update_progress_line(loop, now_ns)
         wake_at_ns = min(until_ns, load.next_due_ns(idle_workers), loop.fault_scheduler.next_due_ns)
-        poll_cluster(loop, loop.start_ns + wake_at_ns)
+        await_and_handle_cluster_events(loop, loop.start_ns + wake_at_ns)
 
 
 def run_fault_free_baseline(loop: LoopState) -> None:

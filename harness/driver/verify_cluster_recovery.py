@@ -19,7 +19,7 @@ from splitbrain.harness.driver.loop_state import (
     RECOVERY_PROBE_KEY,
     LoopState,
 )
-from splitbrain.harness.driver.poll_cluster_events import poll_cluster, wait_before_retry
+from splitbrain.harness.driver.poll_cluster_events import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.driver.submit_client_operations import ANY_IDLE_WORKER, invoke_operation
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.workloads.catalog import WORKLOADS
@@ -32,7 +32,7 @@ def heal_all_faults(loop: LoopState) -> None:
     end_or_cancel_remaining_faults(loop)
     deadline_ns = loop.new_recovery_deadline()
     while (loop.unrecovered_faults or loop.has_operations_in_flight()) and loop.cluster.now() < deadline_ns:
-        poll_cluster(loop, deadline_ns)
+        await_and_handle_cluster_events(loop, deadline_ns)
 
 
 def check_recovery(loop: LoopState) -> bool:
@@ -104,5 +104,5 @@ def _commit_probe_update(loop: LoopState) -> bool:
             try_count += 1
             op = Op(workload.name, workload.update, workload.key or RECOVERY_PROBE_KEY, workload.value(try_count))
             invoke_operation(loop, Invocation(op, ANY_IDLE_WORKER, timeout_ms, FINAL_ATTEMPT_TIMEOUT_MS))
-        poll_cluster(loop, deadline_ns)
+        await_and_handle_cluster_events(loop, deadline_ns)
     return True

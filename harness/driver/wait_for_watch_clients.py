@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import find_corrupted_nodes
 from splitbrain.harness.driver.loop_state import LoopState
-from splitbrain.harness.driver.poll_cluster_events import poll_cluster, wait_before_retry
+from splitbrain.harness.driver.poll_cluster_events import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.driver.submit_client_operations import invoke_operation
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -114,4 +114,4 @@ def _run_watch(loop: LoopState, worker: Worker, op: Op, timeout_ns: int) -> dict
 def _await_idle(loop: LoopState, worker: Worker) -> None:
     deadline_ns = loop.new_recovery_deadline() + loop.recovery_timeout_ns
     while worker.open_op is not None and loop.can_wait_until(deadline_ns):
-        poll_cluster(loop, deadline_ns)
+        await_and_handle_cluster_events(loop, deadline_ns)

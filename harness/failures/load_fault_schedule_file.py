@@ -12,8 +12,8 @@ from splitbrain.harness.adapters.catalog import BUILTIN, find_and_set_up_adapter
 from splitbrain.harness.adapters.randomized_settings import extract_option_names
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.adapt_plan_to_store import apply_adapter_node_roles_to_plan
-from splitbrain.harness.config.node_counts import MAX_NODES, parse_node_count_per_role
 from splitbrain.harness.config.parse_fault_from_name import build_fault_from_name
+from splitbrain.harness.config.parse_nodes_option import MAX_NODES, parse_node_count_per_role
 from splitbrain.harness.config.plan import Plan, parse_cluster_type
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import decode_json_file

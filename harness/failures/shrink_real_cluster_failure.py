@@ -322,8 +322,9 @@ class _RealShrinker:
     def _candidates_with_file_damage(self) -> Iterator[Scenario]:
         """Yields scenarios that each keep one file corruption from the failed run.
 
-        Each corruption is tried alone first. But its damage may stay hidden until a later fault. So each is then tried
-        together with the most suspicious fault of another type.
+        Each corruption is tried alone first. But a node may not notice the damage until another fault restarts it, for
+        example. So each corruption is then paired with one fault of another type: the one closest in time to the
+        violation.
 
         The fault times and the load stay as in the failed run, so that the corrupted file grows to the same size.
         """

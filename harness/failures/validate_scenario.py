@@ -18,7 +18,7 @@ from splitbrain.harness.adapters.builtin.resolve_node_builds import is_valid_bui
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
-from splitbrain.harness.config.node_counts import MAX_NODES
+from splitbrain.harness.config.parse_nodes_option import MAX_NODES
 from splitbrain.harness.config.plan import (
     CHAOS,
     CLUSTER_TYPES,

@@ -103,12 +103,12 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     series = CrashSeries(lifecycle, ctx, script)
     victim = script.victim
     lifecycle.resolved["nodes"] = [victim.name]
-    # A replay needs to know what the node should be doing when it crashes, such as catching up. Record that now rather
-    # than after the crash. The preparation alone (making the node lag, for example) may trigger a bug, so it must be
-    # replayable even if the crash never happens.
+    # Before the crash, the node is put into a chosen state, such as catching up. That setup alone may trigger a bug. So
+    # record the state now: a replay then repeats the setup even if the crash never happens.
     lifecycle.resolved["parameters"] = {"phase": choice.phase.value}
     if "point" not in fault.parameters:
-        # Record 0 crashes until one really happens. A replay must not crash the node if this run never did.
+        # Keep the saved crash count at 0 until the node really crashes, so that a replay crashes it only if this run
+        # did.
         lifecycle.resolved["parameters"]["crashes"] = 0
     has_side_effects = choice.phase in {*RESTART_PHASES, NodePhase.MAINTENANCE} or _uses_write_points(fault)
 

@@ -65,7 +65,7 @@ def resolve_user_and_group(run_as: str, users: list[list[str]], groups: list[lis
 def main(arguments: list[str]) -> None:
     options_end = arguments.index(END_OF_OPTIONS)
     socket_path, run_as, ld_preload, *data_folders = arguments[:options_end]
-    environment = node_init_process.read_original_env_vars()
+    environment = node_init_process.read_env_vars_at_process_start()
     if ld_preload:
         environment["LD_PRELOAD"] = ld_preload
     account = None

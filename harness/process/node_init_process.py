@@ -54,7 +54,7 @@ def become_subreaper() -> None:
     _libc.prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
-def read_original_env_vars() -> dict[str, str]:
+def read_env_vars_at_process_start() -> dict[str, str]:
     """Returns the environment that this process was started with.
 
     This can differ from `os.environ`, because Python may add variables during start-up.
@@ -69,7 +69,7 @@ def exec_with_original_env_vars(command: Sequence[str]) -> None:
 
     Raises `OSError` if the command cannot be executed.
     """
-    os.execvpe(command[0], list(command), read_original_env_vars())  # noqa: S606 - No shell must be involved.
+    os.execvpe(command[0], list(command), read_env_vars_at_process_start())  # noqa: S606 - No shell must be involved.
 
 
 def exec_node_program(command: Sequence[str], parent_pid: int, exec_command: ExecFunction) -> None:

@@ -36,8 +36,8 @@ class TileState(StrEnum):
 class SearchDepth(StrEnum):
     """A rough rating of how many of the possible faults have been tried on a store."""
 
-    # Testing has covered less than half of the fault variants (such as `kill:leader`), or less than half of the file
-    # system calls at which the harness can crash a node.
+    # This rating means that the runs have tried less than half of the fault variants (such as `kill:leader`), or less
+    # than half of the file system calls at which a node can be crashed.
     BEGUN = "begun"
     PARTIAL = "partial"
     COMPLETE = "complete"
@@ -71,7 +71,7 @@ class TileRow(msgspec.Struct, frozen=True):
 
     @property
     def tried_count(self) -> int:
-        return count_tried_faults(self.tiles)
+        return count_tiles_tried_at_least_once(self.tiles)
 
     @property
     def tiles_by_state(self) -> list[Tile]:
@@ -139,7 +139,7 @@ class CoverageMap(msgspec.Struct, frozen=True):
         The rating uses the lower of two percentages: the share of fault variants that were tried, and the share of file
         system calls at which a crash was tried. So good coverage of one cannot hide poor coverage of the other.
         """
-        shares = [count_tried_faults(tiles) / len(tiles) for tiles in (self.points, self.kinds) if tiles]
+        shares = [count_tiles_tried_at_least_once(tiles) / len(tiles) for tiles in (self.points, self.kinds) if tiles]
         share = min(shares, default=0.0)
         if share < 0.5:
             return SearchDepth.BEGUN
@@ -159,7 +159,7 @@ class CoverageMap(msgspec.Struct, frozen=True):
         return {call: [tiles.get(call) for tiles in tiles_by_phase] for call in calls}
 
 
-def count_tried_faults(grid_tiles: Sequence[Tile]) -> int:
+def count_tiles_tried_at_least_once(grid_tiles: Sequence[Tile]) -> int:
     return sum(tile.state is not TileState.UNTRIED for tile in grid_tiles)
 
 

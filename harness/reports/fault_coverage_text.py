@@ -11,7 +11,7 @@ from splitbrain.harness.reports.fault_coverage_grid import (
     Tile,
     TileState,
     build_fault_coverage_grid,
-    count_tried_faults,
+    count_tiles_tried_at_least_once,
     median_tries_per_fault,
 )
 from splitbrain.harness.search.fault_coverage import SearchCoverage
@@ -87,7 +87,7 @@ def format_duration(seconds: float) -> str:
 
 
 def _describe_tries(tiles: Sequence[Tile]) -> str:
-    description = f"{count_tried_faults(tiles):,} of {len(tiles):,} tried"
+    description = f"{count_tiles_tried_at_least_once(tiles):,} of {len(tiles):,} tried"
     median = median_tries_per_fault(tiles)
     if median > 1:
         return f"{description}, half of them {median:,} times or more"
@@ -103,7 +103,7 @@ def _list_untried_names(coverage: CoverageMap) -> list[str]:
     - Fault types that were never tried.
     - The missing variants of the other types, such as `kill:leader` if only other kills were tried.
     """
-    untried_points = len(coverage.points) - count_tried_faults(coverage.points)
+    untried_points = len(coverage.points) - count_tiles_tried_at_least_once(coverage.points)
     names = []
     if untried_points:
         names.append(format_count(untried_points, "crash point"))

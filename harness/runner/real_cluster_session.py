@@ -14,7 +14,7 @@ from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.external_cluster import open_external_cluster
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.driver.loop import run_loop
+from splitbrain.harness.driver.loop import run_all_test_phases
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.runner.cluster_session import SessionInputs
 
@@ -56,7 +56,7 @@ class RealClusterSession:
         admin = self.cluster.context.admin
         if admin.has_local_state:
             loop.read_replica = admin.fetch_local_state
-        run_loop(loop)
+        run_all_test_phases(loop)
 
     def record_state_before_shutdown(self) -> None:
         """Records where each node's log ends, so that errors logged during the shutdown do not count as violations."""

@@ -18,7 +18,7 @@ from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
-from splitbrain.harness.config.node_counts import parse_node_count_per_role
+from splitbrain.harness.config.parse_nodes_option import parse_node_count_per_role
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command

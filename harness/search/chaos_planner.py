@@ -54,8 +54,8 @@ SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "m
 # earlier runs excluded it. A run then spends at most this fraction of its duration on letting that type catch up.
 MAX_CATCH_UP_SHARE = 0.3
 
-# These fault types can cause a leader change. Most faults expose a bug only if leadership or data moves while they are
-# active. So each group of overlapping faults includes one of these types, if possible.
+# These fault types can cause a leader change. A fault usually exposes a bug only if the leader changes or data moves
+# during that fault. So each group of overlapping faults includes one of these types, if possible.
 FAILOVER_FAULT_TYPES = ("partition", "kill", "power", "pause")
 # Fault types that a run injects at most once. `rot` corrupts a node's data, and corrupting a second node could leave
 # the cluster without a healthy majority.

@@ -14,7 +14,7 @@ import msgspec
 from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
 from splitbrain.harness.analysis.findings import Failure, Finding, convert_violations_to_failure_records
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
-from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
+from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import Scenario
@@ -93,7 +93,7 @@ def drive_simulated_run(loop: LoopState, cluster: SimulatedCluster, scenario: Sc
     loop.introspection = None if scenario.black_box else cluster
     log = loop.log
     try:
-        run_loop(loop)
+        run_all_test_phases(loop)
     finally:
         log.trace_hash = cluster.trace_hash
         log.simulated_ns = cluster.simulated_ns

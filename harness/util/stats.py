@@ -84,10 +84,11 @@ def runs_needed_to_reproduce(failures: int, runs: int, miss_probability: float =
     assert 0 < failures <= runs, "the rate of a failure that never occurred is unknown"
     chance_of_only_passes = 1.0
     further_runs = 0
-    # Count how many reruns it takes until it is very unlikely that all of them pass. The true failure rate is unknown,
-    # so estimate each rerun's chance of passing as (passes + 1) / (runs + 2), which is Laplace's rule of succession.
-    # For example, after 2 passes in 3 runs, the first rerun passes with a chance of 3/5. If it does, the second passes
-    # with a chance of 4/6, and so on.
+    # Find the smallest N for which a flaky test is very unlikely to pass N times in a row.
+    #
+    # The true failure rate is unknown, so estimate each rerun's chance of passing as (passes + 1) / (runs + 2), which
+    # is Laplace's rule of succession. For example, after 2 passes in 3 runs, the first rerun passes with a chance of
+    # 3/5. If it does, the second passes with a chance of 4/6, and so on.
     while chance_of_only_passes > miss_probability:
         chance_of_only_passes *= (runs - failures + 1 + further_runs) / (runs + 2 + further_runs)
         further_runs += 1

@@ -18,7 +18,7 @@ from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.fast import unique_value_registers
 from splitbrain.checker.history import FAIL, OK, History, HistoryBuilder, Op
 from splitbrain.checker.models.base import Model, State
-from splitbrain.checker.models.detect_unchecked_results import _PROBED_OPERATIONS
+from splitbrain.checker.models.find_results_that_model_ignores import _PROBED_OPERATIONS
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register

@@ -15,9 +15,9 @@ from splitbrain.raftnode.machine import (
     PAGE_BYTES,
     State,
     apply,
-    evaluate_condition,
     execute_command,
     execute_query,
+    key_satisfies_txn_condition,
     restore_state,
     save_sessions,
 )
@@ -64,7 +64,7 @@ from splitbrain.raftnode.sorted_store import SortedStore
     ],
 )
 def test_condition_on_an_existing_key(compare: Compare, value: Any, expected: bool) -> None:  # noqa: FBT001
-    assert evaluate_condition(compare, True, value) is expected
+    assert key_satisfies_txn_condition(compare, True, value) is expected
 
 
 @pytest.mark.parametrize(
@@ -72,7 +72,7 @@ def test_condition_on_an_existing_key(compare: Compare, value: Any, expected: bo
 )
 def test_an_absent_key_has_the_value_null(operator: str, expected: bool) -> None:  # noqa: FBT001
     """Compare-and-set treats a missing key in the same way."""
-    assert evaluate_condition(Compare("k", operator), False, None) is expected
+    assert key_satisfies_txn_condition(Compare("k", operator), False, None) is expected
 
 
 # --- transactions and batches -----------------------------------------------------------------------------------------

@@ -194,7 +194,7 @@ TABLES: dict[str, list[tuple[tuple[Any, ...], Any]]] = {
     # (Now, end of the lease, a leadership transfer has started).
     "may_read_by_lease": [((4, 5, False), True), ((5, 5, False), False), ((4, 5, True), False), ((6, 5, True), False)],
     # The vote hold that the node may have promised before it restarted.
-    "no_vote_period_after_restart": [((0,), 0), ((300 * MS,), 300 * MS)],
+    "time_to_refuse_votes_after_restart": [((0,), 0), ((300 * MS,), 300 * MS)],
     # (Minimum election timeout, votes are withheld at all, lease drift or 0 without leases).
     "patience": [((300 * MS, True, 1), 300 * MS), ((300 * MS, True, 0), 0), ((300 * MS, False, 1), 0)],
     # (Vote hold that the voter reports, leader's own vote hold).

@@ -13,9 +13,9 @@ import pytest
 from splitbrain.checker import History, Verdict, check
 from splitbrain.workloads.check_user_invariants import check_invariants
 from splitbrain.workloads.combine_workloads import WorkloadMix
+from splitbrain.workloads.generate_user_declared_operations import MAX_RESENDS, InvariantGenerator
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.invariant_evaluation import InvariantError
-from splitbrain.workloads.invariant_workload_generator import MAX_RESENDS, InvariantGenerator
 from splitbrain.workloads.invariants import UNIQUE, InvariantWorkload, Read, Update
 from splitbrain.workloads.schedule_invocations import GeneratedLoad, TimeoutSampler
 from splitbrain.workloads.workload import Workload

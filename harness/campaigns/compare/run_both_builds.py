@@ -20,7 +20,7 @@ import msgspec
 import pandas as pd
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import BUILTIN, find_and_set_up_adapter, hash_store_code
+from splitbrain.harness.adapters.catalog import BUILTIN, find_and_set_up_adapter, fingerprint_code_under_test
 from splitbrain.harness.campaigns.compare.comparison_result import (
     METRIC_KEYS,
     Comparison,
@@ -156,7 +156,7 @@ def validate_builds_and_make_run_plan(spec: ComparisonSpec, progress: ProgressRe
     for build in (spec.a, spec.b):
         validate_plan(replace(plan, build=build))
         # The result is not needed. The call only checks that the build exists, and raises an error otherwise.
-        hash_store_code(plan.system, build, plan.cluster, progress.print_message, plan.options)
+        fingerprint_code_under_test(plan.system, build, plan.cluster, progress.print_message, plan.options)
         if plan.cluster == "sim" and is_build_from_other_git_revision(build):
             require_compatible_revision(build)
     ensure_open_file_limit_suffices(plan)

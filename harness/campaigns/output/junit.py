@@ -18,7 +18,7 @@ from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.execute_test_job import format_one_message_per_violation_type
 from splitbrain.harness.campaigns.expand_test_matrix import Cell
-from splitbrain.harness.config.rerun_command import describe_non_default_fields
+from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.text import format_count
@@ -105,7 +105,8 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
 def _make_test_case(report: CampaignReport, cell: Cell, variant: str, seconds: float) -> ET.Element:
     """Creates a JUnit test case, initially passing. `variant`, such as "seed 3", makes its name unique."""
     plan = cell.plan
-    name = f"{'+'.join(plan.workloads)} {'+'.join(plan.faults) or 'none'} {variant}{describe_non_default_fields(plan)}"
+    name = f"{'+'.join(plan.workloads)} {'+'.join(plan.faults) or 'none'} {variant}"
+    name += format_non_default_settings_as_suffix(plan)
     if cell.regression:
         name += " regression"
     classname = f"{report.metadata.campaign}.{plan.cluster}.{plan.target_name}"

@@ -13,7 +13,7 @@ from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
-from splitbrain.harness.config.rerun_command import describe_non_default_fields
+from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.fault_coverage_text import summarize_faults_tried_so_far
 from splitbrain.harness.reports.templates import render_markdown_document
@@ -129,7 +129,7 @@ def format_configuration_table_rows(report: CampaignReport) -> Iterator[tuple[st
     """
     for cell, records in zip(report.metadata.cells, report.results.records_by_cell, strict=True):
         plan = cell.plan
-        cluster = plan.cluster + describe_non_default_fields(plan)
+        cluster = plan.cluster + format_non_default_settings_as_suffix(plan)
         if cell.regression:
             cluster += ", regression"
         workloads = dict.fromkeys(name for record in records for name in record.workload)

@@ -88,7 +88,7 @@ class StepObserver:
 
 
 class NodeCodeError(Exception):
-    """Wraps an exception that the node's own code raised. It aborts whatever the host was doing."""
+    """Wraps an exception from the Raft code under test. The simulated machine abandons its current event."""
 
     def __init__(self, host: SimulatedHost, error: BaseException) -> None:
         super().__init__(f"{host.id}: {error!r}")

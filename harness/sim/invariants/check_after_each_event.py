@@ -178,7 +178,7 @@ class InvariantChecker(StepObserver):
             text = f"leads term {core.term}, follows {core.leader!r}, voted for {core.vote!r}"
             raise_violation("leader-is-itself", node, text)
         if core.leader != node.leader:
-            elections.check_follower_has_elected_leader(cluster, node)
+            elections.check_followed_leader_won_election(cluster, node)
         self.change_count += 1
         if self.change_count >= self._next_full_check:
             self.run_full_check()

@@ -344,7 +344,7 @@ def _check_new_leader(cluster: ClusterShadow, leader: NodeShadow) -> None:
         raise_violation("leader-completeness", leader, text, explain_leader_missing_commits(leader, index))
 
 
-def check_follower_has_elected_leader(cluster: ClusterShadow, node: NodeShadow) -> None:
+def check_followed_leader_won_election(cluster: ClusterShadow, node: NodeShadow) -> None:
     """Checks that when a node starts to follow a leader, that leader really won the election for the node's term."""
     core = node.core
     node.leader = core.leader

@@ -46,7 +46,7 @@ def test_very_stale_read_costs_little_more_than_a_valid_history() -> None:
     def analyze_chain(first_key_result: list[int]) -> tuple[cycles.CycleReport, int]:
         meter = BudgetMeter(Budget())
         history = _chain_history(count, ["r", count - 1, [1]], ["r", 0, first_key_result])
-        return analyze.analyze_history(history, meter, of_lists=True).cycles, meter.steps
+        return analyze.infer_dependencies_and_find_cycles(history, meter, of_lists=True).cycles, meter.steps
 
     _, valid_steps = analyze_chain([1])
     report, stale_steps = analyze_chain([])
@@ -73,7 +73,7 @@ def test_type_mismatch_check_makes_no_call_per_element(monkeypatch: pytest.Monke
 
 
 def test_allowed_stale_read_starts_no_version_order_search(monkeypatch: pytest.MonkeyPatch) -> None:
-    calls = _record_calls(monkeypatch, version_order_search, "find_transactions_without_valid_order")
+    calls = _record_calls(monkeypatch, version_order_search, "find_txns_cyclic_in_every_version_order")
     unread = [stores.make_transaction([["append", "x", index]], index, index + 1) for index in (1_000, 1_002)]
     history = History([*_chain_history(20, ["r", 3, []]), *unread])
     verdict = check(history, make_model("list-append", consistency="snapshot-isolation"))

@@ -12,7 +12,11 @@ from splitbrain.checker import History, check, make_model
 from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.history import Op
 from splitbrain.checker.transactions import explain, numba_graph_loops
-from splitbrain.checker.transactions.analyze import TransactionAnalysis, analyze_history, decide_consistency
+from splitbrain.checker.transactions.analyze import (
+    TransactionAnalysis,
+    decide_consistency,
+    infer_dependencies_and_find_cycles,
+)
 from splitbrain.checker.transactions.cycles import classify_cycle
 from splitbrain.checker.transactions.violation_proof import Refutation
 from tests.support.checker import transaction_histories as stores
@@ -74,7 +78,9 @@ def test_every_step_of_a_cycle_is_a_real_dependency(level: str) -> None:
     cycle_count = 0
     for _ in range(60):
         history = stores.simulate_store(rng, level, transactions=30, clients=5)
-        analysis: TransactionAnalysis = analyze_history(history, BudgetMeter(Budget()), of_lists=True)
+        analysis: TransactionAnalysis = infer_dependencies_and_find_cycles(
+            history, BudgetMeter(Budget()), of_lists=True
+        )
         for kind, cycle in analysis.cycles.shortest.items():
             cycle_count += 1
             assert classify_cycle(cycle.steps) == kind
@@ -126,14 +132,16 @@ def test_register_and_realtime_edges_are_explained() -> None:
 
 def test_reported_cycles_have_the_expected_edges() -> None:
     meter = BudgetMeter(Budget())
-    cycle = analyze_history(concurrent_history("ax1 ay1", "rx1 ry"), meter, of_lists=True).cycles.shortest["G-single"]
+    cycle = infer_dependencies_and_find_cycles(
+        concurrent_history("ax1 ay1", "rx1 ry"), meter, of_lists=True
+    ).cycles.shortest["G-single"]
     assert sorted(step.kind for step in cycle.steps) == [
         numba_graph_loops.WR,
         numba_graph_loops.RW,
     ]
     assert sorted((step.source, step.target) for step in cycle.steps) == [(0, 1), (1, 0)]
-    assert analyze_history(serial_history("ax1", "rx1"), meter, of_lists=True).cycles.shortest == {}
-    analysis = analyze_history(serial_register_history("wx1", "wx2", "rx1"), meter, of_lists=False)
+    assert infer_dependencies_and_find_cycles(serial_history("ax1", "rx1"), meter, of_lists=True).cycles.shortest == {}
+    analysis = infer_dependencies_and_find_cycles(serial_register_history("wx1", "wx2", "rx1"), meter, of_lists=False)
     facts = decide_consistency(analysis, "strict-serializable", meter).unorderable
     assert facts is not None
     cycle = Refutation(analysis.findings, facts, "strict-serializable", meter).proof[-1].cycle

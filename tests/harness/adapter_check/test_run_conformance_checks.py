@@ -13,8 +13,8 @@ from typing import NamedTuple
 import pytest
 
 from splitbrain.harness.adapter_check import operation_result_checks
+from splitbrain.harness.adapter_check.run_checks_on_cluster import _find_misspelled_methods
 from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
-from splitbrain.harness.adapter_check.run_steps_on_cluster import _find_misspelled_methods
 from splitbrain.harness.adapter_check.step_catalog import STEPS, CheckStep
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.clusters.local_cluster import open_local_cluster

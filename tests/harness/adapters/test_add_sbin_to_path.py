@@ -8,7 +8,11 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapters import add_sbin_to_path
-from splitbrain.harness.adapters.catalog import find_and_set_up_adapter, find_missing_programs, hash_store_code
+from splitbrain.harness.adapters.catalog import (
+    find_and_set_up_adapter,
+    find_missing_programs,
+    fingerprint_code_under_test,
+)
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 
 SERVER = """#!/bin/sh
@@ -67,9 +71,9 @@ def test_a_server_in_sbin_is_not_reported_as_missing(monkeypatch: pytest.MonkeyP
 
 
 def test_a_campaign_notices_a_changed_server_in_sbin(sbin: Path, adapter_file: str) -> None:
-    before = hash_store_code(adapter_file, "current", "local", print)
+    before = fingerprint_code_under_test(adapter_file, "current", "local", print)
     (sbin / "sbin-server").write_text(f"{SERVER}# version 2\n")
-    assert hash_store_code(adapter_file, "current", "local", print) != before
+    assert fingerprint_code_under_test(adapter_file, "current", "local", print) != before
 
 
 @pytest.mark.usefixtures("sbin")

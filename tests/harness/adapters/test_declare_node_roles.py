@@ -11,7 +11,7 @@ from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.declare_node_roles import RoleError
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
-from splitbrain.harness.config.node_counts import NodeCounts, parse_node_counts
+from splitbrain.harness.config.parse_nodes_option import NodeCounts, parse_node_counts
 from splitbrain.harness.config.plan import Plan, record_settings_given_by_user
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan

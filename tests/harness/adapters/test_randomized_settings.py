@@ -11,7 +11,7 @@ from splitbrain.harness.adapters.randomized_settings import choose_random_settin
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.config.rerun_command import describe_non_default_fields, format_run_command
+from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix, format_run_command
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
@@ -89,7 +89,12 @@ def test_chosen_values_are_stored_but_do_not_change_what_is_tested(load):
     plan = fit_plan_to_adapter(CHAOS, load("Varied", varied_options=("count=2",)).capabilities)
     unvaried = msgspec.structs.replace(plan, varied_options=())
     assert plan.varied_options == ("count=2",)
-    for describe in (Plan.as_requested, describe_non_default_fields, format_run_command, lambda plan: plan.target_name):
+    for describe in (
+        Plan.as_requested,
+        format_non_default_settings_as_suffix,
+        format_run_command,
+        lambda plan: plan.target_name,
+    ):
         assert describe(plan) == describe(unvaried)
     assert "--set count=2" in format_run_command(msgspec.structs.replace(plan, faults=("kill",)))
 

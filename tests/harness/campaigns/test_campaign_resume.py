@@ -182,7 +182,7 @@ def test_campaign_starts_over_if_its_matrix_or_code_has_changed(
     if change == "matrix":
         campaign = replace(campaign, matrix=(Matrix(seeds=(1, 2, 3)),))
     elif change == "build":
-        monkeypatch.setattr(campaign_module, "hash_store_code", lambda *_: "0123456789ab")
+        monkeypatch.setattr(campaign_module, "fingerprint_code_under_test", lambda *_: "0123456789ab")
     elif change == "harness":
         monkeypatch.setattr(campaign_module, "hash_source_files", lambda *_: "0123456789ab")
     runner = FakeRunner()

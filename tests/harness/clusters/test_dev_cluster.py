@@ -21,7 +21,7 @@ from splitbrain.harness.adapters.builtin.resolve_node_builds import resolve_buil
 from splitbrain.harness.clusters.dev_cluster import (
     DevClusterAccess,
     connection_info_path,
-    find_nodes_that_must_join,
+    list_nodes_missing_from_saved_cluster,
     read_dev_cluster_connection_info,
     write_connection_info_file,
 )
@@ -259,7 +259,7 @@ def test_node_without_data_waits_to_be_added_to_the_existing_cluster(
     with start_builtin_cluster(3, current, tmp_path, port):
         assert run_command_line(["kv", "put", "x", "5"]) == 0
     shutil.rmtree(tmp_path / "n1")
-    assert find_nodes_that_must_join(tmp_path, 4) == ["n1", "n4"]
+    assert list_nodes_missing_from_saved_cluster(tmp_path, 4) == ["n1", "n4"]
     with start_builtin_cluster(4, current, tmp_path, port):
         assert run_command_line(["kv", "put", "y", "6"]) == 0
         capsys.readouterr()
@@ -269,7 +269,7 @@ def test_node_without_data_waits_to_be_added_to_the_existing_cluster(
             assert run_command_line(["kv", *arguments]) == 0
         assert run_command_line(["kv", "status"]) == 0
         assert "has lost its disk" not in capsys.readouterr().out
-    assert find_nodes_that_must_join(tmp_path, 4) == []
+    assert list_nodes_missing_from_saved_cluster(tmp_path, 4) == []
 
 
 def test_kv_without_a_cluster_explains_how_to_start_one(

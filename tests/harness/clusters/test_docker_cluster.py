@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters import cluster_backend, docker_cluster
+from splitbrain.harness.clusters import cluster_backend_base, docker_cluster
 from splitbrain.harness.clusters.reap_orphans import reap_all_orphans, reap_docker_orphans
 from splitbrain.harness.containers.docker_engine import LABEL_RUN
 from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
@@ -166,7 +166,7 @@ def test_close_leaves_nothing_behind_and_can_be_repeated(engine, tmp_path):
 
 def test_failed_start_leaves_nothing_behind_and_quotes_the_nodes_output(engine, tmp_path, monkeypatch):
     run_id = secrets.token_hex(4)
-    monkeypatch.setattr(cluster_backend, "secrets", SimpleNamespace(token_hex=lambda _length: run_id))
+    monkeypatch.setattr(cluster_backend_base, "secrets", SimpleNamespace(token_hex=lambda _length: run_id))
     with pytest.raises(ClusterError, match=r"^see nodes/n([123])/stderr.log: n\1 exited with 1; .*: no disk, no node$"):
         open_docker_cluster_in(tmp_path, load_docker_test_adapter("ExitsAtStartInContainer"))
     assert list_run_resources(engine, run_id) == []

@@ -3,7 +3,7 @@
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
+from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
@@ -27,6 +27,8 @@ def test_no_fault_starts_during_an_exclusive_one_even_if_the_loop_is_late():
         Fault(f"pause-{n}", "pause", "pause", ("one",), parameters, n * SECOND + 1, (n + 1) * SECOND) for n in (2, 4)
     ]
     log = create_empty_run_log(plan, (crash, *pauses))
-    run_loop(create_run_loop_state(plan, LateCluster(plan.node_ids), MemoryRecording(), log, SilentProgress()))
+    run_all_test_phases(
+        create_run_loop_state(plan, LateCluster(plan.node_ids), MemoryRecording(), log, SilentProgress())
+    )
     times = {(step.fault, step.phase): step.at for step in log.fault_steps}
     assert times["pause-2", "requested"] >= times["crash-1", "heal-shown"]

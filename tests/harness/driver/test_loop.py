@@ -28,7 +28,7 @@ from splitbrain.harness.cluster import (
     Trigger,
 )
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
+from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import FolderRecording, MemoryRecording, Recording
 from splitbrain.harness.driver.run_workload_phases import OPS_PER_PROGRESS_UPDATE, update_progress_line
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
@@ -66,7 +66,7 @@ def run_loop_on(
     faults: Sequence[Fault] | None = None,
 ) -> RunLog:
     log = make_run_log(plan, faults)
-    run_loop(create_run_loop_state(plan, cluster, recording, log, SilentProgress(), operations))
+    run_all_test_phases(create_run_loop_state(plan, cluster, recording, log, SilentProgress(), operations))
     return log
 
 
@@ -202,7 +202,7 @@ def test_progress_line_names_an_exclusive_fault_that_outlasts_its_planned_end() 
 
     plan = Plan(nodes=3, seconds=8, faults=("crash",))
     crash = Fault("crash-1", "crash", "kill", ("one",), {"order": ["n1", "n2", "n3"]}, SECOND, 2 * SECOND)
-    run_loop(
+    run_all_test_phases(
         create_run_loop_state(
             plan, SlowHealingCluster(), MemoryRecording(), make_run_log(plan, [crash]), StateRecordingProgress()
         )

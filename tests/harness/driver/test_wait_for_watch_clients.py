@@ -12,7 +12,7 @@ from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import STATUS_OK, STATUS_REJECTED, Fault, OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
+from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.progress import SilentProgress
@@ -56,7 +56,7 @@ def run_and_analyze(respond: Callable[..., OperationAttempt], *faults: Fault) ->
     cluster, recording = FakeCluster(PLAN.node_ids), MemoryRecording()
     cluster.respond = respond
     log = RunLog(PLAN, faults, fault_types=(), baseline_end_ns=PLAN.baseline_ns, faults_end_ns=PLAN.faults_end_ns)
-    run_loop(create_run_loop_state(PLAN, cluster, recording, log, SilentProgress()))
+    run_all_test_phases(create_run_loop_state(PLAN, cluster, recording, log, SilentProgress()))
     log.history = recording.events
     return analyze_run(log).findings
 

@@ -9,7 +9,7 @@ from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
 from splitbrain.harness.analysis.run_log import create_empty_run_log, describe_fault_with_actual_target
 from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
+from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import build_replay_scenario, generate_scenario
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -54,7 +54,7 @@ def run_loop_with_schedule(plan, cluster):
     log = create_empty_run_log(
         plan, generate_schedule(plan.seed, plan.faults, plan.topology, plan.baseline_ns, plan.faults_end_ns)
     )
-    run_loop(create_run_loop_state(plan, cluster, MemoryRecording(), log, SilentProgress()))
+    run_all_test_phases(create_run_loop_state(plan, cluster, MemoryRecording(), log, SilentProgress()))
     return log
 
 
@@ -72,13 +72,13 @@ def test_replay_injects_faults_at_their_actual_original_times():
     plan = msgspec.structs.replace(TUTORIAL_PLAN, seconds=30.0, rate=15.0)
     scenario = generate_scenario(plan)
     log = create_empty_run_log(plan, scenario.faults)
-    run_loop(create_run_loop_state(plan, original, recording, log, SilentProgress()))
+    run_all_test_phases(create_run_loop_state(plan, original, recording, log, SilentProgress()))
     log.history = recording.events
     assert log.faults_delayed
     assert log.extended_ns
     saved = build_replay_scenario(scenario, log, None)
     replay_log = create_empty_run_log(saved.plan, saved.faults, saved.periods)
-    run_loop(
+    run_all_test_phases(
         create_run_loop_state(saved.plan, replay, MemoryRecording(), replay_log, SilentProgress(), saved.operations)
     )
     assert [fault.id for _, fault in replay.injected] == [fault.id for _, fault in original.injected]

@@ -11,7 +11,7 @@ from splitbrain.harness.analysis.findings import Failure, convert_violations_to_
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
+from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import Scenario
@@ -62,7 +62,7 @@ def run_on_fake_cluster(
     log.refused_starts = list(refused_starts)
     loop = create_run_loop_state(PLAN, cluster, recording, log, SilentProgress())
     loop.introspection = introspection
-    run_loop(loop)
+    run_all_test_phases(loop)
     return log, recording
 
 

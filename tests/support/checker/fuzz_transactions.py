@@ -96,7 +96,7 @@ def check_seed(seed: int) -> tuple[Counter[tuple[str, str]], list[str]]:
     disagreements = []
     holds = brute.check_all_models(history)
     meter = BudgetMeter(Budget(seconds=None, steps=1 << 24))
-    analysis = analyze.analyze_history(history, meter, of_lists=name == "list-append")
+    analysis = analyze.infer_dependencies_and_find_cycles(history, meter, of_lists=name == "list-append")
     for model in {STRICT, *rng.sample(sorted(holds), 8)}:
         decision = analyze.decide_consistency(analysis, model, meter)
         counts[model, decision.verdict] += 1

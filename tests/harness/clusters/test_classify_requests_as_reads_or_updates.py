@@ -3,7 +3,7 @@
 import pytest
 
 from splitbrain.harness.cluster import STATUS_OK, OperationAttempt, OperationRequest
-from splitbrain.harness.clusters.classify_read_or_update import has_changed_data, is_update
+from splitbrain.harness.clusters.classify_requests_as_reads_or_updates import has_changed_data, is_update
 from splitbrain.workloads.catalog import WORKLOADS
 
 
