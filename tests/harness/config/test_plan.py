@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -226,7 +227,9 @@ def test_a_subclass_of_the_built_in_adapter_gets_all_workloads_that_fit() -> Non
     assert {"register", "append", "bank"} <= set(fit_plan_to_adapter(USER_STORE_PLAN, capabilities).workloads)
 
 
-def test_a_subclass_of_the_built_in_adapter_can_assign_its_workloads() -> None:
+def test_a_subclass_of_the_built_in_adapter_can_assign_its_workloads(tmp_path: Path) -> None:
+    adapter_file = tmp_path / "store.py"
+    adapter_file.touch()
     adapter = type("Derived", (Splitbrain,), {})()
     adapter.workloads = ["bank"]
-    assert fit_plan_to_adapter(USER_STORE_PLAN, read_capabilities(adapter)).workloads == ("bank",)
+    assert fit_plan_to_adapter(Plan(system=str(adapter_file)), read_capabilities(adapter)).workloads == ("bank",)
