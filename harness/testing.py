@@ -415,8 +415,9 @@ class ClusterUnderTest:
         except Exception as error:  # noqa: BLE001 - Every thread that waits for the cluster raises the error.
             if isinstance(error, ClusterError):
                 _escape_error_message(error)
-            self._error_message = str(error)
-            for future in self._pending_operations.values():
+            self._error_message = str(error) or type(error).__name__
+            # Iterate over a copy, because other threads may still add operations.
+            for future in list(self._pending_operations.values()):
                 future.set_exception(error)
             with self._state_changed:
                 self._state_changed.notify_all()

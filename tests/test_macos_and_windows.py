@@ -44,7 +44,8 @@ def run_python_on(system: str, folder: Path, *arguments: str) -> subprocess.Comp
 
 def run_pytest_on(system: str, folder: Path, tests: str) -> subprocess.CompletedProcess[str]:
     (folder / "test_store.py").write_text(tests)
-    return run_python_on(system, folder, "-m", "pytest", "--disable-plugin-autoload", "-p", "splitbrain.pytest_plugin")
+    options = ["--disable-plugin-autoload", "-p", "splitbrain.pytest_plugin", f"--basetemp={folder / '.tmp'}"]
+    return run_python_on(system, folder, "-m", "pytest", *options)
 
 
 @pytest.mark.parametrize("way", WAYS_TO_START)

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import subprocess
-import sys
 import threading
 import time
 from contextlib import closing, suppress
@@ -20,7 +17,7 @@ from splitbrain.harness.testing import ClusterUnderTest, open_test_cluster
 from splitbrain.harness.topology import make_uniform_topology
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.testing import NotDone, Recorder, Unknown, assert_linearizable
-from tests.support.source_tree import ROOT
+from tests.support.harness.nested_pytest import run_pytest_with_plugin
 
 USERS_TEST_FILE = """
 import pytest
@@ -54,14 +51,6 @@ def copy_example_store(folder: Path) -> None:
     skeleton_folder = Path(skeleton.__file__).parent
     shutil.copy(skeleton_folder / "adapter.py", folder / "my_store.py")
     shutil.copy(skeleton_folder / "store.py", folder / "store.py")
-
-
-def run_pytest_with_plugin(folder: Path, *options: str) -> str:
-    command = [sys.executable, "-P", "-m", "pytest", "-q", "-p", "splitbrain.pytest_plugin", "-p", "no:cacheprovider"]
-    environment = {**os.environ, "PYTHONPATH": str(ROOT / "packaging")}
-    return subprocess.run(
-        [*command, *options], cwd=folder, env=environment, capture_output=True, text=True, check=False
-    ).stdout
 
 
 @pytest.mark.slow
@@ -209,6 +198,17 @@ def test_crash_points_are_not_suggested_where_disks_cannot_be_intercepted() -> N
     mock_cluster.check_fault_support.return_value = UnsupportedFault("power", "disk faults need namespaces")
     with pytest.raises(ClusterError, match="power faults do not work here: disk faults need namespaces"):
         start_fault(mock_cluster, "power")
+
+
+def test_operations_fail_instead_of_hanging_after_a_polling_error_without_a_message() -> None:
+    mock_cluster = make_mock_cluster(intercepts_disks=False)
+    mock_cluster.poll.side_effect = MemoryError
+    mock_cluster.submit.side_effect = AssertionError("no thread is left to complete this operation")
+    with closing(ClusterUnderTest(mock_cluster, "register", Recorder())) as cluster:
+        with pytest.raises(ClusterError):
+            cluster.await_leader(60)  # This waits until polling has failed.
+        with pytest.raises(ClusterError, match="MemoryError"):
+            cluster.read("x")
 
 
 @pytest.mark.parametrize("value, is_linearizable", [(None, True), (1, True), (2, False)])

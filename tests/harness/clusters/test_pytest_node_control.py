@@ -1,9 +1,6 @@
 """Tests holding a node at a crash point, and then killing it, cutting its power, failing the call or releasing it."""
 
-import os
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -17,7 +14,7 @@ from splitbrain.harness.testing import open_test_cluster
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.testing import Recorder, Unknown
 from tests.support.document_steps import PAGES, parse_steps
-from tests.support.source_tree import ROOT
+from tests.support.harness.nested_pytest import run_pytest_with_plugin
 
 SYNC = "sync log.jsonl"
 # This code makes the example store replace a metadata file at each start, and remove the old file too early.
@@ -186,7 +183,5 @@ def test_the_example_of_the_manual_passes_on_the_installed_etcd(tmp_path):
         step for step in parse_steps(PAGES["docs/pytest.md"]) if getattr(step, "name", None) == "test_etcd.py"
     )
     (tmp_path / example.name).write_text(example.content)
-    command = [sys.executable, "-P", "-m", "pytest", "-q", "-p", "splitbrain.pytest_plugin", "-p", "no:cacheprovider"]
-    environment = {**os.environ, "PYTHONPATH": str(ROOT / "packaging")}
-    completed = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
-    assert "1 passed" in completed.stdout, completed.stdout
+    output = run_pytest_with_plugin(tmp_path)
+    assert "1 passed" in output, output

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
-import os
 import shutil
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -48,8 +45,8 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.replay_recorded_operations import PlannedOp
+from tests.support.harness.nested_pytest import run_pytest_with_plugin
 from tests.support.harness.sample_run_folder import FAULTS, write_run_folder
-from tests.support.source_tree import ROOT
 
 ORDER = {"order": ("n1", "n2", "n3", "n4", "n5")}
 SCHEDULE = tuple(
@@ -326,15 +323,7 @@ def test_generated_pytest_file_fails_until_the_store_is_fixed(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     folder = write_bug_report(make_example_store_scenario(tmp_path), failed_run, None)
-    arguments = [sys.executable, "-P", "-m", "pytest", "-q", "-p", "splitbrain.pytest_plugin", "-p", "no:cacheprovider"]
-    environment = {**os.environ, "PYTHONPATH": str(ROOT / "packaging")}
-
-    def run_generated_test() -> str:
-        return subprocess.run(
-            [*arguments, str(folder)], env=environment, capture_output=True, text=True, check=False
-        ).stdout
-
-    output_before_fix = run_generated_test()
+    output_before_fix = run_pytest_with_plugin(tmp_path, str(folder))
     assert "1 failed" in output_before_fix
     assert "a stale read" in output_before_fix
     page = next(word for word in output_before_fix.split() if word.endswith("report.html"))
@@ -345,7 +334,7 @@ def test_generated_pytest_file_fails_until_the_store_is_fixed(
     store.write_text(
         store.read_text().replace(stale_read_code, f"{stale_read_code} if IS_LEADER else self.send_json(421, {{}})")
     )
-    assert "1 passed" in run_generated_test()
+    assert "1 passed" in run_pytest_with_plugin(tmp_path, str(folder))
 
 
 @pytest.mark.parametrize(
