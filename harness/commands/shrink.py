@@ -81,6 +81,7 @@ def shrink_failing_run(
         typer.Option(
             metavar="DURATION",
             help="Stop after this time, such as 90 (seconds) or 5m, with the smallest scenario so far."
+            " A simulated scenario's failure rate is measured afterwards, which takes extra time."
             " Default: 10m, or 2m for a simulated run.",
             show_default=False,
         ),

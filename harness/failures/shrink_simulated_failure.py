@@ -192,7 +192,11 @@ def shrink_simulated_run(
             runs=shrinker.run_count,
         )
         if ended_by != ShrinkEnd.INTERRUPT:
-            result.rate = pool.measure_failure_rate(shrinker.best, failure, HELD_OUT_SALTS)
+            try:
+                result.rate = pool.measure_failure_rate(shrinker.best, failure, HELD_OUT_SALTS)
+            except KeyboardInterrupt:
+                result.ended_by = ShrinkEnd.INTERRUPT
+                result.minimal = False
     result.wall_seconds = time.monotonic() - start_time
     return result
 
@@ -220,9 +224,8 @@ class _SimulationPool:
         Raises `ShrinkBudgetExceeded` if the time for shrinking runs out first.
         """
         while True:
-            now = time.monotonic()
-            self._progress.update_progress(now - self._start_time, self._deadline - self._start_time, status)
-            if now >= self._deadline:
+            self._show_status(status)
+            if time.monotonic() >= self._deadline:
                 raise ShrinkBudgetExceeded
             if wait([future], timeout=PROGRESS_INTERVAL_SECONDS, return_when=FIRST_COMPLETED).done:
                 return future.result()
@@ -233,7 +236,14 @@ class _SimulationPool:
         `salts` holds one random seed for each simulation. The time limit for shrinking does not apply here.
         """
         futures = [self.submit(reproduces_failure, scenario, failure, salt) for salt in salts]
-        return FailureRate(sum(future.result() for future in futures), len(futures))
+        failed = 0
+        for finished, future in enumerate(futures):
+            self._show_status(f"measuring how often the result fails: {finished} of {len(futures)} simulations done")
+            failed += future.result()
+        return FailureRate(failed, len(futures))
+
+    def _show_status(self, status: str) -> None:
+        self._progress.update_progress(time.monotonic() - self._start_time, self._deadline - self._start_time, status)
 
 
 class _PendingCandidate(NamedTuple):

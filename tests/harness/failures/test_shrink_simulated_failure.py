@@ -132,6 +132,22 @@ def test_ctrl_c_returns_the_best_scenario_so_far_as_not_minimal(original: Scenar
     assert result.scenario.summary
 
 
+class InterruptingFinalMeasurement(SilentProgress):
+    def update_progress(self, seconds: float, total_seconds: float, status: str) -> None:
+        if status.startswith("measuring how often the result fails"):
+            raise KeyboardInterrupt
+
+
+def test_ctrl_c_during_the_final_measurement_keeps_the_scenario(original: Scenario) -> None:
+    try:
+        result = shrink_simulated_run(original, 0.01, InterruptingFinalMeasurement(), processes=1)
+    except KeyboardInterrupt:
+        pytest.fail("the interrupt discarded the scenario")
+    assert result.ended_by == ShrinkEnd.INTERRUPT
+    assert result.rate.tried == 0
+    assert reproduces_failure(result.scenario, Failure(Check.INVARIANT, "promise-kept"))
+
+
 # --- Shrink passes ---
 
 
