@@ -24,7 +24,7 @@ SETTINGS = (ORIGIN, SESSIONS)
 """The names of the cluster-wide settings, whose values are fixed when the cluster is created.
 
 A configuration stores each setting as a fake entry in its member list. `Member.id` holds the setting's name, which is
-not a valid node id, and `Member.incarnation` holds the value. Nodes of an old release (commit 9a751d1) know nothing
+not a valid node id, and `Member.incarnation` holds the value. Nodes of release 0.1.0 know nothing
 about settings. With this encoding, they can still decode and store the configuration, and they compute the same log
 hash as newer nodes.
 """
@@ -59,7 +59,7 @@ def get_latest_cluster_settings(
     Each setting is read from the newest configuration that contains it. If no configuration does, the setting is taken
     from `known`, which holds the values that this node saw earlier.
 
-    `known` is needed during a rolling upgrade. A leader that runs an old release (commit 9a751d1) drops the settings
+    `known` is needed during a rolling upgrade. A leader that runs release 0.1.0 drops the settings
     from the configuration when it changes the voters. The next leader with the new release still remembers them, and
     writes them to the log again.
     """
@@ -141,16 +141,16 @@ def build_final_configuration(configuration: Configuration) -> Configuration:
     return Configuration(configuration.voters, (), configuration.learners, members)
 
 
-def add_data_directory_ids(configuration: Configuration, directory_id_by_node: dict[str, int]) -> Configuration:
-    """Returns a copy of the configuration with the data directory ids from `directory_id_by_node` filled in.
+def add_data_directory_ids(configuration: Configuration, reported_ids: dict[str, int]) -> Configuration:
+    """Returns a copy of the configuration with the data directory ids from `reported_ids` filled in.
 
-    `directory_id_by_node` maps member names to ids. An id that the configuration already has is never replaced.
+    `reported_ids` maps member names to ids. An id that the configuration already has is never replaced.
     """
     members = {member.id: member for member in configuration.members}
-    # Besides directory ids, `directory_id_by_node` may contain the cluster id and the maximum number of client
+    # Besides directory ids, `reported_ids` may contain the cluster id and the maximum number of client
     # sessions. This loop copies those too, because a configuration stores them as fake entries in its member list (see
     # `SETTINGS`).
-    for node_id, incarnation in directory_id_by_node.items():
+    for node_id, incarnation in reported_ids.items():
         member = members.get(node_id, Member(node_id))
         if not member.incarnation:
             members[node_id] = Member(node_id, member.peer, member.client, incarnation)

@@ -262,7 +262,7 @@ def choose_max_session_count(entry_limit: int, local_limit: int) -> int:
     """Returns the limit on the number of client sessions.
 
     All nodes must use the same limit, so the leader writes it into each log entry that opens a session (`entry_limit`).
-    An old release (commit 9a751d1) does not do that. `entry_limit` is then 0, and each node uses its own setting,
+    Release 0.1.0 does not do that. `entry_limit` is then 0, and each node uses its own setting,
     `local_limit`. While that release is in use, all nodes must therefore have the same setting.
     """
     return entry_limit or local_limit

@@ -107,7 +107,7 @@ def add_session_limit_to_request(core: Core, request: Request) -> Request:
     """Adds the cluster's maximum number of client sessions to a request that opens a session.
 
     The limit thus ends up in the log, and all replicas enforce the same one. The limit gets no field of its own,
-    because nodes of an old release (commit 9a751d1) could not decode a new field. It goes into the sequence number
+    because nodes of release 0.1.0 could not decode a new field. It goes into the sequence number
     field, which this kind of request does not use.
     """
     if not core.incarnation:

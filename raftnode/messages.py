@@ -238,7 +238,7 @@ class AppendEntries(msgspec.Struct, frozen=True, gc=False, tag="append", array_l
     # A sequence number that the follower repeats in its reply. The value 0 marks a message that only announces a new
     # commit index. The follower replies to such a message only if it rejects it.
     round: Count
-    # The id of the leader's data directory, or 0 if the leader runs an old release (commit 9a751d1).
+    # The id of the leader's data directory, or 0 if the leader runs release 0.1.0.
     incarnation: Count = 0
     origin: Count = 0  # Identifies the leader's cluster (see `configuration.py`), or 0 if it is not recorded yet.
     # Tells a follower that it has lost entries which it had acknowledged, so that it can warn its operator. The value

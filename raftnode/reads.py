@@ -133,7 +133,7 @@ def renew_lease(core: Core, now: int) -> None:
         round_, sent_at = core.unacked_rounds[0]
         # The lease can last only as long as a quorum refuses to vote for a new leader. Each follower reports how long
         # it will refuse, measured on its own clock. A follower reports 0 if it has leases disabled or runs an old
-        # release (commit 9a751d1). Such a follower does not count towards the lease.
+        # release (0.1.0). Such a follower does not count towards the lease.
         periods_ns = {
             peer: rules.voter_no_vote_period(progress.no_vote_period_ns, leader_period_ns)
             for peer, progress in core.progress.items()

@@ -423,7 +423,7 @@ def _add_weaker_guarantees(
     undecided_count = sum(1 for row in verdict.per_key if row["verdict"] == UNKNOWN)
     undecided_count += len(invalid) - len(ops_by_key)
     lost_from = {key: violation.lost_from for key, violation in violations.items()}
-    verdict.promises = guarantees.summarize_guarantees_that_still_held(
+    verdict.promises = guarantees.summarize_session_guarantees(
         model, ops_by_key, undecided_keys=undecided_count, lost=lost_from
     )
     if verdict.promises["sentence"]:

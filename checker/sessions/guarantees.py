@@ -68,7 +68,7 @@ def check_object_session_guarantees(
     return ObjectGuarantees(results, stale_reads)
 
 
-def summarize_guarantees_that_still_held(
+def summarize_session_guarantees(
     model: Model, invalid_objects: Mapping[Hashable, Sequence[Op]], *, undecided_keys: int, lost: Mapping[Hashable, int]
 ) -> dict[str, Any]:
     """Builds the report on which session guarantees still held in a non-linearizable history (`Verdict.promises`).

@@ -266,7 +266,7 @@ def _find_adapter_class(module: ModuleType, path: Path, class_name: str) -> type
     raise AdapterError(f"{path} has no adapter {class_name!r}; it has {names}")
 
 
-def _configure_adapter(system: System, choice: AdapterChoice) -> None:
+def _configure_adapter(system: System, selected_adapter: AdapterChoice) -> None:
     """Passes the chosen store version and settings to an adapter, and fills in methods that it lacks.
 
     For example, if an adapter supports lists but not sets, its list method `append` also serves as the set method
@@ -285,13 +285,13 @@ def _configure_adapter(system: System, choice: AdapterChoice) -> None:
         is_missing = getattr(adapter_class, name, None) in {None, getattr(adapter_class, "cluster_members", None)}
         if is_missing and hasattr(adapter_class, fallback):
             setattr(system, name, getattr(system, fallback))
-    system.build = choice.build
+    system.build = selected_adapter.build
     # If the harness has built the store, tell the adapter which folder holds that build. If not, leave `system.source`
     # alone, because the adapter may use that attribute for something else.
-    if choice.source:
-        system.source = Path(choice.source)
+    if selected_adapter.source:
+        system.source = Path(selected_adapter.source)
     defaults = {name: values[0] for name, values in read_declared_settings(adapter_class).items()}
-    system.settings = {**defaults, **choice.settings}
+    system.settings = {**defaults, **selected_adapter.settings}
 
 
 def read_capabilities(system: System, role_counts: Mapping[str, int] | None = None) -> AdapterCapabilities:
@@ -468,45 +468,51 @@ def load_adapter_and_call_prepare(selected_adapter: AdapterChoice) -> LoadResult
     return _apply_options_and_prepare(load_adapter(selected_adapter), selected_adapter)
 
 
-def _apply_options_and_prepare(system: System, choice: AdapterChoice) -> LoadResult:
+def _apply_options_and_prepare(system: System, selected_adapter: AdapterChoice) -> LoadResult:
     """Applies the `--set` options and the randomized settings to an adapter, and then calls its `prepare` method.
 
     If the store must first be built from its repository, returns without calling `prepare`.
     """
-    varied_options = _choose_varied_options(system, choice)
+    varied_options = _choose_varied_options(system, selected_adapter)
     # The setting `node_count` normally holds the number of nodes. But an adapter written for release 0.2.0 may declare
     # a setting of that name itself. In that case, use the adapter's default instead of the harness's value.
     if declared_node_counts := read_declared_settings(type(system)).get("node_count"):
         system.settings = {**system.settings, "node_count": declared_node_counts[0]}
     system.settings = {
         **system.settings,
-        **parse_store_setting_options((*varied_options, *choice.options), type(system)),
+        **parse_store_setting_options((*varied_options, *selected_adapter.options), type(system)),
     }
-    if system.repository and not choice.source:
+    if system.repository and not selected_adapter.source:
         # The store is not built yet. Return early, so that the caller can build it and then load the adapter again.
-        capabilities = read_capabilities(system, choice.role_counts)
-        return LoadResult(capabilities, dict(choice.settings), [], _list_source_files(Path(choice.file)))
+        capabilities = read_capabilities(system, selected_adapter.role_counts)
+        return LoadResult(
+            capabilities, dict(selected_adapter.settings), [], _list_source_files(Path(selected_adapter.file))
+        )
     system.settings = {**system.settings, **(system.prepare() or {})}
     version_command = [os.fspath(word) if isinstance(word, os.PathLike) else str(word) for word in system.version()]
-    capabilities = msgspec.structs.replace(read_capabilities(system, choice.role_counts), varied_options=varied_options)
+    capabilities = msgspec.structs.replace(
+        read_capabilities(system, selected_adapter.role_counts), varied_options=varied_options
+    )
     if capabilities.roles and not declared_node_counts:
         system.settings = {**system.settings, "node_count": len(Topology(capabilities.roles).node_ids)}
-    sources = _list_source_files(Path(choice.file))
+    sources = _list_source_files(Path(selected_adapter.file))
     if program := find_client_program(system):
         build_client_program(program)
         sources += program.list_files()
     return LoadResult(capabilities, dict(system.settings), version_command, sources)
 
 
-def _choose_varied_options(system: System, choice: AdapterChoice) -> tuple[str, ...]:
+def _choose_varied_options(system: System, selected_adapter: AdapterChoice) -> tuple[str, ...]:
     """Returns this run's values of the randomized settings, as NAME=VALUE strings.
 
-    The values are derived from the seed, unless `choice` already specifies them.
+    The values are derived from the seed, unless `selected_adapter` already specifies them.
     """
-    if choice.varied_options is not None:
-        return choice.varied_options
+    if selected_adapter.varied_options is not None:
+        return selected_adapter.varied_options
     varied = _read_optional_declarations(system)["varied"]
-    return choose_random_setting_values(varied, choice.settings["seed"], extract_option_names(choice.options))
+    return choose_random_setting_values(
+        varied, selected_adapter.settings["seed"], extract_option_names(selected_adapter.options)
+    )
 
 
 def _list_source_files(adapter_file: Path) -> list[str]:
@@ -526,8 +532,8 @@ def main() -> int:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent process handles Ctrl-C.
     output = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # Anything that the adapter prints goes to standard error, so that it cannot corrupt the result.
-    choice = msgspec.json.decode(sys.stdin.buffer.read(), type=AdapterChoice)
-    path = Path(choice.file)
+    selected_adapter = msgspec.json.decode(sys.stdin.buffer.read(), type=AdapterChoice)
+    path = Path(selected_adapter.file)
     # The loading thread puts two items into this queue: None once the adapter is imported, and then the `LoadResult`.
     # If the thread fails, its last item is an error message.
     results: queue.SimpleQueue[LoadResult | str | None] = queue.SimpleQueue()
@@ -536,9 +542,9 @@ def main() -> int:
     def load_and_report() -> None:
         nonlocal exit_status
         try:
-            system = load_adapter(choice)
+            system = load_adapter(selected_adapter)
             results.put(None)
-            results.put(_apply_options_and_prepare(system, choice))
+            results.put(_apply_options_and_prepare(system, selected_adapter))
         except UsageError as error:
             exit_status = EXIT_USAGE_ERROR
             results.put(str(error))

@@ -323,8 +323,8 @@ class _RealShrinker:
         """Yields scenarios that each keep one file corruption from the failed run.
 
         Each corruption is tried alone first. But a node may not notice the damage until another fault restarts it, for
-        example. So each corruption is then paired with one fault of another type: the one closest in time to the
-        violation.
+        example. So each corruption is then paired with one fault of another type: the one that `rank_suspect_faults`
+        ranks first.
 
         The fault times and the load stay as in the failed run, so that the corrupted file grows to the same size.
         """
