@@ -26,6 +26,7 @@ from .checksummed_records import (
     NO_RECORD,
     DamagedError,
     ForeignError,
+    Record,
     StorageError,
     checksums_match,
     encode_record,
@@ -262,8 +263,8 @@ class _Replay:
     gap_message: str = ""
 
 
-def _replay_header(storage: Storage, replay: _Replay, data: memoryview, path: str) -> None:
-    """Reads a segment's header, and checks that the segment belongs to this node and continues the previous one."""
+def _read_segment_header(storage: Storage, data: memoryview, path: str) -> tuple[_SegmentHeader, Record]:
+    """Returns a segment's header and the record that holds it. Raises DamagedError or ForeignError if it is invalid."""
     record = None
     if data[: len(MAGIC)] == MAGIC:
         record = read_record(storage.is_intact, data, len(MAGIC))
@@ -277,6 +278,12 @@ def _replay_header(storage: Storage, replay: _Replay, data: memoryview, path: st
         raise ForeignError(f"{path} begins with a header that this program cannot read: {error}") from error
     if header.format != FORMAT:
         raise ForeignError(f"{path} is in format {header.format}; this program reads and writes format {FORMAT}")
+    return header, record
+
+
+def _replay_header(storage: Storage, replay: _Replay, data: memoryview, path: str) -> None:
+    """Reads a segment's header, and checks that the segment belongs to this node and continues the previous one."""
+    header, record = _read_segment_header(storage, data, path)
     expected = replay.header
     if (header.node, header.cluster) != (expected.node, expected.cluster):
         raise ForeignError(
@@ -678,10 +685,8 @@ def read_as_it_is(files: Files, directory: str) -> Recovered:
     names = [name for name in files.names(directory) if is_segment(name)]
     if not names:
         raise ForeignError(f"{directory} has no log")
-    record = read_record(checksums_match, memoryview(files.read(f"{directory}/{names[0]}")), len(MAGIC))
-    if record is None:
-        raise DamagedError(f"{directory}/{names[0]} is damaged at byte 0: it does not begin with a valid log header")
-    header = _header_decoder.decode(record.payload)
+    first_path = f"{directory}/{names[0]}"
+    header, _ = _read_segment_header(DURABLE, memoryview(files.read(first_path)), first_path)
     loaded = SnapshotFiles(files, directory, header.cluster).load(DURABLE.is_intact)
     replay = _Replay(header)
     torn, _ = _replay_segments(files, directory, DURABLE, replay, loaded)

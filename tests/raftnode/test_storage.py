@@ -28,6 +28,7 @@ from splitbrain.raftnode.storage import (
     WriteAheadLog,
     encode_batch,
     open_log,
+    read_as_it_is,
 )
 from splitbrain.raftnode.storage_threads import LogWriterThread
 
@@ -306,6 +307,13 @@ def test_another_format_is_refused(tmp_path: Path) -> None:
     path.write_bytes(MAGIC + header)
     with pytest.raises(ForeignError, match="format 1; this program reads and writes format 2"):
         open_test_log(tmp_path)
+
+
+def test_inspecting_a_log_with_an_unknown_kind_of_header_raises_foreign_error(tmp_path: Path) -> None:
+    header, _ = encode_record(NO_RECORD, msgspec.msgpack.encode({"version": 3}))
+    (tmp_path / FIRST_SEGMENT_NAME).write_bytes(MAGIC + header)
+    with pytest.raises(ForeignError, match="a header that this program cannot read"):
+        read_as_it_is(LocalFiles(), str(tmp_path))
 
 
 @pytest.mark.parametrize("content", [b"", b"RAFT", b"something else entirely, and longer than a header"])
