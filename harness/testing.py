@@ -493,7 +493,9 @@ def _discard_message(_message: str) -> None:
 
 
 @contextmanager
-def open_test_cluster(mark_arguments: dict[str, Any], folder: Path, recorder: Recorder) -> Iterator[ClusterUnderTest]:
+def start_cluster_from_mark(
+    mark_arguments: dict[str, Any], folder: Path, recorder: Recorder
+) -> Iterator[ClusterUnderTest]:
     """Starts the cluster that `@pytest.mark.splitbrain(...)` describes, and removes it at the end of the block."""
     try:
         mark = msgspec.convert(mark_arguments, ClusterMarkArguments)

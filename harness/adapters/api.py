@@ -391,7 +391,7 @@ _thread_state = threading.local()
 _current_trace: ContextVar[_OperationTrace | None] = ContextVar("operation", default=None)
 
 
-def reset_request_tracking(address: str = "") -> None:
+def start_operation_trace(address: str = "") -> None:
     """Starts to record which address this thread's next operation contacts, and which HTTP responses it gets.
 
     If the operation will reuse an open connection, `address` is the HOST:PORT of that connection.
@@ -421,7 +421,7 @@ def last_contacted_address() -> str:
     return trace.last_address if trace else ""
 
 
-def last_response_status() -> int:
+def get_last_http_status() -> int:
     """Returns the HTTP status of the response to the current operation's last request, or 0 if there was none."""
     trace = _current_trace.get()
     return trace.last_status if trace else 0

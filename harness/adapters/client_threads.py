@@ -35,9 +35,9 @@ from splitbrain.harness.adapters.api import (
     addresses_contacted_by_current_operation,
     get_http_error_ignored_by_adapter,
     get_http_error_unread_by_adapter,
+    get_last_http_status,
     last_contacted_address,
-    last_response_status,
-    reset_request_tracking,
+    start_operation_trace,
 )
 from splitbrain.harness.adapters.client_program.client_program_config import find_client_program
 from splitbrain.harness.adapters.client_program.session import ProgramFailedError, ProgramSession
@@ -445,7 +445,7 @@ class AdapterClient:
             return group.resolve_node(address) or getattr(connection, "name", node_name)
         addresses = self._contacted_addresses[node_name]
         addresses |= addresses_contacted_by_current_operation()
-        if last_response_status():
+        if get_last_http_status():
             return group.resolve_node(address)
         if address and not has_contacted_several_nodes(addresses, address, group.nodes, group.resolve_node):
             return group.resolve_node(address)
@@ -486,7 +486,7 @@ class AdapterClient:
             redirect = _redirect_in_error(error) or _probe_standby(error, node)
             attempt = _refused_attempt(node_name, error, redirect, group.locate_failure(error, "connect"))
             return self._mark_programming_error(attempt, error, "connect"), redirect
-        reset_request_tracking(self._connection_addresses.get(node_name, ""))
+        start_operation_trace(self._connection_addresses.get(node_name, ""))
         try:
             result = group.await_result(_call_operation_method(group.system, request, connection), timeout_seconds)
         except Exception as error:  # noqa: BLE001 - Every exception of the adapter becomes a failed attempt.
@@ -501,7 +501,7 @@ class AdapterClient:
         """
         group = self._group
         watch_request = msgspec.convert(request.value, WatchRequest)
-        reset_request_tracking()
+        start_operation_trace()
         try:
             serving_node, result = group.watchers.poll(request.key, watch_request, node)
         except WatchContractError as error:
@@ -522,7 +522,7 @@ class AdapterClient:
     ) -> tuple[OperationAttempt, str | None]:
         """Tries an operation once, like `_make_attempt`, but through the adapter's external client program."""
         deadline = time.monotonic() + node.seconds
-        reset_request_tracking()
+        start_operation_trace()
         try:
             program.await_ready(node.client, deadline)
         except Exception as error:  # noqa: BLE001 - No request has been sent. The adapter's `arguments` may raise.
@@ -561,14 +561,14 @@ class AdapterClient:
                 node_name, "cas-mismatch", {"actual": convert_numeric_strings_to_ints(error.found)}
             ), None
         if isinstance(error, NotDone) and error.final:
-            return _rejected_attempt(node_name, describe_error(error), {"answered": last_response_status()}), None
+            return _rejected_attempt(node_name, describe_error(error), {"answered": get_last_http_status()}), None
         if isinstance(error, OutcomeUnknown) and not isinstance(error, NotDone):
             return OperationAttempt(node_name, STATUS_REJECTED, describe_error(error), body={}), None
         # Close the connection after an error, for two reasons. After a refusal, connecting again lets the adapter find
         # the new leader. After a timeout, the response could still arrive on this connection, and be mistaken for the
         # response to the next request.
         self._discard_connection(node_name)
-        body = {**self._group.locate_failure(error, request.f), "answered": last_response_status()}
+        body = {**self._group.locate_failure(error, request.f), "answered": get_last_http_status()}
         if isinstance(error, NotDone):
             redirect = _redirect_in_error(error)
             return _refused_attempt(node_name, error, redirect, body), redirect
@@ -613,7 +613,7 @@ class AdapterClient:
         """
         if isinstance(error, ProgramFailedError):
             return msgspec.structs.replace(attempt, body={**attempt.body, "adapter_error": attempt.error})
-        status = last_response_status()
+        status = get_last_http_status()
         if status >= 300 and status not in NOT_FOUND_STATUSES:
             return attempt
         adapter_error = self._group.log_programming_error(error, method)
@@ -653,7 +653,7 @@ class AdapterClient:
         connection = self._connections.get(node.name)
         if connection is None:
             group = self._group
-            reset_request_tracking()
+            start_operation_trace()
             connection = group.await_result(group.system.connect(node, group.nodes), node.seconds)
             self._connections[node.name] = connection
             self._connection_addresses[node.name] = last_contacted_address()

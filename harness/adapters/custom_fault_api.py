@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.api import Node, NotDone, System, reset_request_tracking
+from splitbrain.harness.adapters.api import Node, NotDone, System, start_operation_trace
 
 MAX_EVIDENCE_LENGTH = 500
 
@@ -110,7 +110,7 @@ class CustomFaultRunner:
         instance.system = self._system
         # Start tracking HTTP requests, so that `http_request` can raise `Unreachable` if the fault's first request
         # cannot connect. That exception tells the harness that the fault changed nothing.
-        reset_request_tracking()
+        start_operation_trace()
         try:
             self._await_result(instance.do(node, nodes, Random(seed)), node.seconds)  # noqa: S311 - not for security
         except NotDone as error:

@@ -44,7 +44,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
     """Starts a cluster of the store that the mark names, and stops it after the test."""
     if explanation := explain_why_real_clusters_cannot_run():
         pytest.fail(explanation, pytrace=False)
-    from splitbrain.harness.testing import open_test_cluster
+    from splitbrain.harness.testing import start_cluster_from_mark
     from splitbrain.harness.util.errors import UsageError
 
     history = request.getfixturevalue("history")
@@ -57,7 +57,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
             options[name] = str(request.path.parent / options[name])
     with contextlib.ExitStack() as stack:
         try:
-            test_cluster = stack.enter_context(open_test_cluster(options, tmp_path, history))
+            test_cluster = stack.enter_context(start_cluster_from_mark(options, tmp_path, history))
         except UsageError as error:
             pytest.fail(f"@pytest.mark.splitbrain: {error}", pytrace=False)
         yield test_cluster

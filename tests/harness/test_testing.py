@@ -13,7 +13,7 @@ import pytest
 
 from splitbrain.harness.adapters import skeleton
 from splitbrain.harness.cluster import ClusterError, UnsupportedFault
-from splitbrain.harness.testing import ClusterUnderTest, open_test_cluster
+from splitbrain.harness.testing import ClusterUnderTest, start_cluster_from_mark
 from splitbrain.harness.topology import make_uniform_topology
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.testing import NotDone, Recorder, Unknown, assert_linearizable
@@ -58,7 +58,7 @@ def test_reads_return_values_with_the_type_that_was_written(tmp_path: Path) -> N
     """Adapters receive text, and "5" may come back as 5. That must not make a correct store look wrong."""
     copy_example_store(tmp_path)
     history = Recorder()
-    with open_test_cluster({"system": str(tmp_path / "my_store.py"), "nodes": 1}, tmp_path, history) as cluster:
+    with start_cluster_from_mark({"system": str(tmp_path / "my_store.py"), "nodes": 1}, tmp_path, history) as cluster:
         for value in ("5", "007", 6, 1.5, True):
             cluster.write("x", value)
             assert cluster.read("x") == value
@@ -67,7 +67,9 @@ def test_reads_return_values_with_the_type_that_was_written(tmp_path: Path) -> N
 
 def test_invoke_still_works_under_its_earlier_name_ask(tmp_path: Path) -> None:
     copy_example_store(tmp_path)
-    with open_test_cluster({"system": str(tmp_path / "my_store.py"), "nodes": 1}, tmp_path, Recorder()) as cluster:
+    with start_cluster_from_mark(
+        {"system": str(tmp_path / "my_store.py"), "nodes": 1}, tmp_path, Recorder()
+    ) as cluster:
         cluster.ask("write", "x", 1, node="n1", seconds=30)
         assert cluster.invoke("read", "x", node="n1", seconds=30) == 1
 
@@ -145,7 +147,7 @@ def test_mark_takes_settings_and_a_workload_file_next_to_the_test(tmp_path: Path
     ],
 )
 def test_invalid_mark_is_explained(tmp_path: Path, mark: dict[str, object], message: str) -> None:
-    with pytest.raises(UsageError, match=message), open_test_cluster(mark, tmp_path, Recorder()):
+    with pytest.raises(UsageError, match=message), start_cluster_from_mark(mark, tmp_path, Recorder()):
         pass
 
 
@@ -258,7 +260,7 @@ def test_isolating_the_leader_reveals_stale_reads_although_the_test_never_reads(
 ) -> None:
     """The plugin must wait for a leader before the fault, and read at every node before the heal."""
     history = Recorder()
-    with open_test_cluster({"build": build}, tmp_path, history) as cluster, cluster.fault("isolate-leader"):
+    with start_cluster_from_mark({"build": build}, tmp_path, history) as cluster, cluster.fault("isolate-leader"):
         for value, node in enumerate(cluster.nodes):
             with suppress(NotDone, Unknown):
                 cluster.write("x", value, node=node)

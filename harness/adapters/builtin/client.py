@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 
-from splitbrain.harness.adapters.api import Unreachable, http_request, reset_request_tracking
+from splitbrain.harness.adapters.api import Unreachable, http_request, start_operation_trace
 from splitbrain.harness.adapters.builtin.operation_http_requests import StoreSession, parse_response
 from splitbrain.harness.adapters.client_threads import AdapterClient, ClientGroup, describe_error
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
@@ -32,7 +32,7 @@ class StoreClient(AdapterClient):
         # This client needs to know when a request was never sent, which `http_request` signals by raising
         # `Unreachable`. But `http_request` does so only if it remembers no earlier request. So make it forget the
         # earlier ones.
-        reset_request_tracking()
+        start_operation_trace()
         try:
             response = http_request(node, request.method, request.path, request.content, headers)
         except Unreachable as error:

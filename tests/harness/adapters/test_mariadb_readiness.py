@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.testing import Recorder, open_test_cluster
+from splitbrain.harness.testing import Recorder, start_cluster_from_mark
 from tests.support.harness.installed_stores import skip_unless_installed
 
 # A real join is too short to observe reliably, so a write of 1 takes the node out of the state Synced, and a write of 0
@@ -38,7 +38,7 @@ def test_a_node_that_is_not_synced_is_not_ready(tmp_path: Path) -> None:
     skip_unless_installed("mariadb")
     adapter_file = tmp_path / "desyncing.py"
     adapter_file.write_text(DESYNCING_ADAPTER)
-    with open_test_cluster({"system": f"{adapter_file}:Desyncing", "nodes": 2}, tmp_path, Recorder()) as cluster:
+    with start_cluster_from_mark({"system": f"{adapter_file}:Desyncing", "nodes": 2}, tmp_path, Recorder()) as cluster:
         invoke = partial(cluster.invoke, node="n1", seconds=60)
         assert invoke("read", "x") == "ready"
         invoke("write", "x", 1)

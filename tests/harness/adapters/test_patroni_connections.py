@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.testing import Recorder, open_test_cluster
+from splitbrain.harness.testing import Recorder, start_cluster_from_mark
 from tests.support.harness.installed_stores import skip_unless_installed
 
 # Only the adapter's process can reach the node, so the experiment runs inside an operation.
@@ -64,7 +64,7 @@ def test_the_superuser_can_connect_while_clients_hold_all_their_connections(tmp_
     skip_unless_installed("patroni")
     adapter_file = tmp_path / "greedy.py"
     adapter_file.write_text(GREEDY_ADAPTER)
-    with open_test_cluster({"system": f"{adapter_file}:Greedy", "nodes": 2}, tmp_path, Recorder()) as cluster:
+    with start_cluster_from_mark({"system": f"{adapter_file}:Greedy", "nodes": 2}, tmp_path, Recorder()) as cluster:
         cluster.invoke("write", "x", 1, seconds=300)
         assert cluster.invoke("read", "x", seconds=60) == 1
 
@@ -75,6 +75,8 @@ def test_subclass_for_an_earlier_release_still_connects_as_the_superuser(tmp_pat
     skip_unless_installed("patroni")
     adapter_file = tmp_path / "checkpointing.py"
     adapter_file.write_text(OLD_SUBCLASS)
-    with open_test_cluster({"system": f"{adapter_file}:Checkpointing", "nodes": 2}, tmp_path, Recorder()) as cluster:
+    with start_cluster_from_mark(
+        {"system": f"{adapter_file}:Checkpointing", "nodes": 2}, tmp_path, Recorder()
+    ) as cluster:
         cluster.invoke("write", "x", 1, seconds=300)
         assert cluster.invoke("read", "x", seconds=60) == 1

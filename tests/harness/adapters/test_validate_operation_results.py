@@ -15,7 +15,7 @@ from splitbrain.harness.adapters.api import (
     Node,
     get_http_error_ignored_by_adapter,
     http_request,
-    reset_request_tracking,
+    start_operation_trace,
 )
 from splitbrain.harness.adapters.validate_operation_results import (
     convert_numeric_strings_to_ints,
@@ -120,12 +120,12 @@ def test_an_error_response_counts_as_ignored_until_the_adapter_reads_it(node: No
     def read_status(response: HttpResponse) -> int:
         return response.status
 
-    reset_request_tracking()
+    start_operation_trace()
     assert get_http_error_ignored_by_adapter() == 0
     http_request(node, "GET", "/503")
     assert get_http_error_ignored_by_adapter() == 503
     for read_part in (read_status, lambda response: response.json, lambda response: response.content):
-        reset_request_tracking()
+        start_operation_trace()
         read_part(http_request(node, "GET", "/503"))
         assert get_http_error_ignored_by_adapter() == 0
     http_request(node, "GET", "/404")

@@ -10,7 +10,7 @@ from splitbrain.harness.adapters.catalog import find_missing_programs
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.disk.disk_fault_interface import crash_point_matches_glob
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
-from splitbrain.harness.testing import open_test_cluster
+from splitbrain.harness.testing import start_cluster_from_mark
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.testing import Recorder, Unknown
 from tests.support.document_steps import PAGES, parse_steps
@@ -33,7 +33,7 @@ def open_example_store(folder, **mark):
     shutil.copy(source / "adapter.py", folder / "my_store.py")
     store_source = (source / "store.py").read_text()
     (folder / "store.py").write_text(store_source.replace("\nrecover_from_log()\n", REPLACE_METADATA))
-    return open_test_cluster({"system": str(folder / "my_store.py"), "nodes": 1, **mark}, folder, Recorder())
+    return start_cluster_from_mark({"system": str(folder / "my_store.py"), "nodes": 1, **mark}, folder, Recorder())
 
 
 @pytest.fixture(scope="module")

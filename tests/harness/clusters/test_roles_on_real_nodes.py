@@ -11,7 +11,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters import node_startup
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
-from splitbrain.harness.testing import Recorder, assert_linearizable, open_test_cluster
+from splitbrain.harness.testing import Recorder, assert_linearizable, start_cluster_from_mark
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.systems import NotDone
 from splitbrain.testing import Unknown
@@ -34,7 +34,7 @@ def test_faults_hit_their_aims(tmp_path):
     recorder = Recorder()
     mark = {"system": ADAPTER, "nodes": "app=3", "workload": "read-write"}
     # The application servers would exit if they started before the database is ready.
-    with open_test_cluster(mark, tmp_path, recorder) as cluster:
+    with start_cluster_from_mark(mark, tmp_path, recorder) as cluster:
         assert cluster.nodes == ("db", "worker", "app1", "app2", "app3")
         cluster.invoke("write", "x", 1, node="app1", seconds=30)
         with cluster.fault("partition:app1/db"):
@@ -63,7 +63,10 @@ def test_a_node_that_never_gets_ready_is_reported_with_the_reason(tmp_path, monk
         "    def ready(self, node): raise OSError('no tables yet')\n"
     )
     expected = r"db was not ready after 3 s \(ready\(\) fails: .*no tables yet"
-    with pytest.raises(ClusterError, match=expected), open_test_cluster({"system": str(adapter)}, tmp_path, Recorder()):
+    with (
+        pytest.raises(ClusterError, match=expected),
+        start_cluster_from_mark({"system": str(adapter)}, tmp_path, Recorder()),
+    ):
         pass
     assert not (tmp_path / "nodes/app/stderr.log").exists()
 

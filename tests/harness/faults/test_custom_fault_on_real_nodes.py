@@ -14,7 +14,7 @@ from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.violation_causes import explain_violation_causes
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
-from splitbrain.harness.testing import Recorder, open_test_cluster
+from splitbrain.harness.testing import Recorder, start_cluster_from_mark
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.source_tree import ROOT
 
@@ -73,7 +73,7 @@ def run_with_fault(adapter: str, name: str) -> RunResult:
 
 @pytest.mark.slow
 def test_pytest_cluster_runs_a_custom_fault_and_names_the_line_of_a_bug(adapter: str, tmp_path: Path) -> None:
-    with open_test_cluster({"system": adapter, "nodes": 1}, tmp_path, Recorder()) as cluster:
+    with start_cluster_from_mark({"system": adapter, "nodes": 1}, tmp_path, Recorder()) as cluster:
         with cluster.fault("mark"):
             mark = tmp_path / "nodes" / "n1" / "data" / "mark"
             assert mark.read_text() == "n1"
