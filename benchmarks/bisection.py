@@ -11,6 +11,7 @@ import os
 import statistics
 import subprocess
 import tempfile
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
@@ -20,6 +21,7 @@ from splitbrain.harness.adapters.builtin.resolve_node_builds import list_commits
 from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_function_to_replay_run_on_commit
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, encode_scenario, generate_scenario
+from splitbrain.harness.failures.replay import ReplayStatistics
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_run_or_scenario_to_replay
 from splitbrain.harness.failures.shrink_simulated_failure import check_reproduction_per_timing_seed
 from splitbrain.harness.sim.run import simulate
@@ -46,17 +48,27 @@ def main() -> None:
     with scratch_folder() as folder:
         source, failure_rate = find_flaky_scenario(folder)
         replayer = make_function_to_replay_run_on_commit(source, "sim", folder, SilentProgress())
+        should_stop = threading.Event()
+
+        def replay(commit: str, first_salt: int, times: int) -> ReplayStatistics:
+            # Only the main thread receives Ctrl-C, so pass it on to the searches that are still running.
+            if should_stop.is_set():
+                raise KeyboardInterrupt
+            return replayer(commit, first_salt, times)
 
         def run_trial(number: int) -> tuple[BisectResult, str]:
             commits, first_bad = create_commit_history(Random(number))
             candidates = list_commits_changing_raftnode(commits[0], commits[-1])
-            return bisect_commits(commits[0], candidates, "sim", replayer, 0.01, SilentProgress()), commits[first_bad]
+            return bisect_commits(commits[0], candidates, "sim", replay, 0.01, SilentProgress()), commits[first_bad]
 
         with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:  # Threads suffice: the runs are subprocesses.
-            for number, (result, commit) in enumerate(pool.map(run_trial, range(1, options.trials + 1)), 1):
-                results.append((result, commit))
-                verdict = "right" if has_named_commit(result, commit) else "WRONG"
-                print(f"{number}: {verdict}, {result.runs} runs: {result.message}", flush=True)
+            try:
+                for number, (result, commit) in enumerate(pool.map(run_trial, range(1, options.trials + 1)), 1):
+                    results.append((result, commit))
+                    verdict = "right" if has_named_commit(result, commit) else "WRONG"
+                    print(f"{number}: {verdict}, {result.runs} runs: {result.message}", flush=True)
+            finally:
+                should_stop.set()
     rows = [
         Figure(
             f"the right one of {COMMITS} commits is named",
