@@ -102,8 +102,10 @@ def shrink_real_cluster_run(
 ) -> tuple[ShrinkResult, Path]:
     """Shrinks a scenario that fails on real nodes, within a time budget.
 
-    Returns the smallest scenario found that still fails often, and the folder of one of its failed runs. Trial runs are
-    stored in `scratch_folder`. With `only_measure`, the scenario is not shrunk, and only its failure rate is measured.
+    Returns the smallest scenario found that still fails often, and the folder of a run that shows the failure. Trial
+    runs are stored in `scratch_folder`.
+
+    With `only_measure`, the scenario is not shrunk, and only its failure rate is measured.
     Raises `ClusterError` if the scenario cannot be run on this machine.
     """
     shrinker = _RealShrinker(scenario, failed_run, scratch_folder, budget_seconds, progress)
@@ -136,7 +138,7 @@ def shrink_real_cluster_run(
         runs=shrinker.run_count,
         wall_seconds=time.monotonic() - shrinker.start_time,
     )
-    return result, shrinker.last_failed_run
+    return result, shrinker.choose_run_for_bug_report()
 
 
 def describe_scenario_settings_and_faults(scenario: Scenario) -> tuple[str, ...]:
@@ -218,6 +220,7 @@ class _RealShrinker:
         self._violation_start_ns, self._violation_end_ns = violation_interval_ns(run)
         evidence = [span.phase_evidence(FaultPhase.INSTALLED) for span in run.faults]
         self._maintenance_actions = list(dict.fromkeys(name for item in evidence for name in item.get("actions", ())))
+        self._failed_runs = [failed_run]
         self._accepted: list[_FailingCandidate] = []
         # Shrinking accepts only scenarios that fail often. If it accepts none, it returns this fallback: the scenario
         # with the highest estimated failure rate.
@@ -260,6 +263,18 @@ class _RealShrinker:
         """If every smaller scenario failed too rarely, keeps the one with the highest estimated failure rate."""
         if not self._accepted and self._fallback_rate:
             self.best, self.last_failed_run = self._fallback
+
+    def choose_run_for_bug_report(self) -> Path:
+        """Returns the most recent failed run whose primary violation is the one being shrunk.
+
+        A bug report takes its name and text from a run's primary violation. A run that also has a more severe violation
+        would therefore produce a report about something else. The original run always qualifies.
+        """
+        return next(
+            folder
+            for folder in (self.last_failed_run, *reversed(self._failed_runs))
+            if _is_same_violation(self._violation, select_primary_violation(read_run(folder).findings))
+        )
 
     # --- Generating candidates ---
 
@@ -475,6 +490,7 @@ class _RealShrinker:
             result = self._run_within_budget(scenario, status, budget_share)
             if any(_is_same_violation(self._violation, finding) for finding in result.findings):
                 self.last_failed_run = Path(result.run)
+                self._failed_runs.append(self.last_failed_run)
                 return True
             if result.outcome == Outcome.INFRASTRUCTURE and attempt == MAX_ATTEMPTS_PER_RUN and not self._accepted:
                 raise ClusterError(f"the scenario cannot be run here: {result.reasons[0]} (files: {result.run})")

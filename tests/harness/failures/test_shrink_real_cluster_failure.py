@@ -10,6 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -176,6 +177,32 @@ def test_earlier_violation_of_another_kind_does_not_hide_the_expected_one(
     result, _ = shrink_real_cluster_run(SCENARIO, failed_run, failed_run / "t", 3600.0, SilentProgress())
     assert ran_to_end.count(False) == 1
     assert result.rate.share == 1.0
+
+
+def test_bug_report_is_about_the_shrunk_violation_even_if_later_runs_also_have_a_worse_one(
+    failed_run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run_numbers = itertools.count(1)
+
+    def run_scenario(scenario: Scenario, *_: object, **__: object) -> RunResult:
+        number = next(run_numbers)
+        folder = tmp_path / f"run-{number}"
+        shutil.copytree(failed_run, folder)
+        findings = read_run(failed_run).findings
+        if number > 2:
+            findings = [replace(findings[0], rule="lost-update"), *findings]
+            metadata = json.loads((folder / "run.json").read_text())
+            (folder / "run.json").write_bytes(msgspec.json.encode({**metadata, "findings": findings}))
+        return replace(make_run_result(scenario.plan, Outcome.VIOLATION, ["x"]), run=str(folder), findings=findings)
+
+    monkeypatch.setattr(shrink_real_cluster_failure, "run_scenario", run_scenario)
+    monkeypatch.chdir(tmp_path)
+    result, example_run = shrink_real_cluster_run(
+        SCENARIO, failed_run, tmp_path / "scratch", 3600.0, SilentProgress(), only_measure=True
+    )
+    assert write_bug_report(result.scenario, example_run, None).name.endswith("-stale-read")
+    assert example_run.name == "run-2"
+    assert result.rate.share == 1.0, "the later runs reproduce the stale read too"
 
 
 def test_infrastructure_errors_in_all_runs_raise_an_error_instead_of_counting_as_passes(
