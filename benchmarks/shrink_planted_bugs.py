@@ -39,7 +39,7 @@ from splitbrain.harness.failures.export_scenario import (
 )
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.failures.shrink_simulated_failure import ShrinkResult, shrink_simulated_run
+from splitbrain.harness.failures.shrink_simulated_failure import ShrinkEnd, ShrinkResult, shrink_simulated_run
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.run import simulate
@@ -87,8 +87,16 @@ def main() -> None:
     print_summary([row.shrunk for row in rows if row.shrunk is not None])
 
 
+def shrink_unless_interrupted(scenario: Scenario, budget_seconds: float) -> ShrinkResult:
+    """Shrinks a scenario. Raises `KeyboardInterrupt` at Ctrl-C, so that a partial result never replaces a saved one."""
+    result = shrink_simulated_run(scenario, budget_seconds, SilentProgress())
+    if result.ended_by == ShrinkEnd.INTERRUPT:
+        raise KeyboardInterrupt
+    return result
+
+
 def shrink_and_save(bug: str, recorded: Scenario, budget: float, keep: Path) -> ShrunkFailureStats:
-    result = shrink_simulated_run(recorded, budget, SilentProgress())
+    result = shrink_unless_interrupted(recorded, budget)
     name = f"{bug}.json"
     (keep / name).write_bytes(encode_scenario(result.scenario))
     if (TEST_SCENARIO_FOLDER / name).exists():
@@ -150,7 +158,7 @@ def export_reproducible_scenario(bug: str, cluster: str, keep: Path) -> ExportRe
         if run.failure is not None:
             scenario = build_replay_scenario(scenario, run.log, run.failure)
             exported = convert_scenario_for_real_cluster(
-                shrink_simulated_run(scenario, FALLBACK_SHRINK_SECONDS, SilentProgress()).scenario,
+                shrink_unless_interrupted(scenario, FALLBACK_SHRINK_SECONDS).scenario,
                 cluster,
                 SilentProgress(),
             )

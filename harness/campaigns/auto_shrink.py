@@ -6,12 +6,12 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.aggregate_results import FailureExample, FailureGroup
+from splitbrain.harness.campaigns.aggregate_results import FailureBucket, FailureGroup
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.failure_groups import GroupStatus
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
-from splitbrain.harness.failures.shrink_simulated_failure import shrink_simulated_run
+from splitbrain.harness.failures.shrink_simulated_failure import ShrinkEnd, shrink_simulated_run
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 
@@ -32,9 +32,8 @@ def shrink_new_failures(report: CampaignReport, progress: ProgressReporter) -> N
     budget_seconds = min(MAX_SECONDS_PER_GROUP, max(MIN_SECONDS_PER_GROUP, budget_seconds))
     for number, group in enumerate(groups, 1):
         progress.print_message(f"minimal scenario {number} of {len(groups)}: {group.signatures[0]}")
-        bucket = group.best_bucket
         try:
-            bucket.example = _shrink_example(bucket.example, budget_seconds)
+            _shrink_example(group.best_bucket, budget_seconds)
         except KeyboardInterrupt:
             progress.print_message("interrupted: the remaining failures are not shrunk")
             return
@@ -46,16 +45,20 @@ def _should_shrink_group(report: CampaignReport, group: FailureGroup) -> bool:
     return bool(is_simulated and example.run and report.classify_group(group) != GroupStatus.KNOWN)
 
 
-def _shrink_example(example: FailureExample, budget_seconds: float) -> FailureExample:
-    folder = Path(example.run)
+def _shrink_example(bucket: FailureBucket, budget_seconds: float) -> None:
+    """Shrinks the bucket's example. At Ctrl-C, saves the smallest scenario so far and raises `KeyboardInterrupt`."""
+    folder = Path(bucket.example.run)
     try:
         scenario = decode_scenario((folder / "scenario.json").read_bytes())
         if scenario.failure is None:
-            return example
-        shrunk = shrink_simulated_run(scenario, budget_seconds, SilentProgress()).scenario
+            return
+        result = shrink_simulated_run(scenario, budget_seconds, SilentProgress())
     except (OSError, UsageError, ClusterError):
         # The scenario could not be reduced, for example because the failure rarely recurs, or because the run tested
         # another git revision. The report then shows the original, longer run as the example of this failure.
-        return example
-    (folder / SHRUNK_SCENARIO_FILE).write_bytes(encode_scenario(shrunk))
-    return replace(example, scenario=str(folder / SHRUNK_SCENARIO_FILE), story=shrunk.summary)
+        return
+    path = folder / SHRUNK_SCENARIO_FILE
+    path.write_bytes(encode_scenario(result.scenario))
+    bucket.example = replace(bucket.example, scenario=str(path), story=result.scenario.summary)
+    if result.ended_by == ShrinkEnd.INTERRUPT:
+        raise KeyboardInterrupt

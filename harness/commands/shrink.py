@@ -172,7 +172,10 @@ def _print_shrink_result(result: ShrinkResult, target: Path) -> None:
     if result.rate.tried:
         recurrence = f"in {result.rate} further runs"
         if is_simulated:
-            recurrence = f"in {result.rate} simulations with other delays and disks (before: {result.asked[-1]})"
+            recurrence = f"in {result.rate} simulations with other delays and disks"
+            # The original failure rate is missing if the budget ran out while it was being measured.
+            if result.asked:
+                recurrence += f" (before: {result.asked[-1]})"
         print_plain(f"recurs    {recurrence}{': fragile' if result.fragile else ''}")
     candidates, runs = format_count(result.candidates, "candidate"), format_count(result.runs, "run")
     print_plain(f"tried     {candidates} by {runs} in {result.wall_seconds:.0f} s")

@@ -51,8 +51,9 @@ def adapter_folder(plan: Plan) -> Path:
 
 
 def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) -> Path:
-    """Writes the bug report for a scenario and one of its failed runs, and returns the report's folder.
+    """Writes the bug report for a scenario, and returns the report's folder.
 
+    `failed_run` is the report's example of the violation. It may have run a larger or smaller version of the scenario.
     If `folder` is None, a new folder is created next to the adapter, and named after the store and the violation.
     """
     run = read_run(failed_run)

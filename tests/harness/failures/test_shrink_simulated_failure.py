@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
+from benchmarks import shrink_planted_bugs
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.analysis.findings import Failure
+from splitbrain.harness.campaigns import auto_shrink
+from splitbrain.harness.campaigns.aggregate_results import FailureBucket, FailureExample
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
@@ -146,6 +150,43 @@ def test_ctrl_c_during_the_final_measurement_keeps_the_scenario(original: Scenar
     assert result.ended_by == ShrinkEnd.INTERRUPT
     assert result.rate.tried == 0
     assert reproduces_failure(result.scenario, Failure(Check.INVARIANT, "promise-kept"))
+
+
+class InterruptingAtOnce(SilentProgress):
+    def update_progress(self, seconds: float, total_seconds: float, status: str) -> None:
+        raise KeyboardInterrupt
+
+
+def test_ctrl_c_in_a_campaign_saves_the_current_scenario_and_skips_the_other_failures(original, tmp_path, monkeypatch):
+    scenario = replace_scenario_fields(original, failure=simulate(original).failure)
+    (tmp_path / "scenario.json").write_bytes(encode_scenario(scenario))
+    example = FailureExample(cell=0, seed=1, build="", reason="", operation_count=1, command="", run=str(tmp_path))
+    first, second = FailureBucket("first", 0, example), FailureBucket("second", 0, example)
+    groups = [SimpleNamespace(signatures=[bucket.signature], best_bucket=bucket) for bucket in (first, second)]
+    report = SimpleNamespace(groups=groups, results=SimpleNamespace(elapsed_seconds=1))
+    monkeypatch.setattr(auto_shrink, "_should_shrink_group", lambda *_: True)
+    monkeypatch.setattr(auto_shrink, "SilentProgress", InterruptingAtOnce)
+
+    auto_shrink.shrink_new_failures(report, SilentProgress())
+
+    assert decode_scenario(Path(first.example.scenario).read_bytes()).failure == scenario.failure
+    assert second.example == example
+
+
+def test_ctrl_c_stops_the_shrink_benchmark_before_it_saves_a_partial_result(original, tmp_path, monkeypatch):
+    monkeypatch.setattr(shrink_planted_bugs, "SilentProgress", InterruptingAtOnce)
+    with pytest.raises(KeyboardInterrupt):
+        shrink_planted_bugs.shrink_and_save("example-bug", original, 300.0, tmp_path)
+    assert not (tmp_path / "example-bug.json").exists()
+
+
+def test_command_prints_its_result_if_the_budget_ends_before_the_original_is_measured(shrunk, tmp_path, capsys):
+    path = tmp_path / "scenario.json"
+    path.write_bytes(encode_scenario(shrunk.scenario))
+    assert run_command_line(["shrink", str(path), "--out", str(path), "--budget", "0.001"]) == 0
+    output = capsys.readouterr().out
+    assert "simulations with other delays and disks" in output
+    assert "(before:" not in output
 
 
 # --- Shrink passes ---
