@@ -14,7 +14,7 @@ def test_ctrl_c_stops_a_search_that_is_running_in_a_thread(monkeypatch):
     was_stopped = threading.Event()
 
     def press_ctrl_c(*_):
-        is_searching.wait()
+        assert is_searching.wait(timeout=120)
         raise KeyboardInterrupt
 
     def search(good, _commits, _cluster, replay, *_):

@@ -1,4 +1,4 @@
-"""A cluster that still has nodes of release 9a751d1 keeps working during an upgrade, whichever node is the leader."""
+"""A cluster that still has nodes of release 0.1.0 keeps working during an upgrade, whichever node is the leader."""
 
 from __future__ import annotations
 

@@ -152,6 +152,7 @@ def test_paused_node_can_be_killed_and_restarts_unpaused(observer):
     observer.inject_and_await_effect(pause)
     observer.inject_and_await_effect(kill)
     observer.heal_and_await_recovery(kill)
+    eventually(lambda: read_node_statuses(observer.cluster)["n2"] is not None, "the restarted node responds")
     observer.heal_and_await_recovery(pause)
 
 

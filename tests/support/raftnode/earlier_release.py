@@ -1,4 +1,4 @@
-"""Runs the Raft core of release 9a751d1, taken from the git history, as nodes of an in-memory cluster.
+"""Runs the Raft core of release 0.1.0, taken from the git history, as nodes of an in-memory cluster.
 
 Messages between old and current nodes are encoded and decoded as on the wire. Events, effects and recovered state are
 converted field by field between the types of the two releases.
