@@ -31,7 +31,7 @@ from splitbrain.harness.failures.shrink_real_cluster_failure import (
     find_or_reproduce_failed_run,
     shrink_real_cluster_run,
 )
-from splitbrain.harness.failures.shrink_simulated_failure import ShrinkResult, shrink_simulated_run
+from splitbrain.harness.failures.shrink_simulated_failure import ShrinkEnd, ShrinkResult, shrink_simulated_run
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
 from splitbrain.harness.run_dir import require_writable_results_dir
 from splitbrain.harness.util.errors import UsageError
@@ -106,7 +106,7 @@ def shrink_failing_run(
         print_json(_shrink_result_to_json(result, target))
     else:
         _print_shrink_result(result, target)
-    raise typer.Exit(EXIT_INTERRUPTED if result.ended_by == "interrupt" else 0)
+    raise typer.Exit(EXIT_INTERRUPTED if result.ended_by == ShrinkEnd.INTERRUPT else 0)
 
 
 def _choose_shrunk_scenario_path(scenario_path: Path) -> Path:
@@ -140,7 +140,7 @@ def write_bug_report_and_exit(
         print_json({**_shrink_result_to_json(result, folder / SCENARIO_FILE), "folder": str(folder)})
     else:
         _print_shrink_result(result, folder)
-    raise typer.Exit(EXIT_INTERRUPTED if result.ended_by == "interrupt" else 0)
+    raise typer.Exit(EXIT_INTERRUPTED if result.ended_by == ShrinkEnd.INTERRUPT else 0)
 
 
 def _shrink_result_to_json(result: ShrinkResult, scenario_path: Path) -> dict[str, object]:

@@ -119,16 +119,20 @@ def test_exhausted_budget_returns_the_best_scenario_so_far_as_not_minimal(origin
 
 
 class InterruptingProgress(SilentProgress):
-    """Simulates Ctrl-C once most faults have been removed."""
+    """Simulates Ctrl-C at the first status that starts with `prefix`. By default, any status matches."""
+
+    def __init__(self, prefix: str | tuple[str, ...] = "") -> None:
+        self._prefix = prefix
 
     def update_progress(self, seconds: float, total_seconds: float, status: str) -> None:
-        if status.startswith(("0 faults", "1 fault,", "2 faults")):
+        if status.startswith(self._prefix):
             raise KeyboardInterrupt
 
 
 @pytest.mark.thorough
 def test_ctrl_c_returns_the_best_scenario_so_far_as_not_minimal(original: Scenario) -> None:
-    result = shrink_simulated_run(original, 300.0, InterruptingProgress(), processes=1)
+    progress = InterruptingProgress(("0 faults", "1 fault,", "2 faults"))
+    result = shrink_simulated_run(original, 300.0, progress, processes=1)
     assert result.ended_by == ShrinkEnd.INTERRUPT
     assert not result.minimal
     assert result.after.faults < result.before.faults
@@ -136,25 +140,15 @@ def test_ctrl_c_returns_the_best_scenario_so_far_as_not_minimal(original: Scenar
     assert result.scenario.summary
 
 
-class InterruptingFinalMeasurement(SilentProgress):
-    def update_progress(self, seconds: float, total_seconds: float, status: str) -> None:
-        if status.startswith("measuring how often the result fails"):
-            raise KeyboardInterrupt
-
-
 def test_ctrl_c_during_the_final_measurement_keeps_the_scenario(original: Scenario) -> None:
+    progress = InterruptingProgress("measuring how often the result fails")
     try:
-        result = shrink_simulated_run(original, 0.01, InterruptingFinalMeasurement(), processes=1)
+        result = shrink_simulated_run(original, 0.01, progress, processes=1)
     except KeyboardInterrupt:
         pytest.fail("the interrupt discarded the scenario")
     assert result.ended_by == ShrinkEnd.INTERRUPT
     assert result.rate.tried == 0
     assert reproduces_failure(result.scenario, Failure(Check.INVARIANT, "promise-kept"))
-
-
-class InterruptingAtOnce(SilentProgress):
-    def update_progress(self, seconds: float, total_seconds: float, status: str) -> None:
-        raise KeyboardInterrupt
 
 
 def test_ctrl_c_in_a_campaign_saves_the_current_scenario_and_skips_the_other_failures(original, tmp_path, monkeypatch):
@@ -165,7 +159,7 @@ def test_ctrl_c_in_a_campaign_saves_the_current_scenario_and_skips_the_other_fai
     groups = [SimpleNamespace(signatures=[bucket.signature], best_bucket=bucket) for bucket in (first, second)]
     report = SimpleNamespace(groups=groups, results=SimpleNamespace(elapsed_seconds=1))
     monkeypatch.setattr(auto_shrink, "_should_shrink_group", lambda *_: True)
-    monkeypatch.setattr(auto_shrink, "SilentProgress", InterruptingAtOnce)
+    monkeypatch.setattr(auto_shrink, "SilentProgress", InterruptingProgress)
 
     auto_shrink.shrink_new_failures(report, SilentProgress())
 
@@ -174,7 +168,7 @@ def test_ctrl_c_in_a_campaign_saves_the_current_scenario_and_skips_the_other_fai
 
 
 def test_ctrl_c_stops_the_shrink_benchmark_before_it_saves_a_partial_result(original, tmp_path, monkeypatch):
-    monkeypatch.setattr(shrink_planted_bugs, "SilentProgress", InterruptingAtOnce)
+    monkeypatch.setattr(shrink_planted_bugs, "SilentProgress", InterruptingProgress)
     with pytest.raises(KeyboardInterrupt):
         shrink_planted_bugs.shrink_and_save("example-bug", original, 300.0, tmp_path)
     assert not (tmp_path / "example-bug.json").exists()
