@@ -37,6 +37,7 @@ from .models.versioned_key_value import Versioned
 from .scheduling.check_single_key import KeyCheck, KeyResult
 from .scheduling.schedule_key_checks import KeyScheduler, Progress
 from .split_history import find_keyless_operation_name, split_into_independent_objects
+from .untested_history import downgrade_if_untested
 from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, worst_verdict
 from .verify_linearization_order import find_linearization_error
 from .watches import anomalies as watch_anomalies
@@ -73,6 +74,7 @@ def check(
     workers: int | None = None,
     progress: Callable[[Progress], None] | None = None,
     witness: bool = False,
+    require_success: bool = False,
 ) -> Verdict:
     """Checks whether a history is linearizable with respect to a model.
 
@@ -89,6 +91,8 @@ def check(
         progress: A function that is called periodically with a `Progress`.
         witness: If true, a valid verdict includes a linearization, which is found by a second search and verified
             against the model. This is not available for transactions.
+        require_success: If true, a history in which nothing succeeded is unknown instead of valid. Pass False for a
+            part of a larger history.
 
     Raises:
         HistoryError: The model cannot interpret the history.
@@ -124,6 +128,8 @@ def check(
             attempt.add_witness(meter)
     except KeyboardInterrupt:
         raise Interrupted(verdict) from None
+    if require_success:
+        return downgrade_if_untested(verdict, attempt.interpretation.history, attempt.model)
     return verdict
 
 

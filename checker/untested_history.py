@@ -1,0 +1,52 @@
+"""Recognizes a history that any store would pass, such as one from a store that was down all the time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from .history import FAIL, OK, Op
+from .models.base import Model
+from .models.user_model_validation import is_builtin_model
+from .verdict import UNKNOWN, VALID, Verdict
+
+NOTHING_TESTED = "so nothing was tested"
+_READS = frozenset({"read", "get"})
+_UNCONDITIONAL_UPDATES = frozenset({"write", "put", "append", "add", "delete"})
+
+
+def can_reveal_state(op: Op, model: Model) -> bool:
+    """Returns whether the response says anything about the store's state. Acknowledging a plain write does not."""
+    if op.type != OK:
+        return op.type == FAIL and model.observes(op)
+    if op.f not in _UNCONDITIONAL_UPDATES or not is_builtin_model(model):
+        return True
+    return bool(model.fields or model.meanings) or op.result not in (None, op.value, "OK", "ok")
+
+
+def downgrade_if_untested(verdict: Verdict, operations: Iterable[Op], model: Model) -> Verdict:
+    """Turns a valid verdict into unknown if no operation succeeded, or only writes did while every read failed."""
+    if verdict.verdict != VALID:
+        return verdict
+    outcomes = set()
+    reads = set()
+    for op in operations:
+        if can_reveal_state(op, model):
+            return verdict
+        outcomes.add(op.type)
+        if op.f in _READS:
+            reads.add(op.f)
+    if outcomes and OK not in outcomes:
+        reason = f"no operation succeeded, {NOTHING_TESTED}"
+    elif reads:
+        reason = f"no {min(reads)} succeeded, {NOTHING_TESTED}"
+    else:
+        return verdict
+    return msgspec.structs.replace(
+        verdict,
+        verdict=UNKNOWN,
+        reason=reason,
+        warnings=[warning for warning in verdict.warnings if warning != reason],
+        per_key=[{**row, "verdict": UNKNOWN, "reason": reason} for row in verdict.per_key],
+    )
