@@ -99,7 +99,7 @@ def _find_misspelled_methods(methods: Sequence[str]) -> list[str]:
     """Returns a note for each adapter method whose name looks like a misspelling of an unimplemented operation."""
     operations = {workload.asked(kind).replace("-", "_") for workload in WORKLOADS.values() for kind in workload.kinds}
     notes = []
-    for method in sorted(set(methods) - operations):
+    for method in sorted(set(methods) - operations - {"ready"}):
         if matches := get_close_matches(method, operations - set(methods), n=1, cutoff=0.8):
             notes.append(f"{method}() is not an operation: did you mean {matches[0]}()?")
     return notes

@@ -68,6 +68,8 @@ def check_adapter_conformance(
     )
     validate_node_counts_against_roles(node_counts, adapter.capabilities.roles)
     open_cluster = choose_cluster_start_function(cluster, adapter)
+    # Roles and Compose files say how many nodes there are, so only without them is the number a guess.
+    is_node_count_guessed = not adapter.capabilities.roles
     try:
         # A Maelstrom program implements only one workload, so its adapter needs the workload's name. Other adapters
         # ignore this setting.
@@ -75,9 +77,10 @@ def check_adapter_conformance(
             adapter.with_settings(workloads=["register"]), open_cluster, log_message, node_count
         )
     except ClusterError:
-        log_message(NODE_COUNT_HINT)
+        if is_node_count_guessed:
+            log_message(NODE_COUNT_HINT)
         raise
-    if not result.is_complete and (result.findings or result.warnings):
+    if is_node_count_guessed and not result.is_complete and (result.findings or result.warnings):
         log_message(NODE_COUNT_HINT)
     if json:
         print_json({"right": result.has_passed, "system": adapter.describe_system(), "trial": result})

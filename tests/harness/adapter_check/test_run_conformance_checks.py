@@ -260,6 +260,7 @@ def test_a_method_that_resembles_a_missing_operation_gets_a_note() -> None:
     notes = _find_misspelled_methods(["read", "wriet", "cas", "call"])
     assert notes == ["wriet() is not an operation: did you mean write()?"]
     assert _find_misspelled_methods(["read", "write", "writes"]) == []
+    assert _find_misspelled_methods(["transact", "ready"]) == []
 
 
 def test_a_build_is_refused_if_the_adapter_never_reads_it() -> None:
