@@ -231,11 +231,12 @@ def _run_on_new_cluster(
         fixture = CheckFixture(cluster, cancelled)
         result = run_adapter_check_steps(fixture, print_message, steps, confirmed_findings)
         result.command = fixture.fetch_start_command()
+        if not fixture.network:
+            reason = cluster.backend.no_network_reason or "single responses can be dropped only on a local cluster"
+            result.collector.notes.append(f"lost responses and partitions were not checked: {reason}")
     finally:
         cluster.close()
-    if not fixture.network:
-        reason = cluster.backend.no_network_reason or "single responses can be dropped only on a local cluster"
-        result.collector.notes.append(f"lost responses and partitions were not checked: {reason}")
+    result.collector.notes += cluster.backend.list_caveats()
     return result
 
 

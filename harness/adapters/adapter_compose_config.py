@@ -30,6 +30,7 @@ class Compose:
         one_shot: Sequence[str] = (),
         skip: Sequence[str] = (),
         profiles: Sequence[str] = (),
+        host_ports: Sequence[int] | None = None,
     ) -> None:
         """Describes which Compose files and services make up the store under test.
 
@@ -39,16 +40,25 @@ class Compose:
                 another one depends on it with the condition `service_completed_successfully`.
             skip: services that are not started, such as dashboards.
             profiles: the profiles to enable.
+            host_ports: the ports of this machine to which clients may connect, such as that of a helper. Published
+                ports lead to the test's containers, and all others are refused. With None, they only give a warning.
         """
         if not files or not all(isinstance(file, str | os.PathLike) for file in files):
             raise TypeError('Compose needs the names of its files, as in Compose("compose.yaml", "test.yaml")')
         for name, value in {"one_shot": one_shot, "skip": skip, "profiles": profiles}.items():
             if not isinstance(value, list | tuple) or not all(isinstance(item, str) for item in value):
                 raise TypeError(f"`{name}` of Compose is {value!r}; it must be a list of names")
+        if host_ports is not None and not _is_port_list(host_ports):
+            raise TypeError(f"`host_ports` of Compose is {host_ports!r}; it must be a list of ports, such as [8474]")
         self.files = files
         self.one_shot = tuple(one_shot)
         self.skip = tuple(skip)
         self.profiles = tuple(profiles)
+        self.host_ports = None if host_ports is None else tuple(host_ports)
+
+
+def _is_port_list(value: object) -> bool:
+    return isinstance(value, list | tuple | range) and all(type(port) is int and 0 < port < 1 << 16 for port in value)
 
 
 class ComposeDeclaration(msgspec.Struct, frozen=True):
@@ -62,6 +72,7 @@ class ComposeDeclaration(msgspec.Struct, frozen=True):
     skip: tuple[str, ...]
     profiles: tuple[str, ...]
     roles: dict[str, Role]
+    host_ports: tuple[int, ...] | None = None
 
 
 def read_compose_declaration(system: System) -> ComposeDeclaration | None:
@@ -89,7 +100,9 @@ def read_compose_declaration(system: System) -> ComposeDeclaration | None:
             raise RoleError(f"{name} is not used together with `compose`; say that in the Compose file")
     folder = Path(inspect.getfile(type(system))).parent
     files = tuple(os.path.normpath(folder / file) for file in compose.files)
-    return ComposeDeclaration(files, compose.one_shot, compose.skip, compose.profiles, _read_roles(system))
+    return ComposeDeclaration(
+        files, compose.one_shot, compose.skip, compose.profiles, _read_roles(system), compose.host_ports
+    )
 
 
 def _read_roles(system: System) -> dict[str, Role]:

@@ -62,7 +62,8 @@ def load_compose_file_and_build_images(
     except RoleError as error:
         raise ClusterError(f"{capabilities.name}.{error}") from error
     with contextlib.closing(connect_to_engine()) as engine:
-        deployment = Deployment(project, ensure_service_images(engine, source, project, print_message), instances)
+        images = ensure_service_images(engine, source, project, print_message)
+    deployment = Deployment(project, images, instances, declaration.host_ports)
     notes = [*loaded.notes, *choose_host_paths_for_volumes(deployment).notes]
     if selected_adapter.settings.get("cluster") == "local":
         notes.insert(0, "the services run in Docker, not on the cluster `local`")

@@ -87,6 +87,10 @@ class ClusterBackend:
         """Starts a Python process for clients at the given address."""
         return self.starter.start(address, (sys.executable, *python_arguments), os.environ, self.folder, streams)
 
+    def list_caveats(self) -> list[str]:
+        """Returns what the user must know about this cluster, whatever the outcome. Also works after the teardown."""
+        return []
+
     def restore_external_nodes(self) -> None:
         """Undoes all faults on nodes that run outside the harness. Raises `ClusterError` on failure.
 

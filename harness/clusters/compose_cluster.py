@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
-import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -21,17 +19,18 @@ from splitbrain.harness.clusters.container_node import ContainerSpec
 from splitbrain.harness.clusters.docker_cluster import DockerBackend, open_docker_cluster
 from splitbrain.harness.compose import resolve_service_names
 from splitbrain.harness.compose.create_mounts import RunMounts, chown_folders_to_current_user
-from splitbrain.harness.compose.host_names import format_hosts_file
+from splitbrain.harness.compose.fixed_addresses import map_container_addresses
+from splitbrain.harness.compose.host_names import describe_host_gateway_names, format_hosts_file
 from splitbrain.harness.compose.project_containers import Instance
+from splitbrain.harness.compose.published_ports import list_published_ports
 from splitbrain.harness.compose.service_to_container_options import ServiceTranslator
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error
+from splitbrain.harness.net.client_routes import GATEWAY_OCTET, ClientRoutes
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram, NodeRuntime
 from splitbrain.harness.nodes.extract_node_errors import STDOUT
-from splitbrain.harness.process.clean_up_orphan_processes import temp_folder_prefix
 from splitbrain.harness.topology import NO_PORT
 
-GATEWAY_OCTET = 1
 FIRST_ONE_SHOT_OCTET = 201
 ONE_SHOT_LOGS_FOLDER = "one-shot"
 HOSTS_FILE = Path("/etc/hosts")
@@ -63,16 +62,14 @@ class ComposeBackend(DockerBackend):
 
     def set_up_infrastructure(self, node_count: int) -> None:
         super().set_up_infrastructure(node_count)
+        self._translator = self._assign_addresses()
         # Put Compose secrets and shared volumes in a temporary folder, to keep them out of the run's results.
-        temporary_folder = Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
-        remove_folder = partial(shutil.rmtree, temporary_folder, ignore_errors=True)
-        self.cleanup_stack.append(("removing the shared volumes", remove_folder))
-        self._mounts = RunMounts(self._deployment, self.folder, temporary_folder)
+        temporary_folder = self._temporary_folder
+        self._mounts = RunMounts(self._translator.replace_addresses_in_configs(), self.folder, temporary_folder)
         self.cleanup_stack.append(("removing the copies of unchanged files", self._mounts.remove_unchanged_copies))
         if os.getuid() != 0:
             self.cleanup_stack.append(("taking over the volumes", partial(self._take_over_files, temporary_folder)))
         self._mounts.create_storages()
-        self._translator = self._assign_addresses()
         self._client_hosts_file = temporary_folder / "hosts"
         machine_hosts = HOSTS_FILE.read_text(encoding="utf-8", errors="replace") if HOSTS_FILE.exists() else ""
         client_hosts = format_hosts_file(self._translator.hosts_entries, machine_hosts)
@@ -89,7 +86,30 @@ class ComposeBackend(DockerBackend):
         other_hosts = {"splitbrain-host": self.address_of_host(GATEWAY_OCTET)}
         for index in range(len(nodes)):
             other_hosts[f"splitbrain-client{index + 1}"] = self.address_of_host(FIRST_CLIENT_OCTET + index)
-        return ServiceTranslator(self._deployment, addresses, other_hosts)
+        return ServiceTranslator(self._deployment, addresses, other_hosts, self.bridge.subnet)
+
+    def _build_client_routes(self) -> ClientRoutes:
+        addresses = self._translator.addresses
+        return msgspec.structs.replace(
+            super()._build_client_routes(),
+            published_ports=tuple(list_published_ports(self._deployment, addresses)),
+            replaced_addresses=map_container_addresses(self._deployment, addresses),
+            host_ports=self._deployment.host_ports,
+        )
+
+    def list_caveats(self) -> list[str]:
+        return [*super().list_caveats(), *describe_host_gateway_names(self._deployment)]
+
+    def _describe_host_connections(self, endpoints: str) -> str:
+        if self._deployment.host_ports is None:
+            return (
+                f"{super()._describe_host_connections(endpoints)}. Compose(..., host_ports=[]) refuses such"
+                " connections, except to the ports that you list"
+            )
+        return (
+            f"connections of clients to {endpoints} were refused: that is this machine, outside the test. If a service"
+            " advertises the address, publish its port with `ports`. For a helper of yours, add it to `host_ports`"
+        )
 
     def _wrap_client_module(self, address: str, client_module: str) -> Sequence[str]:
         wrapped = super()._wrap_client_module(address, client_module)

@@ -7,6 +7,8 @@ on the host's side of the bridge. So every partition can be expressed as a set o
 from __future__ import annotations
 
 import os
+import shutil
+import tempfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -40,15 +42,19 @@ from splitbrain.harness.containers.images import Image, resolve_image_id
 from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
 from splitbrain.harness.faults.catalog import any_fault_needs_fsync_interception
+from splitbrain.harness.net.client_routes import ClientRoutes, format_endpoint
 from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, ProcessHandle
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
-from splitbrain.harness.process.clean_up_orphan_processes import ProcessLedger
+from splitbrain.harness.process.clean_up_orphan_processes import ProcessLedger, temp_folder_prefix
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
+from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.threads import map_in_threads
 
-BIND_SOURCE_MODULE = "splitbrain.harness.net.proxy.force_source_ip"
+ROUTER_MODULE = "splitbrain.harness.net.proxy.client_router"
+HOST_CONNECTIONS_FILE = "host-connections.jsonl"
+MAX_NAMED_ENDPOINTS = 5
 
 
 class DockerBackend(ClusterBackend):
@@ -79,6 +85,7 @@ class DockerBackend(ClusterBackend):
         self._docker_network_exists = False
         # Podman deletes a network's bridge when no container uses it. An idle placeholder container prevents that.
         self._placeholder_id: str | None = None
+        self._routes: ClientRoutes | None = None
 
     def set_up_infrastructure(self, node_count: int) -> None:
         """Creates the Docker network, and sets up fault injection on its bridge if the privileges allow that.
@@ -102,6 +109,9 @@ class DockerBackend(ClusterBackend):
                 )
             client_addresses = [self.address_of_host(FIRST_CLIENT_OCTET + index) for index in range(node_count)]
             self._take_control_of_bridge(client_addresses)
+            self._temporary_folder = Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
+            remove_folder = partial(shutil.rmtree, self._temporary_folder, ignore_errors=True)
+            self.cleanup_stack.append(("removing the temporary files", remove_folder))
 
     def _take_control_of_bridge(self, client_addresses: list[str]) -> None:
         """Sets up `network`, which injects partitions on the Docker bridge.
@@ -178,12 +188,30 @@ class DockerBackend(ClusterBackend):
 
     def _wrap_client_module(self, address: str, client_module: str) -> Sequence[str]:
         """Returns the arguments of `python -m` that start a client process."""
-        # Partitions block traffic by IP address, so each client process has its own address on the Docker bridge. Run
-        # the client under a wrapper that makes its connections come from that address. Skip this if the harness does
-        # not control the bridge, because the address then does not exist.
-        if self.network:
-            return (BIND_SOURCE_MODULE, address, self.bridge.subnet, client_module)
-        return (client_module,)
+        routes_file = self._temporary_folder / "routes.json"
+        if self._routes is None:
+            self._routes = self._build_client_routes()
+            routes_file.write_bytes(msgspec.json.encode(self._routes))
+        # The client's own address exists only if the harness controls the bridge.
+        return (ROUTER_MODULE, str(routes_file), address if self.network else "", client_module)
+
+    def _build_client_routes(self) -> ClientRoutes:
+        return ClientRoutes(self.bridge.subnet, str(self.folder / HOST_CONNECTIONS_FILE))
+
+    def list_caveats(self) -> list[str]:
+        endpoints = self._routes.read_host_connections() if self._routes else []
+        if not endpoints:
+            return []
+        names = list(map(format_endpoint, endpoints[:MAX_NAMED_ENDPOINTS]))
+        if len(endpoints) > len(names):
+            names.append(f"{len(endpoints) - len(names)} more")
+        return [self._describe_host_connections(join_with_and(names))]
+
+    def _describe_host_connections(self, endpoints: str) -> str:
+        return (
+            f"clients tried to connect to {endpoints} on this machine, outside the test. A server there got their"
+            " requests, and no faults"
+        )
 
     def teardown_steps(self) -> Iterator[CleanupStep]:
         yield "removing the containers", partial(map_in_threads, ContainerNodeRuntime.remove_container, self.containers)
@@ -264,4 +292,9 @@ def open_docker_cluster(
     if any_fault_needs_fsync_interception(families):
         with (folder / "disks.log").open("ab") as daemon_log:
             backend.disks = DiskDaemonClient(daemon_log, reports.report_error)
-    return RealCluster(node_ids, adapter, backend, reports, workers, first_start)
+    try:
+        return RealCluster(node_ids, adapter, backend, reports, workers, first_start)
+    except ClusterError:
+        for caveat in backend.list_caveats():
+            say(caveat)
+        raise

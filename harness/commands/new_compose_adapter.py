@@ -61,7 +61,6 @@ PYTHON_CLIENT = """\
 class ComposeSkeleton(msgspec.Struct, frozen=True):
     """The generated source code that describes a Compose project in a new adapter, and messages for the user."""
 
-    imported_names: tuple[str, ...]
     attributes: str
     """The indented lines of Python that set the attributes `compose` and `roles` in the generated adapter class."""
     messages: tuple[str, ...]
@@ -84,7 +83,7 @@ def write_compose_adapter(compose_files: Sequence[Path], adapter_path: Path, cli
     class_name = "".join(part.title() for part in adapter_path.stem.split("_")).lstrip(string.digits) or "MyStore"
     source = (
         f'"""{ADAPTER_DOCSTRING.format(program=PROGRAM, file=adapter_path.name)}"""\n\n'
-        f"from splitbrain.systems import {_join(sorted([*skeleton.imported_names, *client_names, 'System']))}\n\n\n"
+        f"from splitbrain.systems import {_join(sorted([*client_names, 'Compose', 'Role', 'System']))}\n\n\n"
         f"class {class_name}(System):\n{skeleton.attributes}\n{client_source}"
     )
     try:
@@ -128,10 +127,10 @@ def _describe_compose_project(given_files: Sequence[Path], adapter_path: Path) -
     lines = [f"# {' '.join(message.split())}." for message in skipped]
     if all_one_shots:
         lines.append(f"# These services run once before the load, and are no nodes: {', '.join(all_one_shots)}.")
-    lines += [f"compose = {arguments[0] if len(arguments) == 1 else f'Compose({_join(arguments)})'}", ""]
+    lines.append("# Published ports lead to the test's containers. Of this machine, clients reach only `host_ports`.")
+    lines += [f"compose = Compose({_join(arguments)}, host_ports=[])", ""]
     lines += _format_roles(roles)
     return ComposeSkeleton(
-        ("Role",) if len(arguments) == 1 else ("Compose", "Role"),
         "".join(f"{INDENT}{line}\n" if line else "\n" for line in lines),
         tuple(f"{source.label}: {message}" for message in [*skipped, *loaded.notes]),
     )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import filecmp
 import os
-import re
 import shutil
 import stat
 import threading
@@ -15,15 +14,13 @@ from typing import Any
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose.plan_mounts import PlannedMount, Storage, choose_host_paths_for_volumes
-from splitbrain.harness.compose.project_containers import Deployment, Instance
+from splitbrain.harness.compose.project_containers import RUN_FOLDER_NAME, Deployment, Instance
 from splitbrain.harness.compose.project_model import FileDefinition, FileReference
 from splitbrain.harness.containers.docker_engine import Engine, make_docker_labels_for_run, remove_container
 
 MAX_COPIED_BYTES = 2_000_000_000
 DEFAULT_FILE_MODE = 0o444
 SECRETS_FOLDER = "/run/secrets"
-# Matches the timestamp that starts the name of a run's folder, as in 20260131T235959.123Z-kill.
-RUN_FOLDER_NAME = re.compile(r"\d{8}T\d{6}\.\d{3}Z-")
 CHOWN_SCRIPT = """
 import os, sys
 for folder, subfolders, files in os.walk("/folders"):

@@ -8,15 +8,13 @@ just like the name of a machine that is switched off.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from pathlib import Path
+from collections.abc import Iterator, Mapping, Sequence
 
-from splitbrain.harness.compose.project_containers import Deployment, Instance, list_mounted_files
-from splitbrain.harness.compose.project_model import Project, Service
+from splitbrain.harness.compose.project_containers import Deployment, Instance
+from splitbrain.harness.compose.project_model import Service
 
 MAX_LABEL_LENGTH = 63
-MAX_SEARCHED_FILE_BYTES = 1 << 20
-IPV4_ADDRESS = re.compile(r"(?<![\d.])\d{1,3}(?:\.\d{1,3}){3}(?!\.?\d)")
+HOST_GATEWAY = "host-gateway"  # In `extra_hosts`, Docker replaces this with an address of the host.
 
 
 def choose_hostname(deployment: Deployment, instance: Instance) -> str:
@@ -62,6 +60,29 @@ def list_service_specific_hosts_entries(
         linked_service, _, alias = link.partition(":")
         if alias:
             yield from ((alias, addresses[instance]) for instance in deployment.instances_of(linked_service))
+    for name, address in _parse_extra_hosts(service):
+        # The name still has to resolve: a proxy such as nginx would not start otherwise.
+        is_refused = address == HOST_GATEWAY and deployment.host_ports == ()
+        yield name, "127.0.0.1" if is_refused else address
+
+
+def describe_host_gateway_names(deployment: Deployment) -> list[str]:
+    """Returns a warning if `extra_hosts` gives services a name for this machine."""
+    users = [
+        f"{host_name} in {name}"
+        for name, service in deployment.project.services.items()
+        for host_name, address in _parse_extra_hosts(service)
+        if address == HOST_GATEWAY
+    ]
+    if not users:
+        return []
+    if deployment.host_ports == ():
+        return [f"`{HOST_GATEWAY}` does not lead to this machine, since `host_ports` is empty: {', '.join(users)}"]
+    advice = "Compose(..., host_ports=[]) prevents that"
+    return [f"services can reach any server on this machine through `{HOST_GATEWAY}`: {', '.join(users)}. {advice}"]
+
+
+def _parse_extra_hosts(service: Service) -> Iterator[tuple[str, str]]:
     if isinstance(service.extra_hosts, Mapping):
         yield from service.extra_hosts.items()
         return
@@ -81,45 +102,3 @@ def format_hosts_file(entries: Sequence[tuple[str, str]], machine_hosts: str) ->
     for line in machine_hosts.splitlines():
         lines.append(" ".join(word for word in line.split() if word.lower() not in project_names))
     return "".join(f"{line}\n" for line in lines)
-
-
-def map_static_ips_to_assigned_ips(deployment: Deployment, addresses: Mapping[Instance, str]) -> dict[str, str]:
-    """Maps each fixed `ipv4_address` in the Compose file to the address that the container has in this run.
-
-    A run cannot use the fixed addresses, because another run or one of the user's networks may be using that subnet.
-    """
-    return {
-        attachment.ipv4_address: address
-        for instance, address in addresses.items()
-        for attachment in deployment.service_of(instance).network_attachments
-        if attachment.ipv4_address
-    }
-
-
-def replace_addresses(text: str, replacements: Mapping[str, str]) -> str:
-    return IPV4_ADDRESS.sub(lambda match: replacements.get(match[0], match[0]), text)
-
-
-def list_static_ips(project: Project) -> set[str]:
-    services = project.services.values()
-    return {attachment.ipv4_address for service in services for attachment in service.network_attachments} - {""}
-
-
-def find_static_ips_in_mounted_files(
-    project: Project, service: Service, compose_files: Collection[Path]
-) -> Iterator[str]:
-    """Yields an error message for each mounted file that contains a container's fixed `ipv4_address`.
-
-    Containers get different addresses in a run. Splitbrain does not edit the user's files, so the address in such a
-    file would be wrong.
-    """
-    fixed_addresses = list_static_ips(project)
-    for path in list_mounted_files(project, service):
-        if path in compose_files or path.name == ".env" or path.stat().st_size > MAX_SEARCHED_FILE_BYTES:
-            continue
-        try:
-            text = path.read_text(encoding="utf-8")
-        except (OSError, UnicodeDecodeError):
-            continue
-        if used := sorted(fixed_addresses.intersection(IPV4_ADDRESS.findall(text))):
-            yield f"{path} has the fixed address {used[0]}, but each run has other addresses: use the service's name"

@@ -12,7 +12,7 @@ from splitbrain.harness.compose.docker_compose_cli import (
     read_compose_env_variable,
     resolve_compose_file,
 )
-from splitbrain.harness.compose.host_names import find_static_ips_in_mounted_files, list_static_ips
+from splitbrain.harness.compose.fixed_addresses import MountedFileSearch
 from splitbrain.harness.compose.project_model import FileDefinition, Project, Service
 from splitbrain.harness.compose.unsupported_keys import find_unsupported_keys
 from splitbrain.harness.util.errors import UsageError, require_known_name
@@ -64,13 +64,11 @@ def load_project(source: ComposeSource, skipped: Collection[str] = ()) -> Loaded
         configs=_read_variables(source, project.configs),
         secrets=_read_variables(source, project.secrets),
     )
-    notes += unsupported.notes
+    search = MountedFileSearch(project, source.files)
+    notes += [*unsupported.notes, *search.notes]
     errors_by_service = dict(unsupported.errors_by_service)
-    if list_static_ips(project):
-        notes.append("each run has other addresses, which replace `ipv4_address` in commands and variables")
-        for name, service in project.services.items():
-            for problem in find_static_ips_in_mounted_files(project, service, source.files):
-                errors_by_service.setdefault(name, []).append(problem)
+    for name, errors in search.errors_by_service.items():
+        errors_by_service.setdefault(name, []).extend(errors)
     return LoadedProject(source, project, notes, errors_by_service)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from pathlib import Path
 
 import msgspec
@@ -13,6 +14,8 @@ from splitbrain.harness.compose.service_images import ServiceImage
 # To detect edits to a Compose project, Splitbrain hashes the sizes and mtimes of the mounted files. To keep that fast,
 # it includes at most this many files from each mounted folder.
 MAX_DIGESTED_FILES_PER_MOUNT = 200
+# Matches the timestamp that starts the name of a run's folder, as in 20260131T235959.123Z-kill.
+RUN_FOLDER_NAME = re.compile(r"\d{8}T\d{6}\.\d{3}Z-")
 
 
 class Instance(msgspec.Struct, frozen=True):
@@ -28,6 +31,8 @@ class Deployment(msgspec.Struct, frozen=True):
     project: Project
     images: dict[str, ServiceImage]
     instances: tuple[Instance, ...]
+    host_ports: tuple[int, ...] | None = None
+    """The ports of this machine that the test may use, or None if the adapter does not say."""
 
     def service_of(self, instance: Instance) -> Service:
         return self.project.services[instance.service]
@@ -43,14 +48,14 @@ class Deployment(msgspec.Struct, frozen=True):
         digest = hashlib.sha256(msgspec.json.encode(self.project, order="sorted"))
         for name, service in sorted(self.project.services.items()):
             digest.update(self.images[name].image.id.encode())
-            for path in list_mounted_files(self.project, service, with_data_folders=False):
+            for path in _list_top_level_files(list_mount_sources(self.project, service, with_data_folders=False)):
                 status = path.stat()
                 digest.update(f"{path} {status.st_size} {status.st_mtime_ns}".encode(errors="replace"))
         return digest.hexdigest()[:12]
 
 
-def list_mounted_files(project: Project, service: Service, *, with_data_folders: bool = True) -> list[Path]:
-    """Returns the host files that a service mounts. For a mounted folder, only its top-level files are returned.
+def list_mount_sources(project: Project, service: Service, *, with_data_folders: bool = True) -> list[Path]:
+    """Returns the files and folders of the host that a service mounts.
 
     `with_data_folders=False` skips the folders that the service may write to. Pass it when checking whether the user
     has edited the project, because the service's own writes would look like edits.
@@ -62,8 +67,12 @@ def list_mounted_files(project: Project, service: Service, *, with_data_folders:
     ]
     sources += [project.configs[reference.source].file for reference in service.configs]
     sources += [project.secrets[reference.source].file for reference in service.secrets]
+    return [Path(source) for source in sources if source]
+
+
+def _list_top_level_files(sources: list[Path]) -> list[Path]:
     files = []
-    for source in map(Path, filter(None, sources)):
+    for source in sources:
         try:
             paths = sorted(source.iterdir())[:MAX_DIGESTED_FILES_PER_MOUNT] if source.is_dir() else [source]
             files += [path for path in paths if path.is_file() and path.suffix != ".log"]

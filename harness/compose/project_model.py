@@ -79,6 +79,27 @@ class FileDefinition(msgspec.Struct, frozen=True):
 class Port(msgspec.Struct, frozen=True):
     target: int
     protocol: str = "tcp"
+    host_ip: str = ""
+    published: int | str = ""
+
+    @property
+    def host_ports(self) -> range:
+        """The published ports. There are none if Docker would pick a free one."""
+        bounds = [int(number) for number in re.findall(r"\d+", str(self.published))]
+        return range(bounds[0], bounds[-1] + 1) if any(bounds) else range(0)
+
+
+class AddressPool(msgspec.Struct, frozen=True):
+    subnet: str = ""
+    gateway: str = ""
+
+
+class Ipam(msgspec.Struct, frozen=True):
+    config: tuple[AddressPool, ...] = ()
+
+
+class Network(msgspec.Struct, frozen=True):
+    ipam: Ipam = Ipam()
 
 
 class NetworkAttachment(msgspec.Struct, frozen=True):
@@ -189,6 +210,7 @@ class Service(msgspec.Struct, frozen=True):
 class Project(msgspec.Struct, frozen=True):
     name: str
     services: dict[str, Service] = {}
+    networks: dict[str, Network | None] = {}
     configs: dict[str, FileDefinition] = {}
     secrets: dict[str, FileDefinition] = {}
 

@@ -9,17 +9,16 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.compose.create_mounts import DockerMount
+from splitbrain.harness.compose.fixed_addresses import map_container_addresses, map_network_addresses, replace_addresses
 from splitbrain.harness.compose.health_check import HealthCheck, find_health_check
 from splitbrain.harness.compose.host_names import (
     choose_hostname,
     list_host_names,
     list_hosts_entries,
     list_service_specific_hosts_entries,
-    map_static_ips_to_assigned_ips,
-    replace_addresses,
 )
 from splitbrain.harness.compose.project_containers import Deployment, Instance
-from splitbrain.harness.compose.project_model import Service, Ulimit
+from splitbrain.harness.compose.project_model import FileDefinition, Service, Ulimit
 from splitbrain.harness.compose.service_images import ImageDefaults
 from splitbrain.harness.containers.container_options import ContainerOptions
 
@@ -52,7 +51,7 @@ class ServiceTranslator:
     """Translates Compose services into the commands, environments and options of one run's Docker containers."""
 
     def __init__(
-        self, deployment: Deployment, addresses: Mapping[Instance, str], other_hosts: Mapping[str, str]
+        self, deployment: Deployment, addresses: Mapping[Instance, str], other_hosts: Mapping[str, str], subnet: str
     ) -> None:
         """Prepares the host names and addresses of the run's containers.
 
@@ -63,7 +62,23 @@ class ServiceTranslator:
         self.hosts_entries = list_hosts_entries(deployment, addresses)
         self._deployment = deployment
         self._other_hosts = other_hosts
-        self._address_replacements = map_static_ips_to_assigned_ips(deployment, addresses)
+        self._address_replacements = map_network_addresses(deployment.project, subnet)
+        self._address_replacements |= map_container_addresses(deployment, addresses)
+
+    def replace_addresses_in_configs(self) -> Deployment:
+        """Returns the deployment with this run's addresses in the configs and secrets that Splitbrain writes."""
+
+        def translate(definitions: Mapping[str, FileDefinition]) -> dict[str, FileDefinition]:
+            return {
+                name: msgspec.structs.replace(definition, content=self._replace_fixed_addresses(definition.content))
+                for name, definition in definitions.items()
+            }
+
+        project = self._deployment.project
+        project = msgspec.structs.replace(
+            project, configs=translate(project.configs), secrets=translate(project.secrets)
+        )
+        return msgspec.structs.replace(self._deployment, project=project)
 
     def build_command(self, instance: Instance) -> tuple[str, ...]:
         command = combine_entrypoint_and_command(self._deployment.service_of(instance), self._image_defaults(instance))

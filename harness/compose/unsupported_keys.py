@@ -19,7 +19,7 @@ HARMLESS_SERVICE_KEYS = frozenset(
     {
         # These keys are safe to ignore, because they are meant for Compose's own commands or for monitoring tools.
         *("annotations", "attach", "develop", "label_file", "labels", "logging", "platform", "pull_policy", "tty"),
-        *("pull_refresh_after", "build.cache_to", "build.tags", "ports"),
+        *("pull_refresh_after", "build.cache_to", "build.tags"),
         # These keys are ignored because Splitbrain provides its own init process, and decides how and when nodes stop.
         *("init", "stop_grace_period", "stop_signal", "pre_stop", "healthcheck.start_interval"),
         *("deploy.restart_policy.delay", "deploy.restart_policy.max_attempts", "deploy.restart_policy.window"),
@@ -77,11 +77,8 @@ def find_unsupported_keys(document: Mapping[str, Any], project: Project) -> Unsu
 
 def _list_unapplied_keys(definition: Mapping[str, Any], service: Service) -> set[str]:
     keys = set(_find_missing_keys(definition, msgspec.to_builtins(service), ""))
-    # The user should be told about every Compose setting that a test ignores, so add those that the search above has
-    # missed. For example, it treats `ports` as supported, because Splitbrain parses that key without applying it.
+    # The other settings of a port, such as its name or its mode in a swarm, do not change where it leads.
     keys = {key for key in keys if not key.startswith("ports.")}
-    if service.ports:
-        keys.add("ports")
     if any(mount.get("bind", {}).get("propagation") for mount in definition.get("volumes", ())):
         keys.add("volumes.bind.propagation")
     keys.update(f"build.{key}" for key in ("cache_to", "tags") if key in (service.build or {}))

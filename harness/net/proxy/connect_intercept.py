@@ -44,6 +44,8 @@ class ConnectCall(msgspec.Struct, frozen=True):
     call: SystemCall
     address: str | None = None
     port: int = 0
+    ipv6_address: str | None = None
+    """The target of a call for TCP over IPv6."""
 
 
 class ConnectListener(SeccompListener):
@@ -62,7 +64,7 @@ class ConnectListener(SeccompListener):
         try:
             with self.open_caller_memory(call, os.O_RDWR) as memory_fd:
                 sockaddr = os.pread(memory_fd, min(sockaddr_bytes, SOCKADDR_IN6_BYTES), sockaddr_pointer)
-            address = _parse_ipv4_address(sockaddr)
+            address = _parse_address(sockaddr)
             if address is None or b"TCP" not in os.getxattr(f"/proc/{call.thread_id}/fd/{fd}", "system.sockprotoname"):
                 return ConnectCall(call)
         except PermissionError:
@@ -76,7 +78,14 @@ class ConnectListener(SeccompListener):
         except OSError:
             # The arguments of connect() are invalid, or the caller has exited. The kernel will fail the call.
             return ConnectCall(call)
-        return ConnectCall(call, address, int.from_bytes(sockaddr[SIN_PORT_FIELD], "big"))
+        port = int.from_bytes(sockaddr[SIN_PORT_FIELD], "big")
+        if ":" in address:
+            return ConnectCall(call, port=port, ipv6_address=address)
+        return ConnectCall(call, address, port)
+
+    def finish_connect(self, connect: ConnectCall, error_number: int) -> None:
+        """Makes a connect() return the result of one that was made in its place: an errno(3) value, or 0."""
+        self._send_response(connect.call, -error_number, 0)
 
     def redirect_to_port(self, connect: ConnectCall, port: int) -> None:
         """Lets an intercepted connect() proceed, after changing its target port in the calling process's memory."""
@@ -86,14 +95,16 @@ class ConnectListener(SeccompListener):
         self.continue_call(connect.call)
 
 
-def _parse_ipv4_address(sockaddr: bytes) -> str | None:
-    """Returns the IPv4 address in a struct sockaddr, or None if it holds another kind of address."""
+def _parse_address(sockaddr: bytes) -> str | None:
+    """Returns the IP address in a struct sockaddr, or None if it holds another kind of address."""
     if len(sockaddr) < SOCKADDR_IN_BYTES:
         return None
     family = int.from_bytes(sockaddr[SA_FAMILY_FIELD], sys.byteorder)
     if family == socket.AF_INET:
         return socket.inet_ntoa(sockaddr[SIN_ADDR_FIELD])
-    # Also accept IPv4-mapped IPv6 addresses, because the JVM uses them to connect to IPv4 hosts.
-    if family == socket.AF_INET6 and sockaddr[SIN6_ADDR_FIELD].startswith(IPV4_MAPPED_PREFIX):
+    if family != socket.AF_INET6 or len(sockaddr) < SIN6_ADDR_FIELD.stop:
+        return None
+    # The JVM connects to IPv4 hosts through IPv4-mapped IPv6 addresses.
+    if sockaddr[SIN6_ADDR_FIELD].startswith(IPV4_MAPPED_PREFIX):
         return socket.inet_ntoa(sockaddr[SIN6_ADDR_FIELD].removeprefix(IPV4_MAPPED_PREFIX))
-    return None
+    return socket.inet_ntop(socket.AF_INET6, sockaddr[SIN6_ADDR_FIELD])

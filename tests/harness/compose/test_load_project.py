@@ -95,17 +95,21 @@ def test_bad_project_is_explained(tmp_path: Path, text: str, options: dict[str, 
 
 @needs_compose
 def test_fixed_address_in_a_mounted_file_is_an_error(tmp_path: Path) -> None:
-    (tmp_path / "peers.conf").write_text("peer 172.30.0.2:7000\n")
-    (tmp_path / "other.conf").write_text("peer 172.30.0.25\n")
+    (tmp_path / "conf/deep").mkdir(parents=True)
+    (tmp_path / "conf/deep/peers.conf").write_text("peer 172.30.0.2:7000\n")
+    (tmp_path / "other.conf").write_text("# peer 172.30.0.2\npeer 172.30.0.25\nallow 172.30.0.0/24\n")
     text = """
 services:
   a: {image: store, volumes: ["./other.conf:/c:ro"], networks: {net: {ipv4_address: 172.30.0.2}}}
-  b: {image: store, volumes: ["./peers.conf:/c:ro"]}
+  b: {image: store, volumes: ["./conf/deep/peers.conf:/c:ro"]}
+  c: {image: store, volumes: ["./conf:/c:ro"]}
 networks:
   net: {ipam: {config: [{subnet: 172.30.0.0/24}]}}
 """
-    errors = load(tmp_path, text).errors_by_service
-    assert list(errors) == ["b"]
+    loaded = load(tmp_path, text)
+    errors = loaded.errors_by_service
+    assert list(errors) == ["b", "c"]
+    assert "other.conf has 172.30.0.0/24, which is not replaced" in loaded.notes[-1]
     assert "peers.conf has the fixed address 172.30.0.2" in errors["b"][0]
 
 
@@ -145,7 +149,7 @@ def test_harmless_keys_are_noted() -> None:
     keys = find_keys(service, volumes={"data": {"name": "mine", "external": True}})
     assert keys.errors_by_service == {}
     assert keys.notes == [
-        "not needed for a test, and ignored: deploy.update_config (app); labels (app); ports (app)",
+        "not needed for a test, and ignored: deploy.update_config (app); labels (app)",
         "all services share one new network, which replaces back, front",
         "the volume data is a new local folder in each run; ignored: external",
     ]

@@ -137,6 +137,7 @@ def test_property_of_an_older_adapter_is_not_evaluated(load_class: Any) -> None:
         (["compose = 'c.yaml'", "roles = {'a': Role(run_as='x')}"], "set `user` in the Compose file"),
         (["compose = Compose('c.yaml')", "def command(self, node, nodes): ..."], "Shop.command is not used"),
         (["compose = Compose('c.yaml', skip='ui')"], "`skip` of Compose is 'ui'; it must be a list"),
+        (["compose = Compose('c.yaml', host_ports=['80'])"], "it must be a list of ports"),
     ],
 )
 def test_wrong_declaration_is_explained(load_class: Any, lines: list[str], message: str) -> None:
@@ -158,5 +159,6 @@ def test_new_writes_an_adapter_that_loads(splitbrain: RunCli, tmp_path: Path, mo
     files = (str(folder / "compose.yaml"), str(folder / "compose.override.yaml"))
     assert (declaration.files, declaration.one_shot, declaration.skip) == (files, ("init-app",), ("proxy",))
     assert [(name, role.port, role.clients) for name, role in declaration.roles.items()] == [("app", 80, True)]
+    assert declaration.host_ports == ()
     assert "proxy is left out: `pid` is not supported" in (tmp_path / "my_system.py").read_text()
     assert splitbrain("new", "system", "--compose", str(folder / "compose.yaml"), cwd=tmp_path).returncode == 2

@@ -7,14 +7,17 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from splitbrain.harness.compose import resolve_service_names
 from splitbrain.harness.compose.health_check import HealthCheck, find_health_check
-from splitbrain.harness.compose.host_names import format_hosts_file
+from splitbrain.harness.compose.host_names import describe_host_gateway_names, format_hosts_file
 from splitbrain.harness.compose.project_containers import Deployment
+from splitbrain.harness.compose.published_ports import list_published_ports
 from splitbrain.harness.compose.service_images import ImageDefaults, ImageHealthCheck
 from splitbrain.harness.compose.service_to_container_options import ServiceTranslator, combine_entrypoint_and_command
+from splitbrain.harness.net.client_routes import PublishedPort
 from splitbrain.harness.util.units import SECOND
 from tests.harness.compose.deployments import make_deployment, make_project
 
@@ -25,7 +28,7 @@ IMAGE = ImageDefaults(
 
 def make_translator(deployment: Deployment) -> ServiceTranslator:
     addresses = {instance: f"10.0.0.{octet}" for octet, instance in enumerate(deployment.instances, 11)}
-    return ServiceTranslator(deployment, addresses, {"client": "10.0.0.101"})
+    return ServiceTranslator(deployment, addresses, {"client": "10.0.0.101"}, "10.0.0.0/24")
 
 
 @pytest.mark.parametrize(
@@ -81,6 +84,39 @@ def test_fixed_addresses_are_replaced() -> None:
     translator, (db,) = make_translator(deployment), deployment.instances
     assert translator.build_command(db) == ("--peers=10.0.0.11:7000,172.30.0.25",)
     assert translator.build_environment(db) == {"SELF": "10.0.0.11"}
+
+
+def test_subnets_and_addresses_in_inline_configs_are_replaced() -> None:
+    old = "192.0.2.0/24 192.0.2.254 192.0.2.11/32 redis://192.0.2.11/0 192.0.2.0/28"
+    new = "10.0.0.0/24 10.0.0.1 10.0.0.11/32 redis://10.0.0.11/0 192.0.2.0/28"
+    deployment = make_deployment(
+        {"db": {"networks": {"n": {"ipv4_address": "192.0.2.11"}}, "environment": {"ALLOW": old}}},
+        networks={"n": {"ipam": {"config": [{"subnet": "192.0.2.0/24", "gateway": "192.0.2.254"}]}}},
+        configs={"peers": {"content": old}},
+    )
+    translator = make_translator(deployment)
+    assert translator.build_environment(deployment.instances[0]) == {"ALLOW": new}
+    assert translator.replace_addresses_in_configs().project.configs["peers"].content == new
+
+
+def test_replicas_share_a_range_of_published_ports() -> None:
+    ports = [{"target": 80, "published": "81-82"}, {"target": 90}, {"target": 53, "published": 53, "protocol": "udp"}]
+    deployment = make_deployment({"web": {"scale": 2, "ports": ports}})
+    assert list(list_published_ports(deployment, make_translator(deployment).addresses)) == [
+        PublishedPort("", 81, ("10.0.0.11", 80)),
+        PublishedPort("", 82, ("10.0.0.12", 80)),
+    ]
+
+
+@pytest.mark.parametrize(
+    "host_ports, address, warning", [(None, "host-gateway", "can reach any server"), ((), "127.0.0.1", "does not lead")]
+)
+def test_name_for_the_host_is_refused_or_reported(host_ports: tuple[()] | None, address: str, warning: str) -> None:
+    deployment = make_deployment({"app": {"extra_hosts": ["outside=host-gateway"]}})
+    deployment = msgspec.structs.replace(deployment, host_ports=host_ports)
+    options = make_translator(deployment).build_options(deployment.instances[0], [])
+    assert f"outside:{address}" in options.host["extra_hosts"]
+    assert warning in describe_host_gateway_names(deployment)[0]
 
 
 def test_limits_and_tmpfs_are_translated() -> None:
