@@ -7,7 +7,8 @@ from random import Random
 
 from msgspec.structs import replace
 
-from splitbrain.workloads.generator import Generator, Op
+from splitbrain.workloads.generator import GENERATOR_VERSION, Generator, Op
+from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 
@@ -17,10 +18,13 @@ class WorkloadMix:
     The workloads must not share any keys.
     """
 
-    def __init__(self, workloads: Sequence[Workload], seed: int) -> None:
+    def __init__(self, workloads: Sequence[Workload], seed: int, generator_version: int = GENERATOR_VERSION) -> None:
         self._rng = Random(f"{seed}/workload/mix")  # noqa: S311 - not used for cryptography
         self._workloads = {workload.name: workload for workload in workloads}
         self._generators: dict[str, Generator] = {workload.name: workload.make(seed) for workload in workloads}
+        for generator in self._generators.values():
+            if isinstance(generator, KeyedGenerator):
+                generator.generator_version = generator_version
         # The keys used so far, which are read at the end of the run: workload name -> key -> first operation on that
         # key.
         self._first_ops: dict[str, dict[str, Op]] = {name: {} for name in self._generators}

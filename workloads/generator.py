@@ -11,6 +11,11 @@ from typing import Any, Protocol
 
 import msgspec
 
+GENERATOR_VERSION = 2
+"""The version of the built-in generators. A scenario records it, so that its seed always gives the same requests.
+
+Version 2 added compare-and-sets on missing keys.
+"""
 ASKED_BY_ANYBODY = -1
 """The `process` of an operation that any client may invoke."""
 READS = frozenset({"read", "get", "contains"})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from splitbrain.workloads.generator import Op
+from splitbrain.workloads.generator import GENERATOR_VERSION, Op
 
 
 class KeyedGenerator:
@@ -17,6 +17,8 @@ class KeyedGenerator:
     generator). Do not rename these helpers, because users' generators rely on them. Also keep the order of the random
     draws, or a seed would no longer reproduce the same simulated run.
     """
+
+    generator_version = GENERATOR_VERSION  # lower for a scenario of an earlier release
 
     def __init__(self, seed: int, workload: str, prefix: str, active: int, uses: int) -> None:
         self._workload = workload

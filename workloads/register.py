@@ -1,7 +1,8 @@
 """Register workloads: clients read, write and compare-and-set several independent keys.
 
 Every written value is unique, so each read shows which write it saw. A cas expects the value that was last seen at its
-key. So concurrent cas operations compete, and about half of all cas operations succeed.
+key. So concurrent cas operations compete, and about half of all cas operations succeed. A cas on a new or deleted key
+expects a value that is never written, and so must fail.
 
 The variants are:
 
@@ -27,6 +28,12 @@ USES_PER_KEY = 200
 READ_PROBABILITY = 0.45
 # The fraction of operations that are writes. Operations that are neither reads nor writes are compare-and-sets.
 WRITE_PROBABILITY = 0.30
+# What a cas on a missing key expects. Nil and 0 would not do: many stores take them to mean "create the key".
+UNWRITTEN_VALUE = 999_999_999
+
+
+def is_cas_on_missing_key(f: str, value: object) -> bool:
+    return f == "cas" and isinstance(value, list) and value[:1] == [UNWRITTEN_VALUE]
 
 
 class RegisterGenerator(KeyedGenerator):
@@ -53,6 +60,7 @@ class RegisterGenerator(KeyedGenerator):
         self._write_probability = writes
         self._delete_probability = deletes
         self._last_observed: dict[str, object] = {}  # each key's value according to the latest successful operation
+        self._updated_keys: set[str] = set()  # the keys with a write or cas since their last delete
 
     def next_op(self, now: int, free: int) -> Op | None:
         key = self._next_key()
@@ -60,9 +68,15 @@ class RegisterGenerator(KeyedGenerator):
         if roll < READ_PROBABILITY:
             return Op(self._workload, "read", key)
         if roll < READ_PROBABILITY + self._delete_probability:
+            self._updated_keys.discard(key)
             return Op(self._workload, "delete", key)
         value = self._new_value()
         is_write = roll < READ_PROBABILITY + self._delete_probability + self._write_probability
+        is_missing = key not in self._updated_keys and key not in self._last_observed
+        self._updated_keys.add(key)
+        # The very first update is always such a cas, so that even a run with few keys has one.
+        if self._has_cas and is_missing and (value == 1 or not is_write) and self.generator_version >= 2:
+            return Op(self._workload, "cas", key, [UNWRITTEN_VALUE, value])
         if is_write or not self._has_cas or key not in self._last_observed:
             return Op(self._workload, "write", key, value)
         return Op(self._workload, "cas", key, [self._last_observed[key], value])

@@ -6,7 +6,7 @@ it smaller. On a deterministic cluster, the same scenario always gives the same 
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -29,6 +29,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.bodies import KEY_LIMIT
 from splitbrain.raftnode.messages import Limits
+from splitbrain.workloads.generator import GENERATOR_VERSION
 from splitbrain.workloads.replay_recorded_operations import PlannedOp, extract_operations_to_replay
 
 MAX_KEY_BYTES = KEY_LIMIT
@@ -60,6 +61,8 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # the original run: the start of its period of faults, the actual end of that period, and the planned end. The
     # planned end is 0 unless the period was extended.
     periods: tuple[int, int, int] = (0, 0, 0)
+    # The version of the generators that create the operations, unless `operations` lists them.
+    generator_version: Annotated[int, msgspec.Meta(ge=1, le=GENERATOR_VERSION)] = 1
 
 
 def generate_scenario(plan: Plan, search_history: SearchHistory | None = None) -> Scenario:
@@ -79,12 +82,11 @@ def generate_scenario(plan: Plan, search_history: SearchHistory | None = None) -
             plan.time_scale,
             on_real_nodes=not capabilities.runs_nodes_in_process,
         )
-        return Scenario(plan, default_simulator_parameters(plan), faults)
-    if capabilities.controls_environment:
+    elif capabilities.controls_environment:
         return _generate_chaos_with_environment(plan)
-    return Scenario(
-        plan, default_simulator_parameters(plan), plan_chaos_schedule(plan, search_history or SearchHistory())
-    )
+    else:
+        faults = plan_chaos_schedule(plan, search_history or SearchHistory())
+    return Scenario(plan, default_simulator_parameters(plan), faults, generator_version=GENERATOR_VERSION)
 
 
 def _generate_chaos_with_environment(plan: Plan) -> Scenario:
@@ -109,7 +111,7 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
         # initial members, and 0 is a special value for "all nodes".
         conditions = msgspec.structs.replace(conditions, founders=0)
     faults = drop_references_to_removed_faults(allowed_faults, plan.faults_end_ns)
-    return Scenario(plan, conditions, faults, strategy=chaos.strategy)
+    return Scenario(plan, conditions, faults, strategy=chaos.strategy, generator_version=GENERATOR_VERSION)
 
 
 def default_simulator_parameters(plan: Plan) -> Conditions:

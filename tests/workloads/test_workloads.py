@@ -146,10 +146,12 @@ def test_only_pn_counter_gets_negative_amounts() -> None:
     assert smallest_amounts == {"g-counter": 1, "pn-counter": -5}
 
 
-def test_cas_expects_a_value_that_was_written() -> None:
+def test_cas_expects_a_value_that_was_written_unless_the_key_is_missing() -> None:
     ops = generate_ops("register", 1, 1000)
     written = {op.value for op in ops if op.f == "write"} | {op.value[1] for op in ops if op.f == "cas"}
-    assert all(op.value[0] in written for op in ops if op.f == "cas")
+    first_updates = {op.key: op for op in reversed(ops) if op.f != "read"}
+    assert all((op.value[0] in written) != (op is first_updates[op.key]) for op in ops if op.f == "cas")
+    assert {op.f for op in first_updates.values()} == {"cas", "write"}
 
 
 def test_mix_uses_every_workload_and_routes_completions_back() -> None:
