@@ -5,8 +5,8 @@
 | consistency model | what is checked |
 |---|---|
 | linearizable | all operations are linearizable |
-| stale reads | updates and final reads are linearizable; other reads may be stale |
-| eventually consistent | updates and final reads are linearizable; other reads are ignored |
+| stale reads | updates and final reads are linearizable; other reads may be stale (`stale_reads.py`) |
+| eventually consistent | updates and final reads are linearizable; other reads show nothing that was never added |
 | sessions | each client gets the four session guarantees (`checker/sessions/guarantees.py`) |
 | sequential | both "stale reads" and "sessions" hold, as in ZooKeeper |
 | an isolation level | transactions satisfy that level, and acknowledged transactions are durable |
@@ -20,13 +20,15 @@ then picks another model from the table.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
 import msgspec
 
 from splitbrain.checker import Budget, History, Model, Op, Verdict, check, make_model, rules
+from splitbrain.checker.models.bank import Bank
+from splitbrain.checker.models.invariant_checker_base import InvariantModel
 from splitbrain.harness.adapters.api import CONSISTENCY_MODELS, SESSIONS
 from splitbrain.harness.adapters.consistency_levels import (
     TOTALLY_AVAILABLE_PREFIX,
@@ -34,9 +36,11 @@ from splitbrain.harness.adapters.consistency_levels import (
     choose_consistency_model_to_check,
 )
 from splitbrain.harness.analysis.check_final_reads import LATE_UPDATE, check_final_state, find_incomplete_final_read
+from splitbrain.harness.analysis.stale_reads import HistoryChecker, check_session_order, check_stale_results
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.check_user_invariants import check_invariants
 from splitbrain.workloads.generator import is_read
+from splitbrain.workloads.register import is_cas_on_missing_key
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 LINEARIZABLE = "linearizable"
@@ -47,6 +51,8 @@ SESSION_CONSISTENCY_LEVELS = frozenset(
 )
 RULES_FORBIDDEN_AT_EVERY_LEVEL = frozenset({rules.INVENTED, rules.EARLY, rules.REFUSED})
 """Stale reads cannot explain these anomalies, so no consistency model allows them."""
+LINEARIZABILITY_MODELS = {"set": "grow-only-set", "long-fork": "rw-register"}
+"""The models that check linearizability for workloads whose own model looks only for certain anomalies."""
 
 # The checker's search limit. It counts steps rather than seconds, so that every machine reaches the same verdict.
 STEP_BUDGET = Budget(steps=2_000_000, seconds=None)
@@ -56,8 +62,6 @@ OTHER_KEY_BUDGET = Budget(steps=5_000, seconds=None)
 MAX_OTHER_KEYS = 16
 
 Events = list[dict[str, Any]]
-HistoryChecker = Callable[[History, Model], Verdict]
-"""Checks a history against a model, within a budget that the caller has chosen."""
 
 
 def check_history_with_step_budget(history: History, model: Model) -> Verdict:
@@ -73,6 +77,17 @@ def get_required_consistency_model(workload: str, store_consistency: str) -> str
     return definition.promise or choose_consistency_model_to_check(store_consistency, definition)
 
 
+def describe_checked_guarantee(workload: str, store_consistency: str) -> str:
+    """Returns what a valid history of this workload shows, for the verdict of a run that passes."""
+    definition = WORKLOADS[workload]
+    if not (definition.promise or definition.eventual or workload in LINEARIZABILITY_MODELS):
+        model = definition.judge()
+        checks_only_invariants = isinstance(model, InvariantModel | Bank) and not model.linearizable
+        if checks_only_invariants or definition.model in {"unique-ids", "long-fork"}:
+            return f"valid for the model {model.name}"
+    return get_required_consistency_model(workload, store_consistency)
+
+
 def check_workload_history(workload: str, events: Events, store_consistency: str, check: HistoryChecker) -> Verdict:
     """Checks the operations of one workload against the consistency model that the store promises."""
     events = [event for event in events if event.get("workload") == workload]
@@ -82,30 +97,52 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
         return check_invariants(
             declaration, history, {op.invoked for op in history if op.invoke_index in final_indexes}
         )
+    verdict = _check_consistency(workload, events, store_consistency, check)
+    outcomes = {event["type"] for event in events if is_cas_on_missing_key(event["f"], event["value"])}
+    if outcomes == {"invoke", "info"}:
+        warning = "no cas on a missing key had a known outcome; an adapter's cas() should return False for such a key"
+        verdict.warnings = [*verdict.warnings, warning]
+    return verdict
+
+
+def _check_consistency(workload: str, events: Events, store_consistency: str, check: HistoryChecker) -> Verdict:
     consistency = get_required_consistency_model(workload, store_consistency)
-    if consistency == WATCH_GUARANTEES:
+    if consistency == WATCH_GUARANTEES or WORKLOADS[workload].model == "unique-ids":
         return _check_events(events, WORKLOADS[workload].judge(), check)
-    check_linearizability = partial(_check_linearizability, workload, consistency, check)
     if consistency == EVENTUAL:
-        return check_final_state(events, check_linearizability)
+        return _check_eventual_consistency(workload, events, check)
     if consistency not in CONSISTENCY_MODELS:
         return _check_isolation_level(consistency, TRANSACTION_MODELS[WORKLOADS[workload].model], events, check)
 
     # Check linearizability first, because a linearizable history also satisfies every weaker model.
-    verdict = check_linearizability(events)
-    if consistency == LINEARIZABLE or verdict.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
+    verdict = _check_linearizability(workload, consistency, check, events)
+    if consistency == LINEARIZABLE or _is_forbidden_at_every_level(verdict):
         return verdict
     # Look for anomalies that even a weak consistency model forbids, such as reading a value that nobody wrote. Several
     # keys may be non-linearizable, but `verdict` describes the anomaly of only one of them. So check the rest too.
     for other in explain_other_invalid_keys(workload, events, verdict):
-        if other.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
+        if _is_forbidden_at_every_level(other):
             return msgspec.structs.replace(other, operations=verdict.operations, per_key=verdict.per_key)
     # Try a weaker consistency model only if that could help. `verdict.way` names the algorithm that found the
     # violation. The algorithms "answers" and "totals" find results that are wrong under every model, such as bank
     # balances that do not add up.
     if verdict.verdict != "invalid" or verdict.way in {"answers", "totals"}:
         return verdict
-    return _check_weaker_consistency(consistency, verdict, events, check_linearizability)
+    return _check_weaker_consistency(workload, store_consistency, verdict, events, check)
+
+
+def _is_forbidden_at_every_level(verdict: Verdict) -> bool:
+    # Two lagging replicas of a queue may each deliver the same element, but no replica of a list holds one twice.
+    return verdict.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL or (verdict.rule, verdict.model) == (rules.TWICE, "append")
+
+
+def _check_eventual_consistency(workload: str, events: Events, check: HistoryChecker) -> Verdict:
+    verdict = check_final_state(events, partial(_check_linearizability, workload, EVENTUAL, check))
+    if verdict.verdict == "invalid":
+        return verdict
+    history = History.from_events(events)
+    results = check_stale_results(WORKLOADS[workload], history, partial(_check_history, check=check), ordered=False)
+    return verdict if results.verdict == "valid" else results
 
 
 def _check_linearizability(workload: str, consistency: str, check: HistoryChecker, events: Events) -> Verdict:
@@ -119,12 +156,17 @@ def _check_linearizability(workload: str, consistency: str, check: HistoryChecke
     # Check that every node has every set element at the end of the run. Skip this if the store promises only session
     # guarantees, because those do not require an element to reach all nodes.
     if verdict.verdict == "valid" and model.name == "set-full" and consistency != SESSIONS:
-        return find_incomplete_final_read(events, check_events) or verdict
+        verdict = find_incomplete_final_read(events, check_events) or verdict
+    if verdict.verdict == "valid" and workload in LINEARIZABILITY_MODELS:
+        return _check_events(events, make_model(LINEARIZABILITY_MODELS[workload]), check)
     return verdict
 
 
 def _check_events(events: Events, model: Model, check: HistoryChecker) -> Verdict:
-    history = History.from_events(events)
+    return _check_history(History.from_events(events), model, check)
+
+
+def _check_history(history: History, model: Model, check: HistoryChecker) -> Verdict:
     # Look for a malformed operation, which the model cannot interpret. The workload's requests are always well-formed,
     # so a malformed operation means that the store has sent a bad response.
     malformed = next((op for op in history if model.refuses(op)), None)
@@ -161,8 +203,11 @@ def _check_isolation_level(level: str, model_name: str, events: Events, check: H
     is_totally_available = level.startswith(TOTALLY_AVAILABLE_PREFIX)
     model = make_model(model_name, consistency=level.removeprefix(TOTALLY_AVAILABLE_PREFIX))
     verdict = _check_events(events, model, check)
-    if verdict.verdict == "invalid" or (is_totally_available and model_name == "list-append"):
+    if verdict.verdict == "invalid":
         return verdict
+    if is_totally_available and model_name == "list-append":
+        warning = "whether acknowledged appends are durable was not checked; txn-rw-register checks that at this level"
+        return msgspec.structs.replace(verdict, warnings=[*verdict.warnings, warning])
 
     def check_durability(updates_and_final_reads: Events) -> Verdict:
         remaining = [_drop_read_steps_of_update(event) for event in updates_and_final_reads]
@@ -235,17 +280,10 @@ def explain_other_invalid_keys(workload: str, events: Events, verdict: Verdict) 
 
 
 def _check_weaker_consistency(
-    consistency: str, not_linearizable: Verdict, events: Events, check_linearizability: Callable[[Events], Verdict]
+    workload: str, store_consistency: str, not_linearizable: Verdict, events: Events, check: HistoryChecker
 ) -> Verdict:
     """Decides whether a history that is not linearizable satisfies a weaker consistency model."""
-    undecided_final_state = None
-    if consistency in LEVELS_WITH_LINEARIZABLE_UPDATES:
-        final_state = check_final_state(events, check_linearizability)
-        if final_state.verdict == "invalid":
-            return final_state
-        if final_state.verdict != "valid":
-            # Do not return "unknown" yet, because the check of session guarantees below may still find a violation.
-            undecided_final_state = final_state
+    consistency = get_required_consistency_model(workload, store_consistency)
     valid = Verdict(
         verdict="valid",
         way=consistency,
@@ -253,21 +291,39 @@ def _check_weaker_consistency(
         operations=not_linearizable.operations,
         seconds=not_linearizable.seconds,
         promises=not_linearizable.promises,
-        warnings=not_linearizable.warnings,
     )
+    warnings = list(not_linearizable.warnings)
+    final_state = sessions = valid
+    has_ordered_updates = consistency in LEVELS_WITH_LINEARIZABLE_UPDATES
+    if has_ordered_updates:
+        final_state = check_final_state(events, partial(_check_linearizability, workload, consistency, check))
+        if final_state.verdict == "invalid":
+            return final_state
+    history = History.from_events(events)
     if consistency in SESSION_CONSISTENCY_LEVELS:
         guarantees = not_linearizable.promises.get("guarantees", {})
         if broken := {name: result for name, result in guarantees.items() if result["holds"] is False}:
-            return _broken_session_verdict(msgspec.structs.replace(valid, per_key=not_linearizable.per_key), broken)
-        undecided = [f"{name}: {result['because']}" for name, result in guarantees.items() if result["holds"] is None]
-        if undecided or not guarantees:
-            details = "; ".join(undecided) or "no result"
-            reason = f"it is not linearizable, and its session guarantees are undecided: {details}"
-            return Verdict(verdict="unknown", reason=reason, model=valid.model, operations=valid.operations)
-    if undecided_final_state is not None:
-        return undecided_final_state
-    warning = f"not linearizable, which the store does not promise: {not_linearizable.explanation}"
-    return msgspec.structs.replace(valid, warnings=[*valid.warnings, warning])
+            base = msgspec.structs.replace(valid, per_key=not_linearizable.per_key, warnings=warnings)
+            return _broken_session_verdict(base, broken)
+        if not guarantees or any(result["holds"] is None for result in guarantees.values()):
+            promise = WORKLOADS[workload].promise or store_consistency
+            sessions = check_session_order(WORKLOADS[workload], history, promise, check)
+            warnings += sessions.warnings
+        if WORKLOADS[workload].model not in TRANSACTION_MODELS:
+            warnings.append("the session guarantees were checked for each key by itself, not across keys")
+    results = check_stale_results(WORKLOADS[workload], history, check, ordered=has_ordered_updates)
+    for verdict in (results, sessions):
+        if verdict.verdict == "invalid":
+            return verdict
+    if sessions.verdict == "unknown":
+        reason = f"it is not linearizable, and its session guarantees are undecided: {sessions.reason}"
+        return Verdict(verdict="unknown", reason=reason, model=valid.model, operations=valid.operations)
+    if final_state.verdict == "unknown":
+        return final_state
+    if results.verdict == "unknown":
+        warnings.append(f"the reads before the final reads were checked only in part: {results.reason}")
+    warnings.append(f"not linearizable, which the store does not promise: {not_linearizable.explanation}")
+    return msgspec.structs.replace(valid, warnings=list(dict.fromkeys(warnings)))
 
 
 def _broken_session_verdict(base: Verdict, broken_guarantees: dict[str, dict[str, Any]]) -> Verdict:
