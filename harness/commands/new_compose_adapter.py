@@ -130,6 +130,10 @@ def _describe_compose_project(given_files: Sequence[Path], adapter_path: Path) -
     lines.append("# Published ports lead to the test's containers. Of this machine, clients reach only `host_ports`.")
     lines += [f"compose = Compose({_join(arguments)}, host_ports=[])", ""]
     lines += _format_roles(roles)
+    lines += [
+        "",
+        '# If a script sets the cluster up after `docker compose up`, see "Set-up scripts" in docs/compose.md.',
+    ]
     return ComposeSkeleton(
         "".join(f"{INDENT}{line}\n" if line else "\n" for line in lines),
         tuple(f"{source.label}: {message}" for message in [*skipped, *loaded.notes]),
@@ -169,7 +173,7 @@ def _format_roles(roles: Sequence[RoleGuess]) -> Iterator[str]:
         arguments = [f"port={role.ports[0] if len(set(role.ports)) == 1 else list(role.ports)}"]
         if role.services != (role.name,):
             arguments.append(f"services={_quote(role.services)}")
-        if role.serves_clients and any(role.ports):
+        if role.serves_clients:
             arguments.append("clients=True")
         if not role.is_durable:
             arguments.append("durable=False")

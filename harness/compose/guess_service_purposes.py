@@ -10,48 +10,35 @@ adapter says, and make no guesses of their own.
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.compose.known_products import (
+    BACK_END,
+    CONSOLE,
+    DASHBOARD,
+    DEBUGGER_PORTS,
+    PRODUCTS,
+    TOOL,
+    Product,
+)
 from splitbrain.harness.compose.project_model import Project, Service
 from splitbrain.harness.compose.service_images import ImageDefaults
 from splitbrain.harness.topology import NO_PORT, SYMBOLIC_TARGETS
 
-CLIENT_PORTS_BY_PRODUCT = {
-    "cassandra": 9042,
-    "clickhouse": 8123,
-    "cockroach": 26257,
-    "consul": 8500,
-    "couchdb": 5984,
-    "elasticsearch": 9200,
-    "etcd": 2379,
-    "kafka": 9092,
-    "mariadb": 3306,
-    "memcached": 11211,
-    "minio": 9000,
-    "mongo": 27017,
-    "mysql": 3306,
-    "nats": 4222,
-    "nginx": 80,
-    "opensearch": 9200,
-    "postgres": 5432,
-    "rabbitmq": 5672,
-    "sentinel": 26379,
-    "redis": 6379,
-    "rqlite": 4001,
-    "scylla": 9042,
-    "valkey": 6379,
-    "zookeeper": 2181,
-}
-DASHBOARD = re.compile(
-    r"adminer|pgadmin|phpmyadmin|grafana|prometheus|kibana|jaeger|zipkin|mailhog|mailpit|portainer|watchtower|cadvisor"
-    r"|redisinsight|redis-commander|mongo-express|kafka-ui|kafdrop|akhq|exporter"
-)
 ONE_SHOT_NAME = re.compile(r"(^|[-_.])(init|setup|migrat|seed|bootstrap|creat|provision|configur|flyway|liquibase)")
 MEMBER_NUMBER = re.compile(r"[-_.]?\d+|[-_.][a-z]$")
+FIRST_MEMBER_SUFFIX = re.compile(r"(^|[-_.])(seed|bootstrap)([-_.]?(node|\d+))?$")
+REPLICA_SET_OPTION = re.compile(r"--replSet[= ]+([\w-]+)")
+# Matches `--console-address :9001` and `KAFKA_JMX_PORT=9101`.
+MONITORING_PORT_SETTING = re.compile(
+    r"(?<![a-z])(?:console|dashboard|ui|admin|management|monitor|metrics|prometheus|status|jmx|debug|pprof)"
+    r"[\w.-]*(?:port|addr|address|listen|bind)[= ](?:\S*:)?(\d{2,5})(?![\w.])",
+    re.IGNORECASE,
+)
 PORT_IN_HEALTH_CHECK = re.compile(r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0)[:/ ](\d{2,5})\b")
 PORT_OPTION = re.compile(r"--port[= ](\d{2,5})\b")
 EXPOSE_INSTRUCTION = re.compile(r"^\s*EXPOSE\s+(\d+)(?![\d]|/udp)", re.IGNORECASE | re.MULTILINE)
@@ -70,12 +57,44 @@ class RoleGuess(msgspec.Struct, frozen=True):
 
 def guess_monitoring_and_admin_services(project: Project) -> list[str]:
     """Returns the monitoring and admin services, such as Grafana, unless another service depends on them."""
-    candidates = [name for name, service in project.services.items() if DASHBOARD.search(f"{name} {service.image}")]
+    candidates = [name for name, service in project.services.items() if _is_dashboard(name, service)]
     needed = {
         other for name, service in project.services.items() if name not in candidates for other in service.depends_on
     }
     dashboards = [name for name in candidates if name not in needed]
     return dashboards if len(dashboards) < len(project.services) else []
+
+
+def _name_image(service: Service) -> str:
+    """Returns "loki" for grafana/loki:3: neither the publisher nor the tag says what an image is."""
+    return re.split("[:@]", service.image.rpartition("/")[2])[0]
+
+
+def _has_name(pattern: re.Pattern[str], name: str, service: Service) -> bool:
+    return pattern.search(f"{name.lower()} {_name_image(service)}") is not None
+
+
+def _is_dashboard(name: str, service: Service) -> bool:
+    return _has_name(DASHBOARD, name, service) or (not service.build and bool(CONSOLE.search(_name_image(service))))
+
+
+def _is_auxiliary(name: str, service: Service) -> bool:
+    """Returns whether a service only observes or uses the system under test."""
+    return any(_has_name(pattern, name, service) for pattern in (DASHBOARD, CONSOLE, TOOL))
+
+
+def _join_command(service: Service) -> str:
+    return " ".join((*(service.entrypoint or ()), *(service.command or ())))
+
+
+def _is_first_member(name: str, services: Mapping[str, Service]) -> bool:
+    """Returns whether a service such as `cassandra-seed` is a server that others join, and not a job that adds data."""
+
+    def describe_program(service: Service) -> tuple[object, str]:
+        return service.build or service.image, _join_command(service).partition("--")[0].strip()
+
+    servers = [service for other, service in services.items() if not ONE_SHOT_NAME.search(other.lower())]
+    return bool(FIRST_MEMBER_SUFFIX.search(name)) and describe_program(services[name]) in map(describe_program, servers)
 
 
 def guess_run_once_services(project: Project) -> list[str]:
@@ -87,6 +106,8 @@ def guess_run_once_services(project: Project) -> list[str]:
     awaited = project.find_awaited_one_shots()
     one_shots = []
     for name, service in project.services.items():
+        if _is_first_member(name, project.services):
+            continue
         is_server = service.ports or service.expose or service.is_restarted_after_success
         stands_out = service.restart == "no" and service.depends_on and not service.healthcheck.test
         if name not in awaited and not is_server and (ONE_SHOT_NAME.search(name.lower()) or stands_out):
@@ -103,13 +124,16 @@ def group_services_by_guessed_purpose(
     its own.
     """
     services = {name: service for name, service in project.services.items() if name not in run_once_services}
-    groups: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+    groups: defaultdict[tuple[str, str, str], list[str]] = defaultdict(list)
     for name, service in services.items():
         program = str(service.build.get("context")) if service.build else service.image
-        groups[MEMBER_NUMBER.sub("", name), program].append(name)
+        replica_set = "".join(REPLICA_SET_OPTION.findall(_join_command(service))[:1])
+        groups[MEMBER_NUMBER.sub("", FIRST_MEMBER_SUFFIX.sub("", name)), program, replica_set].append(name)
+    group_counts = Counter(stem for stem, _, _ in groups)
     roles: list[RoleGuess] = []
-    for (stem, _), members in groups.items():
-        name = members[0] if len(members) == 1 else stem or "node"
+    for (stem, _, replica_set), members in groups.items():
+        shared_name = replica_set if replica_set and group_counts[stem] > 1 else stem
+        name = members[0] if len(members) == 1 else shared_name or "node"
         taken_names = {*SYMBOLIC_TARGETS, *(role.name for role in roles), *(project.services.keys() - {members[0]})}
         while name in taken_names or (len(members) > 1 and name in members):
             name += "-nodes"
@@ -135,27 +159,41 @@ def _guess_role(name: str, members: Mapping[str, Service], images: Mapping[str, 
     )
 
 
-def _guess_port(name: str, service: Service, image: ImageDefaults | None) -> tuple[int, str]:
-    """Returns the port at which a service probably serves its clients, and where that guess comes from."""
-    command = " ".join((*(service.entrypoint or ()), *(service.command or ())))
-    image_name = service.image.rpartition("/")[2].partition(":")[0]
+def _guess_product(name: str, service: Service) -> Product | None:
+    if _is_dashboard(name, service) or _has_name(TOOL, name, service):
+        return None
     # A service called `redis` or `redis-1` probably uses the Redis port. A service called `redis-worker` probably does
     # not. So apart from a trailing number, the whole name must match the product's name.
     names = {MEMBER_NUMBER.sub("", name), "sentinel" if "sentinel" in name else ""}
-    products = [product for product in CLIENT_PORTS_BY_PRODUCT if product in image_name or product in names]
-    usual_ports = [CLIENT_PORTS_BY_PRODUCT[product] for product in products[:1]]
+    return next((product for key, product in PRODUCTS.items() if key in _name_image(service) or key in names), None)
+
+
+def _guess_port(name: str, service: Service, image: ImageDefaults | None) -> tuple[int, str]:
+    """Returns the port at which a service probably serves its clients, and where that guess comes from."""
+    command = _join_command(service)
+    product = _guess_product(name, service)
+    usual_ports = [product.client_port] if product else []
+    settings = " ".join([command, *(f"{key}={value}" for key, value in service.environment.items())])
+    commanded_ports = list(map(int, PORT_OPTION.findall(command)))
+    other_ports = {*DEBUGGER_PORTS, *map(int, MONITORING_PORT_SETTING.findall(settings))}
+    other_ports.update(product.other_ports if product else ())
+    other_ports -= {*commanded_ports, *usual_ports}
+    # A tool often has the server's image, but runs no server.
+    image_ports = image.exposed_ports if image and not _has_name(TOOL, name, service) else ()
     candidates_by_origin = {
         "`ports`": [port.target for port in service.ports if port.protocol == "tcp"],
         "`expose`": _parse_tcp_ports(service.expose),
-        "the command": list(map(int, PORT_OPTION.findall(command))),
+        "the command": commanded_ports,
         "the health check": list(map(int, PORT_IN_HEALTH_CHECK.findall(" ".join(service.healthcheck.test)))),
         "the Dockerfile": list(map(int, EXPOSE_INSTRUCTION.findall(_read_dockerfile(service)))),
-        "the image": _parse_tcp_ports(image.exposed_ports if image else ()),
+        "the image": _parse_tcp_ports(image_ports),
         "its name": usual_ports,
     }
-    for origin, candidates in candidates_by_origin.items():
-        if candidates:
-            return next((port for port in usual_ports if port in candidates), candidates[0]), origin
+    for origin, ports in candidates_by_origin.items():
+        if candidates := [port for port in ports if port not in other_ports]:
+            return next(
+                (port for port in (*commanded_ports, *usual_ports) if port in candidates), candidates[0]
+            ), origin
     return NO_PORT, ""
 
 
@@ -177,7 +215,7 @@ def _read_dockerfile(service: Service) -> str:
 
 def _is_cache_without_disk(service: Service) -> bool:
     """Returns whether the service is a cache that can lose writes in a crash: Memcached, or Redis without AOF."""
-    words = " ".join((service.image, *(service.entrypoint or ()), *(service.command or ())))
+    words = f"{service.image} {_join_command(service)}"
     if "memcached" in words:
         return True
     is_redis = re.search(r"(^|/)(redis|valkey)([: ]|$)|(redis|valkey)-server", words)
@@ -190,15 +228,24 @@ def _guess_client_roles(services: Mapping[str, Service], roles: list[RoleGuess])
     The best candidate publishes a port, and no other server depends on it. For example, if a web application depends on
     a database, the clients probably talk to the application.
     """
-    listening = [role for role in roles if any(role.ports)]
+    servers = [role for role in roles if not _is_auxiliary(role.services[0], services[role.services[0]])] or roles
+    listening = [role for role in servers if any(role.ports)]
     needed = {
         other for role in listening for member in role.services for other in services[member].depends_on
         if other not in role.services
     }  # fmt: skip
-    front = [role for role in listening if needed.isdisjoint(role.services)] or listening
-    published = [role for role in front if any(services[member].ports for member in role.services)]
-    candidates = published or front or roles
-    # Prefer a service that the project builds itself. It is more likely to serve clients than a stock database image
-    # is.
-    built = [role for role in candidates if any(services[member].build for member in role.services)]
-    return {role.name for role in (built or candidates)[:1]}
+
+    def rank_role(role: RoleGuess) -> tuple[bool, ...]:
+        members = [services[member] for member in role.services]
+        is_built = any(member.build for member in members)
+        return (
+            any(role.ports),
+            is_built or not _has_name(BACK_END, role.services[0], members[0]),
+            needed.isdisjoint(role.services),
+            any(member.ports for member in members),
+            # What the project builds itself is more likely to serve clients than a stock image is.
+            is_built,
+            _guess_product(role.services[0], members[0]) is not None,
+        )
+
+    return {max(servers, key=rank_role).name} if servers else set()

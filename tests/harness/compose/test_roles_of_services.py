@@ -55,6 +55,51 @@ def test_guesses_for_a_web_shop() -> None:
     assert [role.name for role in roles if not role.is_durable] == ["cache"]
 
 
+def stock(image: str, *ports: int, **other_keys: Any) -> dict[str, Any]:
+    return {"image": image, "ports": [{"target": port} for port in ports], **other_keys}
+
+
+AFTER_DB = depends_on(db="started")
+
+
+@pytest.mark.parametrize(
+    "services, port",
+    [
+        ({"db": stock("nats", 8222)}, 4222),
+        ({"db": stock("rabbitmq:4-management", 15672)}, 5672),
+        ({"db": stock("redis", 8001, command=["--port", "8001"])}, 8001),
+        ({"db": stock("unknown", 71, 70, command=["--console-address", ":71"])}, 70),
+        ({"db": stock("unknown", 71, 70, environment={"DB_METRICS_PORT": "71"})}, 70),
+        ({"db": stock("grafana/loki", 3100), "grafana": stock("grafana/grafana", 3000, **AFTER_DB)}, 3100),
+        ({"a": stock("redpandadata/console", 8080, **AFTER_DB), "db": stock("redpanda", 18081, 19092)}, 19092),
+        ({"a": stock("kibana", 5601, **AFTER_DB), "db": stock("elasticsearch")}, 9200),
+        ({"pd0": stock("pingcap/pd", 2379), "db": stock("pingcap/tidb", 10080)}, 4000),
+        ({"client": stock("etcd-client", **AFTER_DB), "db": stock("etcd")}, 2379),
+        ({"admin-ui": stock("unknown", 80), "db": stock("unknown")}, 0),
+    ],
+)
+def test_clients_are_sent_to_no_console_or_monitoring_port(services: dict[str, Any], port: int) -> None:
+    project = make_project(services)
+    assert "db" not in guess_monitoring_and_admin_services(project)
+    roles = group_services_by_guessed_purpose(project, [], {})
+    assert [(role.name, role.ports) for role in roles if role.serves_clients] == [("db", (port,))]
+
+
+def test_seed_nodes_join_their_cluster_and_replica_sets_stay_apart() -> None:
+    services = {"ring-seed": stock("cassandra"), "ring-1": stock("cassandra"), "certs": stock("cassandra-certs")}
+    services["data-seed"] = stock("cassandra", command=["cqlsh"])
+    for name in ("shard1-a", "shard1-b", "shard2-a", "shard2-b"):
+        services[name] = stock("mongo", command=["--replSet", f"rs-{name[:-2]}"])
+    project = make_project(services)
+    assert guess_run_once_services(project) == ["data-seed"]
+    assert {role.name: role.ports for role in group_services_by_guessed_purpose(project, ["data-seed"], {})} == {
+        "ring": (9042, 9042),
+        "certs": (0,),
+        "rs-shard1": (27017, 27017),
+        "rs-shard2": (27017, 27017),
+    }
+
+
 def test_guessed_role_names_are_free() -> None:
     project = make_project({name: {"image": "store"} for name in ("leader", "node", "node2")})
     assert [role.name for role in group_services_by_guessed_purpose(project, [], {})] == ["leader-nodes", "node-nodes"]
