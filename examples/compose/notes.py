@@ -1,10 +1,10 @@
 """Tests the service for notes in compose.yaml. docs/compose.md explains this adapter."""
 
-from splitbrain.systems import Role, System, http_request
+from splitbrain.systems import Compose, Role, System, http_request
 
 
 class Notes(System):
-    compose = "compose.yaml"
+    compose = Compose("compose.yaml", host_ports=[])
     roles = {
         "storage": Role(port=8080),
         "api": Role(port=8080, clients=True),

@@ -18,7 +18,8 @@ from splitbrain.harness.compose.load_project import load_project
 from splitbrain.harness.compose.plan_mounts import choose_host_paths_for_volumes
 from splitbrain.harness.compose.project_containers import Deployment, Instance
 from splitbrain.harness.compose.project_model import Project
-from splitbrain.harness.compose.service_images import ensure_service_images
+from splitbrain.harness.compose.service_images import describe_platform_mismatches, ensure_service_images
+from splitbrain.harness.compose.stop_signal import find_stop_signal
 from splitbrain.harness.containers.docker_engine import connect_to_engine
 from splitbrain.harness.topology import NO_PORT, RoleLayout
 from splitbrain.harness.util.errors import UsageError, require_known_name
@@ -64,7 +65,13 @@ def load_compose_file_and_build_images(
     with contextlib.closing(connect_to_engine()) as engine:
         images = ensure_service_images(engine, source, project, print_message)
     deployment = Deployment(project, images, instances, declaration.host_ports)
-    notes = [*loaded.notes, *choose_host_paths_for_volumes(deployment).notes]
+    for service in project.services:
+        find_stop_signal(deployment, service)  # Reject an unknown signal before anything starts.
+    notes = [
+        *loaded.notes,
+        *describe_platform_mismatches(project, images),
+        *choose_host_paths_for_volumes(deployment).notes,
+    ]
     if selected_adapter.settings.get("cluster") == "local":
         notes.insert(0, "the services run in Docker, not on the cluster `local`")
     if unlisted := [layout.name for layout in layouts if layout.name not in declaration.roles]:

@@ -24,6 +24,7 @@ from splitbrain.harness.compose.host_names import describe_host_gateway_names, f
 from splitbrain.harness.compose.project_containers import Instance
 from splitbrain.harness.compose.published_ports import list_published_ports
 from splitbrain.harness.compose.service_to_container_options import ServiceTranslator
+from splitbrain.harness.compose.stop_signal import find_stop_signal
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error
 from splitbrain.harness.net.client_routes import GATEWAY_OCTET, ClientRoutes
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
@@ -171,6 +172,8 @@ class ComposeBackend(DockerBackend):
             instance: nodes[instance.name] if instance.is_node else self._add_one_shot(instance)
             for instance in self._deployment.instances
         }
+        for instance, node in nodes_by_instance.items():
+            node.stop_signal_name = find_stop_signal(self._deployment, instance.service).name
         containers = self._containers_by_instance
         ComposeStartup(self._deployment, containers, nodes_by_instance, describe_slow_start, self._time_scale).run()
 

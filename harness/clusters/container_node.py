@@ -285,6 +285,7 @@ def _create_node_container(engine: Engine, spec: ContainerSpec) -> str:
             run_as=program.run_as if os.getuid() == 0 else "",
             data_folders=[_format_data_folder(program)],
             disk_socket_folder=spec.disk_socket_folder,
+            stop_signal=options.stop_signal,
         )
     host_options = {**options.host, "binds": {**options.host.get("binds", {}), **launch.binds}}
     host_config = api.create_host_config(

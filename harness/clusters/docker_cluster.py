@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 import tempfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
@@ -17,6 +18,7 @@ import msgspec
 from requests.exceptions import RequestException
 
 from splitbrain.harness.adapters.catalog import PreparedAdapter
+from splitbrain.harness.adapters.container_commands import CONTAINER_PREFIX_VARIABLE
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
@@ -184,7 +186,11 @@ class DockerBackend(ClusterBackend):
     ) -> ProcessHandle:
         *options, client_module = python_arguments
         arguments = (*options, *self._wrap_client_module(address, client_module))
-        return super().start_client_process(address, arguments, streams)
+        environment = {**os.environ, CONTAINER_PREFIX_VARIABLE: f"{NAME_PREFIX}{self.run_id}-"}
+        if "DOCKER_HOST" not in environment:
+            # Splitbrain ignores Docker contexts, so the adapter's `docker exec` must do so too.
+            environment["DOCKER_CONTEXT"] = "default"
+        return self.starter.start(address, (sys.executable, *arguments), environment, self.folder, streams)
 
     def _wrap_client_module(self, address: str, client_module: str) -> Sequence[str]:
         """Returns the arguments of `python -m` that start a client process."""

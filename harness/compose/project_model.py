@@ -136,6 +136,7 @@ class Service(msgspec.Struct, frozen=True):
     image: str = ""
     build: dict[str, Any] | None = None
     """The service's `build` section. It stays an untyped dict, because Compose builds the image."""
+    platform: str = ""
     entrypoint: tuple[str, ...] | None = None
     command: tuple[str, ...] | None = None
     environment: dict[str, str | None] = {}
@@ -147,6 +148,7 @@ class Service(msgspec.Struct, frozen=True):
     depends_on: dict[str, Dependency] = {}
     healthcheck: HealthCheckSettings = HealthCheckSettings()
     restart: str = ""
+    stop_signal: str = ""
     scale: int | None = None
     deploy: Deploy = Deploy()
     profiles: tuple[str, ...] = ()

@@ -7,7 +7,8 @@ build may pull its base image.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+import shlex
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -23,6 +24,7 @@ from splitbrain.harness.containers.store_image import DOCKERFILE_REPOSITORY
 
 BUILD_PROJECT_NAME = "splitbrain-build"
 BUILD_KEYS_THAT_WRITE_ELSEWHERE = ("tags", "cache_to")
+ARCHITECTURE_ALIASES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "i386": "386"}
 
 
 class ImageHealthCheck(msgspec.Struct, frozen=True, rename="pascal"):
@@ -45,11 +47,13 @@ class ImageDefaults(msgspec.Struct, frozen=True, rename="pascal"):
     volumes: dict[str, Any] = {}
     exposed_ports: dict[str, Any] = {}
     healthcheck: ImageHealthCheck = ImageHealthCheck()
+    stop_signal: str = "SIGTERM"
 
 
 class ServiceImage(msgspec.Struct, frozen=True):
     image: Image
     defaults: ImageDefaults = ImageDefaults()
+    architecture: str = ""
 
 
 def ensure_service_images(
@@ -64,17 +68,34 @@ def ensure_service_images(
     # Splitbrain builds images under new tags. So map each tag in the Compose file to the new tag.
     tags_by_user_tag = {_add_default_tag(project.services[name].image): tag for name, tag in tags.items()}
     images = {}
-    missing = []
+    pull_commands = []
     for name, service in project.services.items():
         tag = tags.get(name) or tags_by_user_tag.get(_add_default_tag(service.image), service.image)
         if image := find_service_image(engine, tag, service.image or f"of {name}"):
             images[name] = image
         else:
-            missing.append(tag)
-    if missing:
-        commands = " && ".join(f"docker pull {tag}" for tag in dict.fromkeys(missing))
+            pull_commands.append(_format_pull_command(tag, service.platform))
+    if pull_commands:
+        commands = " && ".join(dict.fromkeys(pull_commands))
         raise ClusterError(f"the Docker engine lacks images of {source.label}. Get them with: {commands}")
     return images
+
+
+def describe_platform_mismatches(project: Project, images: Mapping[str, ServiceImage]) -> Iterator[str]:
+    """Yields a note for each service whose image is for another architecture than its `platform`."""
+    for name, service in project.services.items():
+        wanted = service.platform.lower().removeprefix("linux").strip("/").partition("/")[0]
+        actual = images[name].architecture
+        if wanted and ARCHITECTURE_ALIASES.get(wanted, wanted) != actual:
+            advice = (
+                "" if service.build else f". To change that: {_format_pull_command(service.image, service.platform)}"
+            )
+            yield f"{name} has `platform: {service.platform}`, but runs an image for {actual}{advice}"
+
+
+def _format_pull_command(tag: str, platform: str) -> str:
+    options = ["--platform", platform] if platform else []
+    return shlex.join(["docker", "pull", *options, tag])
 
 
 def find_service_image(engine: Engine, tag: str, display_name: str) -> ServiceImage | None:
@@ -89,7 +110,8 @@ def find_service_image(engine: Engine, tag: str, display_name: str) -> ServiceIm
     except RequestException as error:
         raise ClusterError(f"the Docker engine cannot inspect image {tag}: {format_engine_error(error)}") from error
     settings = {key: value for key, value in (details.get("Config") or {}).items() if value}
-    return ServiceImage(Image(details["Id"], display_name), msgspec.convert(settings, ImageDefaults))
+    defaults = msgspec.convert(settings, ImageDefaults)
+    return ServiceImage(Image(details["Id"], display_name), defaults, details.get("Architecture", ""))
 
 
 def _build_service_images(source: ComposeSource, project: Project, report_progress: ProgressReporter) -> dict[str, str]:
@@ -98,7 +120,10 @@ def _build_service_images(source: ComposeSource, project: Project, report_progre
     for name, service in project.services.items():
         if service.build:
             build = {key: value for key, value in service.build.items() if key not in BUILD_KEYS_THAT_WRITE_ELSEWHERE}
-            services[name] = {"build": build, "image": _choose_tag(build)}
+            platform = {"platform": service.platform} if service.platform else {}
+            if platform:
+                build.pop("platforms", None)  # Only the service's own platform is needed.
+            services[name] = {"build": build, "image": _choose_tag(build | platform), **platform}
     if not services:
         return {}
     report_progress(f"building the images of {', '.join(services)}")

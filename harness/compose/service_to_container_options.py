@@ -20,6 +20,7 @@ from splitbrain.harness.compose.host_names import (
 from splitbrain.harness.compose.project_containers import Deployment, Instance
 from splitbrain.harness.compose.project_model import FileDefinition, Service, Ulimit
 from splitbrain.harness.compose.service_images import ImageDefaults
+from splitbrain.harness.compose.stop_signal import find_stop_signal
 from splitbrain.harness.containers.container_options import ContainerOptions
 
 # The upstream DNS server for containers. Nothing listens at this address, so containers cannot resolve external names.
@@ -120,7 +121,9 @@ class ServiceTranslator:
             **_translate_privileges(service),
             **_translate_limits(service),
         }
-        return ContainerOptions(container_options, host_options, tuple(list_host_names(self._deployment, instance)))
+        aliases = tuple(list_host_names(self._deployment, instance))
+        stop_signal = find_stop_signal(self._deployment, instance.service)
+        return ContainerOptions(container_options, host_options, aliases, stop_signal.number)
 
     def _image_defaults(self, instance: Instance) -> ImageDefaults:
         return self._deployment.images[instance.service].defaults

@@ -18,10 +18,10 @@ from splitbrain.harness.compose.project_model import Project, Service
 HARMLESS_SERVICE_KEYS = frozenset(
     {
         # These keys are safe to ignore, because they are meant for Compose's own commands or for monitoring tools.
-        *("annotations", "attach", "develop", "label_file", "labels", "logging", "platform", "pull_policy", "tty"),
+        *("annotations", "attach", "develop", "label_file", "labels", "logging", "pull_policy", "tty"),
         *("pull_refresh_after", "build.cache_to", "build.tags"),
-        # These keys are ignored because Splitbrain provides its own init process, and decides how and when nodes stop.
-        *("init", "stop_grace_period", "stop_signal", "pre_stop", "healthcheck.start_interval"),
+        # These keys are ignored because Splitbrain provides its own init process, and decides when nodes stop.
+        *("init", "stop_grace_period", "pre_stop", "healthcheck.start_interval"),
         *("deploy.restart_policy.delay", "deploy.restart_policy.max_attempts", "deploy.restart_policy.window"),
         # These keys are safe to ignore. They control how containers share a machine, or where a swarm places them.
         *("blkio_config", "cgroup_parent", "cpu_count", "cpu_percent", "cpu_period", "cpu_quota", "cpu_shares"),

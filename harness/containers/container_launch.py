@@ -44,6 +44,7 @@ def build_container_launch_settings(
     run_as: str = "",
     data_folders: Sequence[str] = (),
     disk_socket_folder: Path | None = None,
+    stop_signal: int = 0,
 ) -> ContainerLaunch:
     """Returns the settings of a container that starts `command` through `container_launcher.py`.
 
@@ -54,6 +55,7 @@ def build_container_launch_settings(
         data_folders: Folders in the container whose owner is changed to `run_as`.
         disk_socket_folder: A folder from `DiskDaemonClient.create_launcher_folder`. If this is set, the program's file
             system calls are intercepted.
+        stop_signal: See `ContainerOptions`.
 
     Raises:
         ClusterError: The host's Python, which runs the launcher, cannot be copied.
@@ -71,5 +73,5 @@ def build_container_launch_settings(
     if ld_preload:
         launcher_environment["LD_PRELOAD"] = ""
     launcher = portable_python_command(PYTHON_MOUNT_POINT, container_launcher)
-    options = (socket_path, run_as, ld_preload, *data_folders, container_launcher.END_OF_OPTIONS)
+    options = (socket_path, run_as, ld_preload, str(stop_signal), *data_folders, container_launcher.END_OF_OPTIONS)
     return ContainerLaunch((*launcher, *options, *command), launcher_environment, binds)

@@ -14,3 +14,5 @@ class ContainerOptions(msgspec.Struct, frozen=True):
     """Arguments for `create_host_config` of Docker's SDK, such as mounts and capabilities."""
     aliases: tuple[str, ...] = ()
     """The names under which Docker's DNS server knows the container while it runs."""
+    stop_signal: int = 0
+    """If set, the node stops as a container does: its program gets this signal, and the node ends with that program."""

@@ -4,7 +4,7 @@ This tests the store's shutdown code, which may drain requests, flush buffers or
 never runs that code.
 
 All target nodes get SIGTERM at the same time. A node that has not exited after a grace period gets SIGKILL, which is
-recorded. The parameter `grace_ns` overrides the default grace period.
+recorded. The parameter `grace_ns` overrides the default grace period. A Compose service gets its own stop signal.
 
 A simulated node has no shutdown code, so it exits at once.
 """
@@ -57,12 +57,17 @@ def _stop_and_restart_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, target
         # The fault's start time would not do. Another fault may have frozen the node, which delays the signal and can
         # itself cause an election.
         signal_seconds = lifecycle.now_seconds() - max(node.shutdown_requested_at for node in list_stopped_nodes())
+        mechanism = _name_stop_signals(list_stopped_nodes())
         lifecycle.report_phase(
-            FaultPhase.INSTALLED, mechanism="SIGTERM", pids=dict(pids), signal_seconds=round(signal_seconds, 4)
+            FaultPhase.INSTALLED, mechanism=mechanism, pids=dict(pids), signal_seconds=round(signal_seconds, 4)
         )
         _await_shutdown(lifecycle, ctx, list_stopped_nodes(), pids)
         lifecycle.wait_for_heal_request()
     wait_for_killed_nodes_to_restart(lifecycle, list_stopped_nodes(), pids)
+
+
+def _name_stop_signals(nodes: Sequence[ClusterNode]) -> str:
+    return join_with_and(sorted({node.stop_signal_name for node in nodes}))
 
 
 def _signal_once_serving(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], pids: dict[str, int]) -> None:
@@ -99,7 +104,8 @@ def _await_shutdown(
     statuses = {node.name: node.await_exit() for node in nodes if node.pid == pids[node.name]}
     evidence: Evidence = {"exit_status": statuses, "shutdown_seconds": shutdown_seconds}
     if overdue:
-        evidence["sigkill"] = f"{join_with_and(overdue)} had not exited {grace_seconds:g} s after SIGTERM"
+        signals = _name_stop_signals([ctx.nodes[name] for name in overdue])
+        evidence["sigkill"] = f"{join_with_and(overdue)} had not exited {grace_seconds:g} s after {signals}"
     if survivors := ctx.find_kill_survivors(nodes):
         evidence["reason"] = f"{join_with_and(survivors)} still accepted connections: {UNMANAGED_PROCESSES}"
     has_worked = not survivors and None not in statuses.values()
@@ -144,6 +150,6 @@ STOP = FaultType(
     sequential=True,
     format_label=format_fault_type_and_targets,
     describe_start=lambda _fault, nodes, _resolved: (
-        f"{format_nodes(nodes)} {choose_is_or_are_by_count(nodes)} stopped with SIGTERM"
+        f"{format_nodes(nodes)} {choose_is_or_are_by_count(nodes)} shut down"
     ),
 )

@@ -132,6 +132,8 @@ class ClusterNode:
         self.unexpected_exit_at = -math.inf
         # This is the `time.monotonic()` value at which `request_shutdown` last began to send SIGTERM.
         self.shutdown_requested_at = -math.inf
+        # What the node's init process turns that SIGTERM into. A Compose service can have another stop signal.
+        self.stop_signal_name = "SIGTERM"
         # `was_damaged` says whether a fault has ever damaged a file of this node.
         self.was_damaged = False
         # Each of these functions undoes damage to one of the node's files. They are called after the node has exited by

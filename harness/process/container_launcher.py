@@ -1,10 +1,11 @@
 """The first process in a node's container. It acts as init, and starts the store's program.
 
-    python container_launcher.py SOCKET USER LD_PRELOAD FOLDER... -- PROGRAM ARGUMENTS...
+    python container_launcher.py SOCKET USER LD_PRELOAD STOP_SIGNAL FOLDER... -- PROGRAM ARGUMENTS...
 
 - SOCKET is the socket of the daemon that intercepts the program's file system calls.
 - USER is the user who runs the program and becomes the owner of each FOLDER.
 - LD_PRELOAD is the value of that environment variable for the program.
+- STOP_SIGNAL is the number of the signal that stops a Compose service, or 0 for any other node.
 
 SOCKET, USER and LD_PRELOAD may each be empty.
 """
@@ -64,7 +65,7 @@ def resolve_user_and_group(run_as: str, users: list[list[str]], groups: list[lis
 
 def main(arguments: list[str]) -> None:
     options_end = arguments.index(END_OF_OPTIONS)
-    socket_path, run_as, ld_preload, *data_folders = arguments[:options_end]
+    socket_path, run_as, ld_preload, stop_signal, *data_folders = arguments[:options_end]
     environment = node_init_process.read_env_vars_at_process_start()
     if ld_preload:
         environment["LD_PRELOAD"] = ld_preload
@@ -84,7 +85,7 @@ def main(arguments: list[str]) -> None:
             setuid.switch_user(account, data_folders, environment)
         os.execvpe(command[0], list(command), environment)  # noqa: S606 - The command must not go through a shell.
 
-    node_init_process.main(arguments[options_end + 1 :], exec_program)
+    node_init_process.main(arguments[options_end + 1 :], exec_program, int(stop_signal))
 
 
 if __name__ == "__main__":

@@ -4,7 +4,10 @@
 
 Many stores daemonize: their start script returns at once, and the server leaves its process group and session. This
 process is a subreaper (PR_SET_CHILD_SUBREAPER), so such a server becomes its child. A node therefore consists of
-exactly this process and its descendants (`tree.py`). SIGTERM is forwarded to all descendants.
+exactly this process and its descendants (`tree.py`).
+
+SIGTERM is forwarded to the program alone, so that a supervisor can stop its workers in its own order. Once the program
+has exited, the processes that it has left behind get the signal.
 
 Local nodes usually run this code in a forked child instead of a new interpreter (`run_in_forked_child.py`).
 """
@@ -116,12 +119,34 @@ def pid_in_current_namespace(pid_or_self: str) -> int:
         return next(int(line.split()[-1]) for line in file if line.startswith("NSpid:"))
 
 
-def forward_signal_to_descendants(signal_number: int, _frame: object) -> None:
-    """Passes a signal on to all descendants. This happens only once: later signals of the same type are ignored."""
-    signal.signal(signal_number, signal.SIG_IGN)
-    for descendant in list_descendants():
-        with Suppress(OSError):
-            os.kill(pid_in_current_namespace(descendant), signal_number)
+class Shutdown:
+    """Forwards the harness's SIGTERM, at most once to each process."""
+
+    def __init__(self, container_stop_signal: int) -> None:
+        """With a `container_stop_signal`, the node stops as in Docker: by that signal, and when its program exits."""
+        self.program_pid = 0
+        self.is_requested = False
+        self.ends_with_program = bool(container_stop_signal)
+        self._signal_number = container_stop_signal or signal.SIGTERM
+        self._signalled_pids: set[int] = set()
+
+    def handle_sigterm(self, _signal_number: int, _frame: object) -> None:
+        self.is_requested = True
+        self.signal_children()
+
+    def signal_children(self) -> None:
+        if not self.is_requested:
+            return
+        pids = set()
+        for child in list_children():
+            with Suppress(OSError):
+                pids.add(pid_in_current_namespace(child))
+        if self.program_pid in pids:
+            pids = {self.program_pid}
+        for pid in pids - self._signalled_pids:
+            self._signalled_pids.add(pid)
+            with Suppress(OSError):
+                os.kill(pid, self._signal_number)
 
 
 def stop_waiting_for_children(_signal_number: int, _frame: object) -> None:
@@ -132,19 +157,19 @@ def stop_waiting_for_children(_signal_number: int, _frame: object) -> None:
     raise ChildProcessError
 
 
-def await_node_exit(program_pid: int) -> int:
+def await_node_exit(shutdown: Shutdown) -> int:
     """Waits until the node has exited. Returns the exit status of the last process that failed, or 0.
 
     A node normally ends when its main program exits. In two cases, its other processes are awaited too:
 
     - The program has exited with status 0, so it may have left a daemon running.
-    - The node is shutting down after SIGTERM.
+    - The node is shutting down after SIGTERM, and not as in Docker.
     """
     exited_pid, wait_status = os.wait()
-    while exited_pid != program_pid:
+    while exited_pid != shutdown.program_pid:
         exited_pid, wait_status = os.wait()
-    is_terminating = signal.getsignal(signal.SIGTERM) == signal.SIG_IGN
-    if not wait_status or is_terminating:
+    awaits_others = not shutdown.ends_with_program if shutdown.is_requested else not wait_status
+    if awaits_others:
         with Suppress(ChildProcessError):
             # The main program has ended, but it may have left the server running as a daemon. So wait for all other
             # processes.
@@ -155,6 +180,7 @@ def await_node_exit(program_pid: int) -> int:
             signal.signal(signal.SIGHUP, stop_waiting_for_children)
             _libc.prctl(PR_SET_NAME, PROGRAM_ENDED_NAME.encode())
             while True:
+                shutdown.signal_children()
                 wait_status = os.wait()[1] or wait_status
     return os.waitstatus_to_exitcode(wait_status)
 
@@ -193,17 +219,20 @@ def exit_with_node_status(exit_status: int) -> None:
     os._exit(128 + signal_number)
 
 
-def main(command: Sequence[str], exec_command: ExecFunction = exec_with_original_env_vars) -> None:
+def main(
+    command: Sequence[str], exec_command: ExecFunction = exec_with_original_env_vars, container_stop_signal: int = 0
+) -> None:
     become_subreaper()
-    signal.signal(signal.SIGTERM, forward_signal_to_descendants)
+    shutdown = Shutdown(container_stop_signal)
+    signal.signal(signal.SIGTERM, shutdown.handle_sigterm)
     init_pid = os.getpid()
-    program_pid = os.fork()
-    if not program_pid:
+    shutdown.program_pid = os.fork()
+    if not shutdown.program_pid:
         exec_node_program(command, init_pid, exec_command)
     # Erase this process's command line. It includes the store's command, so a search such as `pgrep -f STORE` would
     # otherwise find this process too.
     set_process_title("")
-    exit_status = await_node_exit(program_pid)
+    exit_status = await_node_exit(shutdown)
     kill_remaining_children()
     exit_with_node_status(exit_status)
 

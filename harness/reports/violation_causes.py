@@ -59,8 +59,8 @@ MAX_VALUE_LENGTH = 40
 # The maximum time between an operation and a log line that a report quotes to explain it. A line that is further away
 # is probably unrelated.
 MAX_LOG_LINE_DISTANCE_NS = 2 * SECOND
-NODE_DOWN_PHRASES = {"kill": "was killed", "stop": "was stopped with SIGTERM", "power": "lost power"}
-RESTART_PHRASES = {"kill": "after it had been killed", "stop": "after SIGTERM", "power": "after a power cut"}
+NODE_DOWN_PHRASES = {"kill": "was killed", "stop": "was shut down", "power": "lost power"}
+RESTART_PHRASES = {"kill": "after it had been killed", "stop": "after a shutdown", "power": "after a power cut"}
 
 
 class _CauseOfOperation(NamedTuple):

@@ -25,6 +25,7 @@ from splitbrain.harness.adapters.api import (
     readiness_check,
 )
 from splitbrain.harness.adapters.client_program.client_program_config import ClientProgram
+from splitbrain.harness.adapters.container_commands import run_in_container
 from splitbrain.harness.adapters.custom_fault_api import CustomFault
 from splitbrain.harness.adapters.declare_node_roles import Role
 from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, http_stream
@@ -55,4 +56,5 @@ __all__ = [
     "http_request",
     "http_stream",
     "readiness_check",
+    "run_in_container",
 ]

@@ -6,7 +6,10 @@ import hashlib
 import json
 import os
 import secrets
+import select
 import shutil
+import signal
+import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing
@@ -15,6 +18,8 @@ from typing import Any
 
 import pytest
 
+from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
+from splitbrain.harness.adapter_check.step_catalog import STEPS
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
@@ -74,10 +79,10 @@ def open_project(adapter_file: Path, run_folder: Path) -> RealCluster:
     return open_compose_cluster(node_ids=node_ids, adapter=adapter, folder=run_folder, workers=2, say=print)
 
 
-def write_project(folder: Path, compose_text: str, roles: str) -> Path:
+def write_project(folder: Path, compose_text: str, roles: str, body: str = "") -> Path:
     (folder / "compose.yaml").write_text(compose_text)
-    header = "from splitbrain.systems import Role, System\nclass Project(System):\n    compose = 'compose.yaml'\n"
-    (folder / "project.py").write_text(f"{header}    roles = {roles}\n{TIME_SCALE}")
+    header = "from splitbrain.systems import *\nclass Project(System):\n    compose = 'compose.yaml'\n"
+    (folder / "project.py").write_text(f"{header}    roles = {roles}\n{TIME_SCALE}{body}")
     return folder / "project.py"
 
 
@@ -108,6 +113,7 @@ services:
     image: {tag}
     container_name: {tag}
     command: storage
+    stop_signal: SIGHUP
     ports: ["127.0.0.1:8080:8080"]
     volumes: ["data:/var/lib/notes", "./uploads:/uploads", "./missing:/missing"]
     healthcheck: {{test: [CMD, /notes, health]}}
@@ -130,6 +136,9 @@ volumes:
         with cluster.nodes["storage"].kill_then_restart():
             pass
         wait_until(lambda: cluster.nodes["storage"].is_serving)
+        cluster.nodes["storage"].request_shutdown()
+        assert cluster.nodes["storage"].await_exit() == -signal.SIGHUP
+        assert cluster.nodes["storage"].stop_signal_name == "SIGHUP"
     assert sorted(path.name for path in volume.iterdir()) == ["Dockerfile", "log"]
     assert not (data / "uploads" / ".env").exists()
     assert hash_files(project) == files_before
@@ -307,3 +316,111 @@ def test_web_service_survives(
     adapter_file = create_adapter(splitbrain, PROJECTS / "web" / "compose.yaml", tmp_path)
     result = run_project(adapter_file, "kill:redis,partition:web/redis", tmp_path / "results")
     assert_survives(result, "kill", "partition")
+
+
+@pytest.fixture
+def users_server() -> Iterator[socket.socket]:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        yield server
+
+
+def write_localhost_project(folder: Path, notes: Path, port: int, body: str = "") -> Path:
+    """Writes a project that publishes `port`, and whose clients use localhost, as those of Kafka may."""
+    text = f"""
+services:
+  format: {{build: {json.dumps(str(notes))}, command: format, volumes: ["data:/var/lib/notes"]}}
+  storage:
+    extends: format
+    command: storage
+    ports: ["{port}:8080"]
+    depends_on: {{format: {{condition: service_completed_successfully}}}}
+volumes: {{data: }}
+"""
+    client = f"""
+    def send(self, node, *request):
+        import dataclasses
+        return http_request(dataclasses.replace(node, host="localhost", port={port}), *request)
+    def read(self, node, key):
+        response = self.send(node, "GET", "/" + key)
+        return response.content.decode() if response.status == 200 else None
+    def write(self, node, key, value):
+        assert self.send(node, "PUT", "/" + key, value.encode()).status == 200
+"""
+    return write_project(folder, text, "{'storage': Role(port=8080)}", client + body)
+
+
+def check_project(adapter_file: Path, step_description: str) -> AdapterCheckResult:
+    adapter = find_and_set_up_adapter(str(adapter_file), "current", {"cluster": "local", "seed": 1}, print)
+    steps = [step for step in STEPS if step.description == step_description]
+    return run_adapter_check(adapter, open_compose_cluster, print, steps)
+
+
+def format_begin_that_connects(server: socket.socket) -> str:
+    return f"""
+    def begin(self, nodes):
+        import socket
+        run_in_container(nodes[0], ["/notes", "health"])
+        socket.socket().connect_ex({server.getsockname()})
+"""
+
+
+def test_clients_of_localhost_stay_in_the_test(notes: Path, users_server: socket.socket, tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as unpublished:
+        body = "    compose = Compose('compose.yaml', host_ports=[])" + format_begin_that_connects(unpublished)
+        adapter_file = write_localhost_project(tmp_path, notes, users_server.getsockname()[1], body)
+        result = check_project(adapter_file, "writing and reading values")
+        assert result.has_passed, result
+        assert select.select([users_server, unpublished], [], [], 0)[0] == []
+        assert f"127.0.0.1:{unpublished.getsockname()[1]} were refused" in "".join(result.notes)
+        assert "were not checked" not in "".join(result.notes)
+
+
+@pytest.mark.thorough
+def test_run_warns_about_host_connections(notes: Path, users_server: socket.socket, tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as helper:
+        body = format_begin_that_connects(helper)
+        adapter_file = write_localhost_project(tmp_path, notes, users_server.getsockname()[1], body)
+        result = run_project(adapter_file, "stop", tmp_path / "results")
+        assert_survives(result, "stop")
+        assert select.select([users_server, helper], [], [], 0)[0] == [helper]
+        assert f"127.0.0.1:{helper.getsockname()[1]} on this machine" in "".join(result.caveats)
+
+
+@pytest.mark.thorough
+def test_adapter_check_drops_the_responses_of_a_published_port(
+    notes: Path, users_server: socket.socket, tmp_path: Path
+) -> None:
+    body = """
+    def write(self, node, key, value):
+        try:
+            self.send(node, "PUT", "/" + key, value.encode())
+        except Exception as error:
+            raise NotDone("no response") from error
+"""
+    adapter_file = write_localhost_project(tmp_path, notes, users_server.getsockname()[1], body)
+    (finding,) = check_project(adapter_file, "dropping responses").findings
+    assert "only its response was lost" in finding.problem
+
+
+@pytest.mark.thorough
+def test_set_up_commands_pass_text_and_report_failures(splitbrain: RunCli, python_image: str, tmp_path: Path) -> None:
+    text = f"services: {{db: {{image: '{python_image}', command: python3 -m http.server 80, scale: 2}}}}"
+    body = """
+    def begin(self, nodes):
+        name = run_in_container(nodes["db"][0], ["cat", "/etc/hostname"])
+        run_in_container(nodes["db"][1], ["sh", "-c", "cat; exit 3"], stdin=f"cannot follow {name}")
+"""
+    process = splitbrain("try", str(write_project(tmp_path, text, "{'db': Role(port=80)}", body)))
+    output = " ".join((process.stdout + process.stderr).split())
+    assert "sh exited with 3 in db2: cannot follow db-1" in output
+    assert "--nodes" not in output
+
+
+@pytest.mark.thorough
+def test_platform_selects_the_architecture_of_a_build(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "Dockerfile").write_text("FROM scratch\nCOPY Dockerfile /\n")
+    text = "services: {a: {build: ., image: a, platform: linux/s390x}, b: {image: a, platform: linux/x86_64}}"
+    adapter_file = write_project(tmp_path, text, "{'a': Role()}")
+    adapter = find_and_set_up_adapter(str(adapter_file), "current", {"cluster": "local", "seed": 1}, print)
+    assert adapter.deployment.images["a"].architecture == "s390x"
+    assert "b has `platform: linux/x86_64`, but runs an image for s390x" in capsys.readouterr().out

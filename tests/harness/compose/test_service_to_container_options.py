@@ -17,7 +17,9 @@ from splitbrain.harness.compose.project_containers import Deployment
 from splitbrain.harness.compose.published_ports import list_published_ports
 from splitbrain.harness.compose.service_images import ImageDefaults, ImageHealthCheck
 from splitbrain.harness.compose.service_to_container_options import ServiceTranslator, combine_entrypoint_and_command
+from splitbrain.harness.compose.stop_signal import find_stop_signal
 from splitbrain.harness.net.client_routes import PublishedPort
+from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from tests.harness.compose.deployments import make_deployment, make_project
 
@@ -117,6 +119,18 @@ def test_name_for_the_host_is_refused_or_reported(host_ports: tuple[()] | None, 
     options = make_translator(deployment).build_options(deployment.instances[0], [])
     assert f"outside:{address}" in options.host["extra_hosts"]
     assert warning in describe_host_gateway_names(deployment)[0]
+
+
+@pytest.mark.parametrize("given, number", [("", 2), ("quit", 3), ("9", 9), ("SIGRTMIN+3", 37)])
+def test_stop_signal_combines_service_and_image(given: str, number: int) -> None:
+    image = msgspec.convert({"StopSignal": "SIGINT"}, ImageDefaults)
+    deployment = make_deployment({"db": {"stop_signal": given}}, image=image)
+    assert make_translator(deployment).build_options(deployment.instances[0], []).stop_signal == number
+
+
+def test_unknown_stop_signal_is_refused() -> None:
+    with pytest.raises(UsageError, match="db has the unknown stop signal 'SIGINTT'"):
+        find_stop_signal(make_deployment({"db": {"stop_signal": "SIGINTT"}}), "db")
 
 
 def test_limits_and_tmpfs_are_translated() -> None:

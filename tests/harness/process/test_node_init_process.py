@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import platform
 import signal
 import subprocess
@@ -76,6 +77,43 @@ def test_sigterm_is_forwarded_to_daemons_and_init_waits_for_their_shutdown(start
     node.terminate()
     # The shell may print "Terminated" before the daemon's last line.
     assert node.stdout.read().endswith("stopped\n")
+
+
+SUPERVISOR_SCRIPT = """
+import signal, subprocess, sys
+worker = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM, signal.SIGUSR1])
+print("started", flush=True)
+signal.sigwait([signal.SIGTERM])
+print("stopping", flush=True)
+signal.sigwait([signal.SIGUSR1])
+worker.communicate()
+print("the worker exited with", worker.returncode)
+"""
+
+
+@pytest.mark.parametrize("wrapper", [(), ("sh", "-c", '"$@"; true', "sh")])
+def test_sigterm_leaves_workers_to_their_supervisor(start_node: StartNode, wrapper: tuple[str, ...]) -> None:
+    node = start_node(*wrapper, sys.executable, "-c", SUPERVISOR_SCRIPT)
+    assert node.stdout
+    assert node.stdout.readline() == "started\n"
+    *_, supervisor, _worker = node_init_process.list_descendants(str(node.pid))
+    node.terminate()
+    assert node.stdout.readline() == "stopping\n"
+    # Once the init process sleeps again, it has sent all its signals.
+    wait_until(lambda: Path(f"/proc/{node.pid}/stat").read_text().split()[2] == "S")
+    os.kill(int(supervisor), signal.SIGUSR1)
+    assert node.stdout.read() == "the worker exited with 0\n"
+
+
+def test_service_gets_its_stop_signal_and_ends_with_its_program() -> None:
+    command = ["sh", "-c", "trap '' USR1; sleep 1000 & trap 'exit 7' USR1; echo started; wait"]
+    script = f"from {node_init_process.__name__} import main; main({command}, container_stop_signal={signal.SIGUSR1})"
+    with subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE) as node:
+        assert node.stdout
+        node.stdout.readline()
+        node.terminate()
+        assert node.wait(TIMEOUT_SECONDS) == 7
 
 
 def test_program_does_not_see_variables_that_python_has_added(
