@@ -132,6 +132,17 @@ def check_compare_and_set(fixture: CheckFixture, collector: FindingCollector) ->
         problem = f"returns True, but the key has {format_value(actual)} instead of the new value"
         advice = "Return True only if the store reports that it changed the value"
         collector.add_finding("cas", problem, advice, STORE_IS_STALE)
+    _check_cas_on_missing_key(fixture, collector)
+
+
+def _check_cas_on_missing_key(fixture: CheckFixture, collector: FindingCollector) -> None:
+    result = fixture.run_operation("cas", fixture.new_key(), [1, 2])
+    advice = "Return False if the key does not exist"
+    if result.is_ok:
+        problem = "returns True for a key that was never written"
+        collector.add_finding("cas", problem, advice, "the store ignores the condition if the key is missing")
+    elif result.is_unknown:
+        collector.notes.append(f"cas() gave no result for a key that was never written: {result.error}. {advice}")
 
 
 def check_list_reads_and_appends(fixture: CheckFixture, collector: FindingCollector) -> None:
