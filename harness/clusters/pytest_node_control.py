@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import signal
 import time
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -16,7 +17,8 @@ from splitbrain.harness.clusters.node_startup import NODE_START_TIMEOUT_SECONDS
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.disk.crash_point_coverage import WRITE_CALL
 from splitbrain.harness.disk.disk_fault_interface import Disks, TrapMode, TrapSpec
-from splitbrain.harness.disk.name_crash_points import SYSCALL_SIGNATURES, replace_path_counters_with_wildcards
+from splitbrain.harness.disk.name_crash_points import SYSCALL_SIGNATURES
+from splitbrain.harness.disk.path_patterns import replace_path_counters_with_wildcards
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import escape_for_terminal
@@ -123,7 +125,13 @@ class ObservedNode:
     def cut_power(self, seed: int) -> None:
         disks = self.disks
         self.kill()
-        self.process.call_while_down(partial(disks.cut_power, self.name, seed))
+        losses = self.process.call_while_down(partial(disks.cut_power, self.name, seed)) or {}
+        for path in losses.get("mixed_paths", ()):
+            warnings.warn(
+                f"the power cut kept all writes to {path}, which {self.name} opens with and without O_DSYNC;"
+                " restart the node before those writes, so that Splitbrain can tell them apart",
+                stacklevel=3,
+            )
         disks.prepare_power_cut(self.name)
 
     def wait_until(self, condition: Callable[[], bool], seconds: float) -> bool:

@@ -26,7 +26,7 @@ from splitbrain.harness.disk.file_damage import (
     plan_reverting_block_to_old_data,
     plan_truncation,
 )
-from splitbrain.harness.disk.name_crash_points import replace_path_counters_with_wildcards
+from splitbrain.harness.disk.path_patterns import replace_path_counters_with_wildcards
 
 ANY_FILE = "**"
 # Files with these suffixes are never damaged. They hold a store's configuration, cryptographic keys or code. Keeping

@@ -23,6 +23,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from splitbrain.harness.disk.path_patterns import replace_uuid_remainders
+
 
 class NodePhase(enum.StrEnum):
     """Says what a node is doing when it crashes."""
@@ -205,6 +207,19 @@ class PhaseRecord(msgspec.Struct):
     # 3, "power": 1}. Attempts at write(2) and similar calls are counted separately, under the key "write".
     selection_counts: dict[str, int] = msgspec.field(default_factory=dict, name="turns")
     points: dict[str, PointRecord] = {}
+
+    def __post_init__(self) -> None:
+        """Merges the points that a stored search history has under several names."""
+        for point, record in list(self.points.items()):
+            if record.previous_point:
+                record.previous_point = replace_uuid_remainders(record.previous_point)
+            if (name := replace_uuid_remainders(point)) != point:
+                del self.points[point]
+                merged = self.points.setdefault(name, PointRecord(previous_point=record.previous_point))
+                merged.seen_count += record.seen_count
+                merged.violation_count += record.violation_count
+                for method, count in record.tries.items():
+                    merged.tries[method] = merged.tries.get(method, 0) + count
 
     @property
     def has_untried_points(self) -> bool:

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.harness.disk.crash_point_coverage import parse_syscall_from_crash_point
+from splitbrain.harness.disk.path_patterns import replace_uuid_remainders
 from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
 
 
@@ -31,6 +32,39 @@ class SyncCounts(msgspec.Struct, frozen=True):
     failed: int = 0
     delayed: int = 0
     waiting: int = 0  # The number of syncs that are being delayed right now.
+
+
+class Ext4Safeguard(enum.StrEnum):
+    """A reason why ext4 would probably have kept unsynced data that a simulated power cut has discarded."""
+
+    REPLACED = "replaced"  # auto_da_alloc
+    DIRECT_IO = "direct-io"
+    WRITEBACK = "writeback"
+    SINGLE_BLOCK = "single-block"
+
+
+@make_struct_decoding_thread_safe
+class PowerCutLosses(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Summarizes what a power cut has discarded, and what was out of its reach. Lists of paths may be incomplete."""
+
+    damaged_file_count: int = msgspec.field(name="files")
+    lost_block_count: int = msgspec.field(name="blocks")
+    sync_count: int = msgspec.field(name="synced")  # syncs of files since the tracking started
+    reverted_name_count: int = msgspec.field(name="names")  # paths whose creation, rename or removal was undone
+    damaged_paths: list[str] = msgspec.field(name="paths")  # Files that still exist come first.
+    has_recent_syncs: bool = False  # whether the node synced anything in its data folder after `prepare_power_cut`
+    # Files that kept all their writes, because those with O_DSYNC could not be told from the others.
+    mixed_paths: list[str] = []
+    outside_paths: list[str] = []  # files that the node synced outside its data folder
+    safeguards: dict[str, Ext4Safeguard] = {}  # by damaged path
+
+
+class DiskObservations(msgspec.Struct):
+    """What the interception has learned about a store during a run."""
+
+    power_cuts: list[tuple[str, PowerCutLosses]] = []  # each with its node, whichever fault has caused it
+    io_uring_nodes: list[str] = []  # the nodes that asked for io_uring, and were refused
+    needs_io_uring: bool = False  # The store started only without the interception.
 
 
 class TrapMode(enum.StrEnum):
@@ -64,7 +98,7 @@ class TrapSpec(msgspec.Struct, frozen=True):
         """Returns how the node is stopped at this file system call, or None if the call is to proceed normally."""
         if self.pattern is not None and not crash_point_matches_glob(point, self.pattern):
             return None
-        if point in self.avoid or self.only not in {None, point}:
+        if point in self.avoid or (self.only is not None and replace_uuid_remainders(self.only) != point):
             return None
         return self.modes.get(point) or self.modes.get(parse_syscall_from_crash_point(point)) or self.mode
 
@@ -101,6 +135,17 @@ class Disks(Protocol):
 
     The methods may be called from any thread. They raise `HostError` if they fail.
     """
+
+    def collect_observations(self) -> DiskObservations:
+        """Returns what was observed so far. This method raises no error."""
+        ...
+
+    def has_unseen_writes(self, node: str) -> bool:
+        """Returns whether the node writes to a file with and without O_DSYNC, and its writes are not intercepted.
+
+        They will be from its next start on.
+        """
+        ...
 
     def add_sync_fault(self, node: str, fault: SyncFault) -> None:
         """Applies a fault to the node's syncs, in addition to any faults that are active already."""

@@ -94,6 +94,10 @@ class DurableNames:
                     pending.append(parent / name)
         return tree
 
+    def find_directory(self, inode: Inode) -> str | None:
+        """Returns a path that leads to a known directory even after its removal."""
+        return f"/proc/self/fd/{self._directory_fds[inode]}" if inode in self._directory_fds else None
+
     def close(self) -> None:
         while self._directory_fds:
             os.close(self._directory_fds.popitem()[1])

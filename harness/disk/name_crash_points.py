@@ -7,15 +7,17 @@ has only a few dozen points, and the same ones in every run and on every node.
 from __future__ import annotations
 
 import os
-import re
+import struct
+from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from splitbrain.harness.disk.container_volumes import ContainerVolumes
+from splitbrain.harness.disk.path_patterns import replace_path_counters_with_wildcards
+from splitbrain.harness.disk.sync_syscalls import SyncKind, find_data_synced_by_syscall
 from splitbrain.harness.disk.syscall_arguments import AT_FDCWD, build_proc_fd_path, read_open_flags, read_path_argument
 from splitbrain.harness.process.seccomp import WRITE_SYSCALLS, SeccompListener, SystemCall
 
-MIN_RANDOM_WORD_LENGTH = 8
 MAX_CACHED_POINTS = 1024
 
 
@@ -78,10 +80,11 @@ class CrashPointNamer:
         """
         signature = SYSCALL_SIGNATURES.get(call.name)
         if signature is None:
-            return None
+            return self._crash_point_of_indirect_sync(listener, call) if call.name in {"msync", "io_submit"} else None
         try:
             if signature.path_index is None:
-                return self._crash_point_of_fd_call(call, signature.kind)
+                target = os.readlink(build_proc_fd_path(call, call.arguments[0]))  # noqa: PTH115 - pathlib is slow.
+                return self._crash_point_of_open_file(call, signature.kind, target)
             absolute_path = _read_absolute_path(listener, call, signature.fd_index, signature.path_index)
             relative_path = self._path_in_data_folder(call, absolute_path)
             if relative_path is None:
@@ -97,12 +100,23 @@ class CrashPointNamer:
             return None
         return f"{kind} {replace_path_counters_with_wildcards(str(relative_path))}"
 
-    def _crash_point_of_fd_call(self, call: SystemCall, kind: str) -> str | None:
-        """Returns a label such as `sync wal/*.wal` for a system call that takes a file descriptor, such as fsync.
+    def _crash_point_of_indirect_sync(self, listener: SeccompListener, call: SystemCall) -> str | None:
+        """Names an msync or a batch of AIO requests after the first file in the data folder that it syncs."""
+        with suppress(OSError, OverflowError, struct.error):
+            for effect in find_data_synced_by_syscall(listener, call):
+                if effect.kind is SyncKind.MSYNC:
+                    target = effect.path.removeprefix(f"/proc/{call.thread_id}/root")
+                else:
+                    target = str(Path(effect.path).readlink())
+                if point := self._crash_point_of_open_file(call, "sync", target):
+                    return point
+        return None
+
+    def _crash_point_of_open_file(self, call: SystemCall, kind: str, target: str) -> str | None:
+        """Returns a label such as `sync wal/*.wal` for a call on an open file, which /proc shows as `target`.
 
         Such calls are very frequent, so the result is cached.
         """
-        target = os.readlink(build_proc_fd_path(call, call.arguments[0]))  # noqa: PTH115 - pathlib is slow.
         if not target.startswith("/"):  # The descriptor is a socket or a pipe.
             return None
         if (kind, target) not in self._cached_points:
@@ -128,19 +142,6 @@ class CrashPointNamer:
                 self._data_folder_of_caller = ancestor
                 return path.relative_to(ancestor)
         return None
-
-
-def replace_path_counters_with_wildcards(path: str) -> str:
-    """Replaces counters and random strings in a path with `*`, so that `wal/0007.wal` becomes `wal/*.wal`."""
-
-    def replace_variable_word(match: re.Match[str]) -> str:
-        word = match[0]
-        has_digit = any(character.isdigit() for character in word)
-        is_mixed_case = not word.isupper() and sum(character.isupper() for character in word) > 1
-        is_random = len(word) >= MIN_RANDOM_WORD_LENGTH and (is_mixed_case or word.startswith("tmp"))
-        return "*" if has_digit or is_random else word
-
-    return re.sub(r"[A-Za-z0-9]+", replace_variable_word, path.encode(errors="replace").decode())
 
 
 def _read_absolute_path(

@@ -14,15 +14,21 @@ import os
 import time
 from pathlib import Path
 from random import Random
+from typing import NamedTuple
 
+from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard
 from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
 from splitbrain.harness.disk.sparse_files import (
     BLOCK_BYTES,
+    END_OF_FILE,
     copy_byte_range,
     copy_sparse_file,
     iter_data_block_offsets,
+    iter_data_ranges,
     open_or_create_file,
+    replace_byte_range,
 )
+from splitbrain.harness.disk.syscall_arguments import iter_flags_of_writers
 
 # To simulate power cuts, the harness backs up a file when the store syncs it. The store is blocked in the meantime, so
 # the backups of one file may take at most this fraction of the wall-clock time.
@@ -37,6 +43,16 @@ COPY_BURST_SECONDS = 2.0
 # So once a backup has been postponed, the next one waits until there is a gap of this length between syncs.
 MIN_SYNC_PAUSE_SECONDS = 0.1
 CHANGE_SURVIVAL_PROBABILITY = 0.5
+# By default, Linux writes back data that has been dirty for 30 seconds, and looks for such data every 5 seconds.
+WRITEBACK_SECONDS = 35
+
+
+class Resize(NamedTuple):
+    """A change of a file's size by truncate(2), fallocate(2) or O_TRUNC."""
+
+    size: int
+    thread_id: int
+    previous_state: tuple[int, int]  # the file's ctime and size, which stay the same if the call fails
 
 
 class DurableFile:
@@ -48,10 +64,22 @@ class DurableFile:
         self.fd = os.open(path, os.O_RDONLY)
         self.inode = inode_from_stat_result(os.fstat(self.fd))
         self.copy_path = copies_folder / f"{self.inode[0]}-{self.inode[1]}"
-        self.discovered_at = time.monotonic()
         self.has_deferred_sync = False
+        # The file was opened with O_DSYNC, and the node's writes are not intercepted.
         self.are_all_writes_synchronous = False
-        self.sync_written_blocks: set[int] = set()
+        self.has_plain_writer = False  # Besides, it was opened for writing without O_DSYNC.
+        self.is_preallocated = False
+        self.is_being_linked = False
+        self.uses_direct_io = False
+        self.replaces_old_content = False  # It was emptied and closed, or renamed over a file, since its last sync.
+        # The byte range of each thread's synchronous write that may still be running.
+        self._running_writes: dict[int, tuple[int, int]] = {}
+        # The completion of an AIO request cannot be seen, so these ranges are copied at the power cut.
+        self._aio_ranges: set[tuple[int, int]] = set()
+        self._committed_resizes: list[Resize] = []
+        self._uncommitted_resizes: list[Resize] = []
+        self._copied_mtime_ns: int | None = None
+        self._is_copy_exact = False  # The copy was made at a sync, and not later.
         self._next_copy_time = -math.inf
 
     def record_sync(self, *, copy_now: bool) -> None:
@@ -66,6 +94,7 @@ class DurableFile:
         self.has_deferred_sync = True
         if copy_now or not self.try_defer_sync():
             self.update_copy()
+            self._is_copy_exact = True
 
     def try_defer_sync(self) -> bool:
         """Notes that the file was synced, but postpones the slow work of saving a copy of its content.
@@ -85,12 +114,114 @@ class DurableFile:
         Raises `OSError` if the copy fails.
         """
         start_time = time.monotonic()
+        self._copied_mtime_ns = os.fstat(self.fd).st_mtime_ns
         copy_sparse_file(self.fd, self.copy_path)
         self.has_deferred_sync = False
-        self.sync_written_blocks.clear()
+        self.replaces_old_content = False
+        self._is_copy_exact = False
+        self._committed_resizes.clear()
+        self._uncommitted_resizes.clear()
         interval_seconds = max(MIN_COPY_INTERVAL_SECONDS, (time.monotonic() - start_time) / MAX_COPY_TIME_FRACTION)
         allowance_start_time = min(start_time, max(self._next_copy_time, start_time - COPY_BURST_SECONDS))
         self._next_copy_time = allowance_start_time + interval_seconds
+
+    @property
+    def has_unsynced_writes(self) -> bool:
+        """Returns whether the file was written to since its last sync, as far as its mtime shows."""
+        status = os.fstat(self.fd)
+        return bool(status.st_size) and not self.has_deferred_sync and status.st_mtime_ns != self._copied_mtime_ns
+
+    def is_plain_overwrite(self, start: int, end: int) -> bool:
+        """Returns whether a range can be synced without a change to the file's size or extents on the disk."""
+        # Preallocated extents change when they are first written to, but SEEK_DATA does not reliably show that.
+        if self.has_deferred_sync or not self._is_copy_exact or self._uncommitted_resizes or self.is_preallocated:
+            return False
+        with open_or_create_file(self.copy_path) as copy_fd:
+            if end == END_OF_FILE and os.fstat(copy_fd).st_size != os.fstat(self.fd).st_size:
+                return False
+            return list(iter_data_ranges(copy_fd, start, end)) == list(iter_data_ranges(self.fd, start, end))
+
+    def record_range_sync(self, start: int, end: int) -> None:
+        """Makes the current content of the blocks in a byte range durable."""
+        if self.replaces_old_content:
+            self.update_copy()  # The content from before a forgotten truncation must not come back around the range.
+        size = os.fstat(self.fd).st_size
+        start, end = start - start % BLOCK_BYTES, min(size, end + -end % BLOCK_BYTES)
+        self.commit_resizes()
+        with open_or_create_file(self.copy_path) as copy_fd:
+            self._apply_resizes(copy_fd)
+            synced_size = os.fstat(copy_fd).st_size
+            if synced_size > size:
+                os.ftruncate(copy_fd, size)
+            if start < end:
+                if synced_size < end:
+                    os.ftruncate(copy_fd, end)
+                replace_byte_range(self.fd, copy_fd, start, end)
+        self._is_copy_exact = True
+
+    def begin_sync_write(self, thread_id: int | None, start: int, end: int, *, uses_position: bool) -> None:
+        """Records a synchronous write that is about to run. An AIO request has no `thread_id`."""
+        if thread_id is None:
+            self._aio_ranges.add((start, end))
+            return
+        self._running_writes[thread_id] = start, end
+        if uses_position and len(self._running_writes) > 1:
+            # The threads may share the file position, so each write may push the others back.
+            self._running_writes = {other: (first, END_OF_FILE) for other, (first, _) in self._running_writes.items()}
+
+    def end_sync_write(self, thread_id: int) -> None:
+        if byte_range := self._running_writes.pop(thread_id, None):
+            self.record_range_sync(*byte_range)
+
+    def record_resize(self, size: int, thread_id: int) -> None:
+        """Records that a thread is about to set the file's size."""
+        status = os.fstat(self.fd)
+        if size != status.st_size or self.has_unsynced_writes:
+            self._uncommitted_resizes.append(Resize(size, thread_id, (status.st_ctime_ns, status.st_size)))
+
+    def commit_resizes(self) -> None:
+        """Makes the recorded sizes durable, but not the data that was written in between."""
+        if self._uncommitted_resizes:
+            status = os.fstat(self.fd)
+            state = status.st_ctime_ns, status.st_size
+            self._committed_resizes += [
+                resize for resize in self._uncommitted_resizes if resize.previous_state != state
+            ]
+            self._uncommitted_resizes.clear()
+
+    def forget_closed_truncation(self) -> None:
+        """Keeps a power cut from emptying a file that was emptied, rewritten and closed. ext4 flushes such a file.
+
+        The new content still counts as unsynced.
+        """
+        resizes = self._uncommitted_resizes or self._committed_resizes
+        if not resizes or resizes[-1].size or not os.fstat(self.fd).st_size:
+            return
+        if not any(iter_flags_of_writers(resizes[-1].thread_id, self.inode)):
+            self.replaces_old_content = True
+            self._committed_resizes.clear()
+            self._uncommitted_resizes.clear()
+
+    def _apply_resizes(self, copy_fd: int) -> None:
+        earlier_sizes = [resize.previous_state[1] for resize in self._committed_resizes + self._uncommitted_resizes]
+        largest_size = max([os.fstat(self.fd).st_size, *earlier_sizes])
+        for resize in self._committed_resizes:
+            if resize.size <= largest_size:  # Otherwise the call has failed, as with ENOSPC.
+                os.ftruncate(copy_fd, resize.size)
+        self._committed_resizes.clear()
+
+    def find_ext4_safeguard(self) -> Ext4Safeguard | None:
+        """Returns why ext4 would probably not have shown the damage that `apply_power_cut_to_copy` has done."""
+        status = os.fstat(self.fd)
+        if self.replaces_old_content:
+            return Ext4Safeguard.REPLACED
+        if self.uses_direct_io:
+            return Ext4Safeguard.DIRECT_IO
+        if time.time() - status.st_ctime > WRITEBACK_SECONDS:
+            return Ext4Safeguard.WRITEBACK
+        if self._copied_mtime_ns is None and 0 < self.copy_path.stat().st_size < status.st_size <= BLOCK_BYTES:
+            return Ext4Safeguard.SINGLE_BLOCK
+        return None
 
     def apply_power_cut_to_copy(self, rng: Random | None) -> int:
         """Simulates a power cut on the file's backup, and returns the number of blocks that were lost.
@@ -100,17 +231,22 @@ class DurableFile:
         """
         if self.has_deferred_sync or self.are_all_writes_synchronous:
             self.update_copy()
+        for byte_range in (*self._running_writes.values(), *self._aio_ranges):
+            self.record_range_sync(*byte_range)
         with open_or_create_file(self.copy_path) as copy_fd:
+            self._apply_resizes(copy_fd)
             synced_size = os.fstat(copy_fd).st_size
             current_size = os.fstat(self.fd).st_size
+            if self._uncommitted_resizes:
+                # The file keeps its old size and blocks. What was written behind a truncation is in other blocks.
+                common_size = min(synced_size, current_size, *(resize.size for resize in self._uncommitted_resizes))
+                lost_blocks = sum(1 for _ in iter_data_block_offsets(self.fd, common_size, current_size))
+                return max(1, lost_blocks) + self._copy_surviving_overwrites(copy_fd, common_size, rng)
             lost_blocks = self._copy_surviving_overwrites(copy_fd, min(synced_size, current_size), rng)
             if current_size > synced_size:
                 lost_blocks += self._copy_surviving_appends(copy_fd, synced_size, current_size, rng)
             elif current_size < synced_size:
-                # The file was truncated after its last sync, so a power cut may undo the truncation. The exception is a
-                # file that has had a synchronous write since that sync: the write may have made the new size durable,
-                # so the truncation is kept.
-                if self.sync_written_blocks or _does_change_survive(rng):
+                if _does_change_survive(rng):
                     os.ftruncate(copy_fd, current_size)
                 else:
                     lost_blocks += 1
@@ -127,7 +263,7 @@ class DurableFile:
             current_data = os.pread(self.fd, length, offset)
             if current_data == os.pread(copy_fd, length, offset):
                 continue
-            if offset // BLOCK_BYTES in self.sync_written_blocks or _does_change_survive(rng):
+            if _does_change_survive(rng):
                 os.pwrite(copy_fd, current_data, offset)
             else:
                 lost_blocks += 1
@@ -136,12 +272,12 @@ class DurableFile:
     def _copy_surviving_appends(self, copy_fd: int, synced_size: int, current_size: int, rng: Random | None) -> int:
         """Simulates a power cut for the data appended since the last sync: only a random prefix of that data survives.
 
-        The prefix always includes all synchronous writes, since those are durable. Returns the number of lost blocks.
+        Returns the number of lost blocks.
         """
-        random_size = rng.randint(synced_size, current_size) if rng else synced_size
-        sync_written_size = (max(self.sync_written_blocks, default=-1) + 1) * BLOCK_BYTES
-        surviving_size = max(random_size, min(current_size, sync_written_size))
-        os.ftruncate(copy_fd, surviving_size)
+        surviving_size = rng.randint(synced_size, current_size) if rng and _does_change_survive(rng) else synced_size
+        # ext4 journals the new size at once as far as the file's last block reaches, so the file can end in zeros.
+        padding = -surviving_size % BLOCK_BYTES if _does_change_survive(rng) else 0
+        os.ftruncate(copy_fd, min(surviving_size + padding, current_size))
         copy_byte_range(self.fd, copy_fd, synced_size, surviving_size)
         return sum(1 for _ in iter_data_block_offsets(self.fd, surviving_size, current_size))
 

@@ -6,7 +6,13 @@ Functions that read the process's memory raise `OSError` if the process has exit
 from __future__ import annotations
 
 import os
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
 
+from splitbrain.harness.disk.durable_directory_entries import Inode, inode_from_stat_result
 from splitbrain.harness.process.seccomp import SeccompListener, SystemCall
 
 INT_MASK = 0xFFFFFFFF  # The upper half of a 64-bit register that holds an int is undefined.
@@ -30,6 +36,9 @@ def resolve_path_through_proc(call: SystemCall, directory_fd: int, path: str) ->
     absolute link target on the host, and not in the node's container.
     """
     root = f"/proc/{call.thread_id}/root"
+    if match := re.fullmatch(r"/(?:proc/self|proc/thread-self|dev)/fd/(\d+)", path):
+        # If the harness followed this link, "self" would be the harness.
+        return build_proc_fd_path(call, int(match[1]))
     resolved = root if path.startswith("/") else build_proc_fd_path(call, directory_fd)
     remaining_names = path.split("/")
     link_count = 0
@@ -59,7 +68,7 @@ def read_open_flags(listener: SeccompListener, call: SystemCall) -> int:
     """Returns the O_* flags of a call that opens a file."""
     match call.name:
         case "creat":
-            return os.O_CREAT | os.O_TRUNC
+            return os.O_WRONLY | os.O_CREAT | os.O_TRUNC
         case "open":
             return call.arguments[1]
         case "openat":
@@ -68,3 +77,27 @@ def read_open_flags(listener: SeccompListener, call: SystemCall) -> int:
             # openat2(2) takes its flags in the first field of a struct open_how.
             with listener.open_caller_memory(call) as memory_fd:
                 return int.from_bytes(os.pread(memory_fd, 8, call.arguments[2]), "little")
+
+
+class Descriptor(NamedTuple):
+    """The file position and the O_* flags of an open file."""
+
+    position: int
+    flags: int
+
+
+def read_descriptor(thread_id: int, fd: int) -> Descriptor:
+    with open(f"/proc/{thread_id}/fdinfo/{fd & INT_MASK}", "rb", buffering=0) as fdinfo:
+        fields = fdinfo.read(PATH_MAX).split()
+    return Descriptor(int(fields[1]), int(fields[3], 8))
+
+
+def iter_flags_of_writers(thread_id: int, inode: Inode) -> Iterator[int]:
+    """Yields the O_* flags of each descriptor through which a thread can write to a file."""
+    with suppress(OSError):  # The thread may have exited.
+        for path in Path(f"/proc/{thread_id}/fd").iterdir():
+            with suppress(OSError):  # The descriptor may have been closed.
+                if inode_from_stat_result(path.stat()) == inode:
+                    flags = read_descriptor(thread_id, int(path.name)).flags
+                    if flags & os.O_ACCMODE:
+                        yield flags

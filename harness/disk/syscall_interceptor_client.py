@@ -16,15 +16,23 @@ from typing import IO, Any
 import msgspec
 
 from splitbrain.harness.disk.container_volumes import MountTable, read_mount_table
-from splitbrain.harness.disk.disk_fault_interface import SyncCounts, SyncFault, TrapSpec, TrapState
+from splitbrain.harness.disk.disk_fault_interface import (
+    DiskObservations,
+    PowerCutLosses,
+    SyncCounts,
+    SyncFault,
+    TrapSpec,
+    TrapState,
+)
 from splitbrain.harness.process import seccomp_launcher
 from splitbrain.harness.process.clean_up_orphan_processes import temp_folder_prefix
 from splitbrain.harness.process.rpc_client import DaemonProcess
 from splitbrain.harness.process.rpc_server import UCRED
 from splitbrain.harness.process.seccomp import (
+    ALL_WRITE_SYSCALLS,
     FILE_CHANGE_SYSCALLS,
     SYNC_SYSCALLS,
-    WRITE_SYSCALLS,
+    XATTR_SYSCALLS,
     serialize_seccomp_filter,
 )
 from splitbrain.harness.util.errors import HostError
@@ -56,33 +64,35 @@ class DiskDaemonClient:
         self._pending_traps: dict[str, TrapSpec] = {}
         # Maps a node to an error message, if the harness cannot inspect the processes in the node's container.
         self._inspection_errors: dict[str, str] = {}
+        self._power_cuts: list[tuple[str, PowerCutLosses]] = []
 
     def _attach_launcher(
         self, node: str, data_folder: Path, launcher_socket: socket.socket, mounts: MountTable | None = None
     ) -> None:
         """Sets up the interception of a starting node's file system calls.
 
-        `launcher_socket` leads to the process that launches the node. This method first sends a seccomp filter over the
-        socket. Then it hands the socket to the daemon that will handle the intercepted calls.
+        `launcher_socket` leads to the process that launches the node. This method hands the socket to the daemon that
+        will handle the intercepted calls, and then sends a seccomp filter over it.
         """
         if node not in self._daemons:
             name = f"the disk daemon of {node}"
             self._daemons[node] = DaemonProcess(name, DISK_DAEMON_MODULE, self._error_log, self._on_error)
-        syscalls = SYNC_SYSCALLS | FILE_CHANGE_SYSCALLS
-        if node in self._nodes_with_intercepted_writes:
-            syscalls |= WRITE_SYSCALLS
-        # Sending fails if the node's container has just been killed. That is harmless, so the error is ignored.
-        with suppress(ConnectionError):
-            launcher_socket.send(serialize_seccomp_filter(syscalls))
-        self._daemons[node].rpc.call_method(
+        intercepts_writes = self._daemons[node].rpc.call_method(
             "attach_launcher",
             str(data_folder),
             self._pending_traps.get(node),
             mounts,
+            node in self._nodes_with_intercepted_writes,
             extra_seconds=DAEMON_START_TIMEOUT_SECONDS,
             fds=[launcher_socket.fileno()],
         )
         self._pending_traps.pop(node, None)
+        syscalls = SYNC_SYSCALLS | FILE_CHANGE_SYSCALLS | XATTR_SYSCALLS | {"io_uring_setup": None}
+        if intercepts_writes:
+            syscalls |= ALL_WRITE_SYSCALLS
+        # Sending fails if the node's container has just been killed. That is harmless, so the error is ignored.
+        with suppress(ConnectionError):
+            launcher_socket.send(serialize_seccomp_filter(syscalls))
 
     def _call_daemon(self, node: str, method: str, *arguments: Any, extra_seconds: float = 0.0) -> Any:
         return self._daemons[node].rpc.call_method(method, *arguments, extra_seconds=extra_seconds)
@@ -158,6 +168,17 @@ class DiskDaemonClient:
         self._servers_by_launcher_folder.clear()
         self._error_log.close()
 
+    def collect_observations(self) -> DiskObservations:
+        observations = DiskObservations(list(self._power_cuts))
+        for node in sorted(self._daemons):
+            with suppress(HostError):  # The failure of a daemon has been reported already.
+                if self._call_daemon(node, "has_asked_for_io_uring"):
+                    observations.io_uring_nodes.append(node)
+        return observations
+
+    def has_unseen_writes(self, node: str) -> bool:
+        return bool(self._call_daemon(node, "has_unseen_writes"))
+
     def add_sync_fault(self, node: str, fault: SyncFault) -> None:
         self._call_daemon(node, "add_sync_fault", fault)
 
@@ -185,6 +206,7 @@ class DiskDaemonClient:
         losses: dict[str, Any] = self._call_daemon(
             node, "cut_power", seed, strict_names, extra_seconds=DATA_COPY_TIMEOUT_SECONDS
         )
+        self._power_cuts.append((node, msgspec.convert(losses, PowerCutLosses)))
         return losses
 
     def intercept_writes(self, node: str, *, enabled: bool) -> None:

@@ -11,7 +11,8 @@ import errno
 import os
 import socket
 import struct
-import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -20,21 +21,22 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.harness.disk.container_volumes import ContainerVolumes, MountTable
-from splitbrain.harness.disk.disk_fault_interface import SyncCounts, SyncFault, TrapSpec, TrapState
+from splitbrain.harness.disk.disk_fault_interface import PowerCutLosses, SyncCounts, SyncFault, TrapSpec, TrapState
 from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
+from splitbrain.harness.disk.file_changes import FileChanges
 from splitbrain.harness.disk.name_crash_points import CrashPointNamer
 from splitbrain.harness.disk.stop_node_at_syscall import CrashTrap
-from splitbrain.harness.disk.sync_syscalls import OPEN_SYSCALLS, SyncEffect, find_data_synced_by_syscall
+from splitbrain.harness.disk.sync_syscalls import SyncEffect, SyncKind, find_data_synced_by_syscall
 from splitbrain.harness.disk.syscall_arguments import build_proc_fd_path
-from splitbrain.harness.disk.track_synced_data import DurableState, PowerCutLosses
+from splitbrain.harness.disk.track_synced_data import DurableState
 from splitbrain.harness.process.event_loop import EventLoop, Timer
 from splitbrain.harness.process.fd_limit import raise_open_file_limit
 from splitbrain.harness.process.rpc_server import STATUS_REPLY_ID, RpcCall, RpcReply, RpcServer
-from splitbrain.harness.process.seccomp import WRITE_SYSCALLS, SeccompListener, SystemCall
+from splitbrain.harness.process.seccomp import ALL_WRITE_SYSCALLS, WRITE_SYSCALLS, SeccompListener, SystemCall
 
 MAX_LAUNCHER_MESSAGE_BYTES = 4096
-FILE_CREATION_TIMEOUT_SECONDS = 0.05
-FILE_CREATION_POLL_INTERVAL_SECONDS = 0.00005
+# These errors mean that the caller was killed, or that the kernel will reject the call.
+HARMLESS_ERRNOS = frozenset({errno.ENOENT, errno.ESRCH, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG})
 FSYNC_SYSCALLS = frozenset({"fsync", "fdatasync"})
 
 
@@ -57,6 +59,9 @@ class NodeDisk:
         self._loop = loop
         self._data_folder = data_folder
         self._durable_state = DurableState(data_folder)
+        self._changes = FileChanges(data_folder)
+        self._are_writes_crash_points = False
+        self._has_asked_for_io_uring = False
         # The error message, if a sync could not be recorded. After such an error, `cut_power` refuses to run, because
         # it might discard data that the store has synced.
         self._tracking_error: str | None = None
@@ -86,6 +91,16 @@ class NodeDisk:
             self.arm_trap(pending_trap)
         self._loop.set_reader(launcher_socket.fileno(), partial(self._receive_listener, launcher_socket))
 
+    def plan_write_interception(self, are_crash_points: bool) -> bool:  # noqa: FBT001 - RPC calls have no keywords.
+        """Returns whether the seccomp filter of a node that is about to start must intercept all writes."""
+        self._are_writes_crash_points = are_crash_points
+        with self._catch_tracking_errors():
+            self._changes.record_created_files(self._durable_state)
+            if self._changes.has_mixed_files:
+                self._changes.are_writes_intercepted = True
+                self._durable_state.end_unseen_writes()
+        return are_crash_points or self._changes.are_writes_intercepted
+
     def _receive_listener(self, launcher_socket: socket.socket) -> None:
         """Receives the seccomp listener, or an error message, from the process that starts the node."""
         try:
@@ -108,7 +123,17 @@ class NodeDisk:
         except EOFError:
             self._close_listener(listener)
             return
-        if call is not None:
+        if call is None:
+            return
+        with self._catch_tracking_errors():
+            self._durable_state.end_sync_write(call.thread_id)
+            self._changes.record_created_files(self._durable_state, call.thread_id)
+        if call.name == "io_uring_setup":
+            self._has_asked_for_io_uring = True
+            listener.fail_call(call, errno.ENOSYS)
+        elif call.name in WRITE_SYSCALLS and not self._are_writes_crash_points:
+            self._handle_untrapped_call(listener, call)
+        else:
             self._trap.handle_syscall(listener, call)
 
     def _close_listener(self, listener: SeccompListener) -> None:
@@ -126,12 +151,9 @@ class NodeDisk:
         if self._try_fsync_fast_path(call):
             listener.continue_call(call)
             return
-        may_change_names = call.name not in WRITE_SYSCALLS and call.name not in FSYNC_SYSCALLS
-        if may_change_names:
-            self._record_deferred_names()
-        sync = InterceptedSync(listener, call, self._read_sync_effects(listener, call))
-        if call.name in OPEN_SYSCALLS or not sync.effects:
-            self._record_and_continue_sync(sync)
+        sync = InterceptedSync(listener, call, self._inspect_call(listener, call))
+        if not sync.effects:
+            listener.continue_call(call)
             return
         self._requested_count += 1
         if error_number := next((fault.error for fault in self._sync_faults if fault.error), 0):
@@ -161,29 +183,35 @@ class NodeDisk:
         self._requested_count += 1
         return True
 
-    def _record_deferred_names(self) -> None:
+    @contextmanager
+    def _catch_tracking_errors(self) -> Iterator[None]:
         try:
-            self._durable_state.record_deferred_names()
-        except FileNotFoundError:
-            # If the node has removed its data folder, there are no file names left to record.
-            pass
+            yield
         except OSError as error:
-            self._tracking_error = f"the synced names could not be listed: {error}"
+            if error.errno not in HARMLESS_ERRNOS:
+                self._tracking_error = f"the synced data could not be recorded: {error}"
 
-    def _read_sync_effects(self, listener: SeccompListener, call: SystemCall) -> list[SyncEffect]:
+    def _inspect_call(self, listener: SeccompListener, call: SystemCall) -> list[SyncEffect]:
+        """Records what a call changes, and returns what it syncs. In a container, only syncs in volumes count."""
+        effects = []
         try:
-            return [effect for effect in find_data_synced_by_syscall(listener, call) if self._concerns_disk(effect)]
-        except (FileNotFoundError, ProcessLookupError, OverflowError, struct.error):
-            pass  # The process was killed, or the call has invalid arguments that the kernel will reject.
+            if call.name not in ALL_WRITE_SYSCALLS and call.name not in FSYNC_SYSCALLS:
+                with self._catch_tracking_errors():
+                    self._durable_state.record_deferred_names()
+                self._changes.record_call(self._durable_state, listener, call)
+            for effect in find_data_synced_by_syscall(listener, call):
+                if self._volumes and effect.path and self._volumes.is_outside(effect.path):
+                    with self._catch_tracking_errors():
+                        self._durable_state.record_outside_sync(effect.path)
+                else:
+                    effects.append(effect)
+        except (OverflowError, struct.error):
+            pass  # The call has invalid arguments that the kernel will reject.
         except OSError as error:
             # EIO means that the call's pointer is invalid. Such a call fails and syncs nothing, so it is ignored.
-            if error.errno != errno.EIO:
+            if error.errno not in {errno.EIO, *HARMLESS_ERRNOS}:
                 self._tracking_error = f"it is not known what {call.name} has synced: {error}"
-        return []
-
-    def _concerns_disk(self, effect: SyncEffect) -> bool:
-        """Returns whether disk faults apply to a sync. In a container, they apply only to files in its volumes."""
-        return self._volumes is None or effect.path is None or not self._volumes.is_outside(effect.path)
+        return effects
 
     def _delay_sync(self, sync: InterceptedSync, delay_seconds: float) -> None:
         timer: Timer = self._loop.call_later(delay_seconds, lambda: self._resume_delayed_sync(timer))
@@ -198,51 +226,28 @@ class NodeDisk:
 
         The order matters, because the node may acknowledge that data as soon as the call returns.
         """
-        effects_on_new_files = []
         for effect in sync.effects:
-            if sync.listener.is_call_pending(sync.call) and not self._try_record_effect(effect) and effect.may_create:
-                effects_on_new_files.append(effect)
-        continued_at = time.monotonic()
+            if sync.listener.is_call_pending(sync.call):
+                with self._catch_tracking_errors():
+                    self._record_effect(effect, sync.call)
         sync.listener.continue_call(sync.call)
-        for effect in effects_on_new_files:
-            # The node is creating a file with O_DSYNC, so every write to that file must survive a power cut. If the
-            # file does not appear under the expected name, the node has probably renamed it already. The harness then
-            # cannot tell which of the new files it is, so it treats the writes to all of them as durable.
-            if not self._record_effect_after_creation(effect):
-                self._durable_state.assume_sync_writes_for_new_files(continued_at)
 
-    def _record_effect_after_creation(self, effect: SyncEffect) -> bool:
-        """Waits until an open() with O_DSYNC has created its file, and then protects the file from power cuts.
-
-        All past and future writes to the file count as durable. Returns False if the file does not appear in time.
-        """
-        deadline = time.monotonic() + FILE_CREATION_TIMEOUT_SECONDS
-        while not self._try_record_effect(effect):
-            if time.monotonic() >= deadline:
-                return False
-            time.sleep(FILE_CREATION_POLL_INTERVAL_SECONDS)
-        return True
-
-    def _try_record_effect(self, effect: SyncEffect) -> bool:
-        """Records which data a system call makes durable. Returns False if the caller should try again later.
-
-        That happens only if the file for a synchronous write does not exist yet, for example because open(O_DSYNC) is
-        about to create it.
-        """
-        try:
-            if effect.path is None:
+    def _record_effect(self, effect: SyncEffect, call: SystemCall) -> None:
+        match effect.kind:
+            case SyncKind.ALL_FILES:
                 self._durable_state.record_sync_of_all_files()
-            elif effect.is_sync_write:
-                self._durable_state.record_sync_write(effect.path, effect.start_offset, effect.end_offset)
-            else:
-                self._durable_state.record_sync(effect.path)
-        except (FileNotFoundError, ProcessLookupError):
-            # The file does not exist. For an fsync, that leaves nothing to record, so return True (done). For a call
-            # such as open() with O_DSYNC, which may be about to create the file, return False (try again later).
-            return not effect.is_sync_write
-        except OSError as error:
-            self._tracking_error = f"the synced data could not be copied: {error}"
-        return True
+            case SyncKind.FSYNC | SyncKind.FDATASYNC:
+                self._durable_state.record_sync(effect.path, is_data_only=effect.kind is SyncKind.FDATASYNC)
+            case SyncKind.MSYNC:
+                self._durable_state.record_msync(effect)
+            case SyncKind.WRITE:
+                self._durable_state.begin_sync_write(effect, None if call.name == "io_submit" else call.thread_id)
+
+    def has_unseen_writes(self) -> bool:
+        return self._changes.has_mixed_files and not self._changes.are_writes_intercepted
+
+    def has_asked_for_io_uring(self) -> bool:
+        return self._has_asked_for_io_uring
 
     def add_sync_fault(self, fault: dict[str, Any]) -> None:
         self._sync_faults.append(msgspec.convert(fault, SyncFault))
@@ -276,6 +281,7 @@ class NodeDisk:
         if not self._durable_state.is_tracking:
             raise ValueError("it is not known what was synced")
         rng = Random(seed) if seed else None  # noqa: S311 - The random numbers are not used for security.
+        self._changes.record_created_files(self._durable_state)
         losses = self._durable_state.cut_power(rng, strict_names=strict_names)
         self._durable_state = DurableState(self._data_folder)
         self._durable_state.start_tracking()
@@ -322,11 +328,11 @@ class DiskDaemon(RpcServer):
 
     def _handle_rpc_call(self, call: RpcCall, fds: list[int]) -> Any:
         if call.method == "attach_launcher":
-            data_folder, pending_trap, mounts = call.arguments
+            data_folder, pending_trap, mounts, are_writes_crash_points = call.arguments
             if self._disk is None:
                 self._disk = NodeDisk(self.loop, Path(data_folder))
             self._disk.attach_launcher(socket.socket(fileno=os.dup(fds[0])), pending_trap, mounts)
-            return None
+            return self._disk.plan_write_interception(are_writes_crash_points)
         assert self._disk is not None, "the first call is always attach_launcher"
         if self._disk.seccomp_error is not None:
             raise ValueError(f"syncs cannot be intercepted (seccomp user notification): {self._disk.seccomp_error}")

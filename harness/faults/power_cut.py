@@ -36,6 +36,7 @@ from splitbrain.harness.faults.kill import (
     inject_simulated_kill,
     kill_and_restart_nodes,
 )
+from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import SECOND
 
@@ -43,6 +44,8 @@ POWER_CUT_MECHANISM = "SIGKILL, then unsynced writes are removed from the data"
 # The minimum preparation time before a power cut. During this time the harness copies each file that the node syncs, so
 # that it knows exactly which data must survive.
 PREPARATION_NS = SECOND // 2
+RESTART_TIMEOUT_SECONDS = 60.0
+LEADER_POLL_SECONDS = 0.5
 MAX_SURVIVAL_SEED = 2**31
 # `power:unsynced-names` cuts the power of all nodes, and also loses changes to directories that were not synced. For
 # example, a newly created or renamed file can disappear, and a deleted one can come back. POSIX allows that, and the
@@ -72,6 +75,30 @@ def mark_all_data_durable(ctx: FaultContext) -> None:
     those to disk long before any power cut, even without a sync.
     """
     map_in_threads(ctx.disks.start_tracking_syncs, list(ctx.nodes))
+
+
+def _prepare_for_power_cuts(ctx: FaultContext) -> None:
+    """Restarts the nodes whose writes must be intercepted, so that even the first power cut can discard them."""
+    for role in ctx.topology.roles:
+        for name in role.nodes:
+            if role.durable and ctx.disks.has_unseen_writes(name):
+                with ctx.nodes[name].kill_then_restart():
+                    pass
+                if not _await_restart(ctx, name, role):
+                    break  # The run reports a node that stays down.
+    mark_all_data_durable(ctx)
+
+
+def _await_restart(ctx: FaultContext, name: str, role: RoleLayout) -> bool:
+    needs_leader = role in ctx.topology.roles_with_leader
+    if not ctx.waiters.wait_for(lambda: ctx.nodes[name].is_serving, RESTART_TIMEOUT_SECONDS):
+        return False
+    for _ in range(round(RESTART_TIMEOUT_SECONDS / LEADER_POLL_SECONDS)):
+        if not needs_leader or ctx.admin_by_role[role.name].find_leader():
+            return True
+        if ctx.waiters.wait_for(lambda: ctx.nodes[name].is_down, LEADER_POLL_SECONDS):
+            break
+    return False
 
 
 def check_node_files_readable(ctx: FaultContext) -> None:
@@ -144,7 +171,7 @@ POWER = FaultType(
     real=RealImplementation(
         _run_real_power_cut,
         unsupported_reason=check_node_files_readable,
-        before_load=mark_all_data_durable,
+        before_load=_prepare_for_power_cuts,
         needs_sync_tracking=True,
         can_target=lambda node: not node.is_down,
     ),

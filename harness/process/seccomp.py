@@ -30,6 +30,8 @@ O_DSYNC = 0o10000
 MS_SYNC = 4
 RWF_DSYNC = 2
 RWF_SYNC = 4
+RWF_APPEND = 16
+OPEN_FOR_WRITING_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
 # These opcodes of classic BPF are from linux/bpf_common.h.
 BPF_LD = 0x00
@@ -73,25 +75,24 @@ InterceptedSyscalls = Mapping[str, FlagCondition | None]
 # The system calls that can make data durable, by syncing it or by requesting synchronous writes.
 # `harness/disk/sync_syscalls.py` works out which data each call makes durable.
 SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
-    **dict.fromkeys(("fsync", "fdatasync", "sync", "syncfs", "io_submit", "openat2")),
+    **dict.fromkeys(("fsync", "fdatasync", "sync", "syncfs", "io_submit")),
     "msync": FlagCondition(2, MS_SYNC),
     "pwritev2": FlagCondition(5, RWF_DSYNC | RWF_SYNC),
-    "open": FlagCondition(1, O_DSYNC),
-    "openat": FlagCondition(2, O_DSYNC),
 }
-# The system calls that create, rename, delete or resize files. The harness can crash a node when it makes one of these
-# calls. write(2) is left out for speed: seccomp cannot tell files from sockets, so it would also intercept every write
-# to the network.
+# The system calls that create, rename, delete or resize files, or open them for writing. write(2) is left out for
+# speed: seccomp cannot tell files from sockets, so it would also intercept every write to the network.
 FILE_CHANGE_SYSCALLS: dict[str, FlagCondition | None] = {
     **dict.fromkeys(("creat", "mkdir", "mkdirat", "link", "linkat", "rename", "renameat", "renameat2")),
     **dict.fromkeys(("unlink", "unlinkat", "rmdir", "truncate", "ftruncate", "fallocate")),
-    # O_CREAT and O_TRUNC are the flags that change a file. O_DSYNC is listed for another reason: `SYNC_SYSCALLS`
-    # intercepts opens with that flag. Merging this dict into `SYNC_SYSCALLS` overwrites the entries for open and
-    # openat, so the new entries must include O_DSYNC too.
-    "open": FlagCondition(1, os.O_CREAT | os.O_TRUNC | O_DSYNC),
-    "openat": FlagCondition(2, os.O_CREAT | os.O_TRUNC | O_DSYNC),
+    "open": FlagCondition(1, OPEN_FOR_WRITING_FLAGS),
+    "openat": FlagCondition(2, OPEN_FOR_WRITING_FLAGS),
+    "openat2": None,
 }
+XATTR_SYSCALLS: dict[str, FlagCondition | None] = dict.fromkeys(
+    ("setxattr", "lsetxattr", "fsetxattr", "removexattr", "lremovexattr", "fremovexattr")
+)
 WRITE_SYSCALLS: dict[str, FlagCondition | None] = dict.fromkeys(("write", "writev", "pwrite64", "pwritev"))
+ALL_WRITE_SYSCALLS = WRITE_SYSCALLS | dict.fromkeys(("pwritev2", "sendfile", "splice", "copy_file_range"))
 
 
 def _bpf_load_word(offset: int) -> bytes:

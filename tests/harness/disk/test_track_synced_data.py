@@ -12,6 +12,7 @@ import pytest
 from splitbrain.harness.disk import synced_file_copy
 from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
 from splitbrain.harness.disk.sparse_files import BLOCK_BYTES, copy_sparse_file
+from splitbrain.harness.disk.sync_syscalls import SyncEffect, SyncKind
 from splitbrain.harness.disk.track_synced_data import MAX_LOST_PATHS, DurableState
 
 SEED_COUNT = 200
@@ -119,7 +120,7 @@ def test_prefix_of_appended_data_and_any_overwritten_blocks_may_survive(data: Pa
                 for offset in range(0, len(table), BLOCK_BYTES)
             )
         )
-    assert logs == {b"old", b"olde", b"older"}
+    assert logs == {b"old", b"olde", b"older", b"old\0\0", b"olde\0"}
     assert len(tables) == 8
 
 
@@ -246,11 +247,15 @@ def test_synced_hole_replaces_earlier_data(data: Path) -> None:
     assert table.read_bytes() == b"1" * BLOCK_BYTES + bytes(2 * BLOCK_BYTES)
 
 
+def begin_sync_write(state: DurableState, path: Path, start: int, end: int, thread_id: int | None = 1) -> None:
+    state.begin_sync_write(SyncEffect(SyncKind.WRITE, str(path), start, end), thread_id)
+
+
 def test_synchronous_write_makes_only_its_own_blocks_durable(data: Path) -> None:
     state = start_tracking_folder(data)
-    state.record_sync_write(data / "deep" / "table", BLOCK_BYTES, BLOCK_BYTES + 1)
+    begin_sync_write(state, data / "deep" / "table", BLOCK_BYTES, BLOCK_BYTES + 1)
     (data / "deep" / "table").write_bytes(b"2" * 3 * BLOCK_BYTES)
-    state.record_sync_write(data / "log")
+    state.track_file(data / "log").are_all_writes_synchronous = True
     (data / "log").write_bytes(b"each write")
     state.cut_power(None)
     assert read_all_files(data) == {
@@ -262,7 +267,7 @@ def test_synchronous_write_makes_only_its_own_blocks_durable(data: Path) -> None
 def test_synchronous_write_makes_an_earlier_truncation_durable(data: Path) -> None:
     state = start_tracking_folder(data)
     with (data / "deep" / "table").open("wb") as file:
-        state.record_sync_write(data / "deep" / "table", 0, 6)
+        begin_sync_write(state, data / "deep" / "table", 0, 6)
         file.write(b"term 7")
     state.cut_power(None)
     assert (data / "deep" / "table").read_bytes() == b"term 7"
@@ -270,35 +275,47 @@ def test_synchronous_write_makes_an_earlier_truncation_durable(data: Path) -> No
 
 def test_synchronous_write_does_not_make_later_writes_durable(data: Path) -> None:
     state, log = start_tracking_folder(data), data / "log"
-    state.record_sync_write(log, 0, 3)
+    begin_sync_write(state, log, 0, 3)
     log.write_bytes(b"one")
-    state.record_sync(log)
+    state.end_sync_write(1)
     log.write_bytes(b"two")
     state.cut_power(None)
     assert log.read_bytes() == b"one"
 
 
-def test_assuming_sync_writes_for_new_files_does_not_cover_later_files(data: Path, clock: list[float]) -> None:
-    """NATS renames its vote files right after opening them with O_SYNC. Its other files must still lose data."""
-    state = start_tracking_folder(data)
-    clock[0] = 1.0
-    (data / "vote").write_bytes(b"written through")
-    state.assume_sync_writes_for_new_files(1.0)
-    clock[0] = 2.0
-    (data / "messages").write_bytes(b"never synced")
+@pytest.mark.parametrize("thread_id", [1, None], ids=["thread", "aio"])
+def test_synchronous_write_survives_if_a_sync_overtakes_it(data: Path, thread_id: int | None) -> None:
+    state, log = start_tracking_folder(data), data / "log"
+    state.prepare_power_cut()
+    begin_sync_write(state, log, 0, 3, thread_id)
+    state.record_sync(log)
+    log.write_bytes(b"new")
     state.cut_power(None)
-    assert read_all_files(data).items() >= {"vote": b"written through", "messages": b""}.items()
+    assert log.read_bytes() == b"new"
+
+
+def test_synced_file_survives_in_a_directory_whose_mtime_was_set_back(data: Path) -> None:
+    """Rsync and tar do that."""
+    for directory in (data, data / "deep"):
+        os.utime(directory, (0, 1))
+    state = start_tracking_folder(data)
+    (data / "new").write_bytes(b"synced")
+    os.utime(data, (0, 1))
+    state.record_sync(data / "new")
+    state.record_sync(data)
+    state.cut_power(None)
+    assert (data / "new").read_bytes() == b"synced"
 
 
 def test_new_file_may_keep_its_name_and_lose_part_of_its_content(data: Path) -> None:
     outcomes = set()
-    for seed in range(60):
+    for seed in range(SEED_COUNT):
         state = start_tracking_folder(data)
         (data / "new").write_bytes(b"ab")
         state.cut_power(Random(seed))
         outcomes.add(read_all_files(data).get("new"))
         (data / "new").unlink(missing_ok=True)
-    assert outcomes == {None, b"", b"a", b"ab"}
+    assert outcomes == {None, b"", b"a", b"a\0", b"ab"}
 
 
 def replace_log_atomically(state: DurableState, data: Path) -> None:

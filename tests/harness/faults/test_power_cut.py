@@ -56,7 +56,7 @@ def main(host, port, data, sync_policy):
     log.touch()
     for line in log.read_bytes().split(b"\\n"):
         try:
-            key, value = json.loads(line)
+            key, value = json.loads(line.rstrip(b"\\0"))
         except ValueError:  # The line was torn by a power cut.
             continue
         values[key] = value
@@ -132,6 +132,9 @@ class RecordingDisks:
     def cut_power(self, node: str, _seed: int, *, strict_names: bool = False) -> dict[str, Any]:
         self._record_call("strict cut" if strict_names else "cut", node)
         return {"blocks": 1}
+
+    def has_unseen_writes(self, _node: str) -> bool:
+        return False
 
     def add_sync_fault(self, node: str, sync_fault: SyncFault) -> None: ...
 
