@@ -66,7 +66,7 @@ Events = list[dict[str, Any]]
 
 def check_history_with_step_budget(history: History, model: Model) -> Verdict:
     """Checks a history within a fixed number of search steps, so that the verdict is the same on every machine."""
-    return check(history, model, STEP_BUDGET)
+    return check(history, model, STEP_BUDGET, require_success=False)
 
 
 def get_required_consistency_model(workload: str, store_consistency: str) -> str:
@@ -276,7 +276,9 @@ def explain_other_invalid_keys(workload: str, events: Events, verdict: Verdict) 
         if event.get("workload") == workload and event["key"] in events_by_key:
             events_by_key[event["key"]].append(event)
     for key_events in events_by_key.values():
-        yield check(History.from_events(key_events), WORKLOADS[workload].judge(), OTHER_KEY_BUDGET)
+        yield check(
+            History.from_events(key_events), WORKLOADS[workload].judge(), OTHER_KEY_BUDGET, require_success=False
+        )
 
 
 def _check_weaker_consistency(
