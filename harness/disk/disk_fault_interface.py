@@ -181,12 +181,14 @@ class Disks(Protocol):
         """Undoes `prepare_power_cut`, if the power has not been cut since."""
         ...
 
-    def cut_power(self, node: str, seed: int, *, strict_names: bool = False) -> dict[str, Any]:
+    def cut_power(
+        self, node: str, seed: int, *, strict_names: bool = False, zero_tails: bool = False
+    ) -> dict[str, Any]:
         """Simulates a power cut by discarding the unsynced data of a node that has exited.
 
         Returns a summary of the lost data: a `PowerCutLosses` as a dict. If `seed` is 0, all unsynced changes are lost.
         Any other seed keeps a random part of them. With `strict_names`, a file's creation, rename or removal is durable
-        only after a sync of its directory.
+        only after a sync of its directory. With `zero_tails`, a lost append may leave zeros at the end of its file.
         """
         ...
 

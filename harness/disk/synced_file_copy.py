@@ -223,7 +223,7 @@ class DurableFile:
             return Ext4Safeguard.SINGLE_BLOCK
         return None
 
-    def apply_power_cut_to_copy(self, rng: Random | None) -> int:
+    def apply_power_cut_to_copy(self, rng: Random | None, *, zero_tails: bool) -> int:
         """Simulates a power cut on the file's backup, and returns the number of blocks that were lost.
 
         Afterwards, the backup holds the data that survives. That always includes synced data and synchronous writes. If
@@ -245,6 +245,10 @@ class DurableFile:
             lost_blocks = self._copy_surviving_overwrites(copy_fd, min(synced_size, current_size), rng)
             if current_size > synced_size:
                 lost_blocks += self._copy_surviving_appends(copy_fd, synced_size, current_size, rng)
+                if zero_tails and not _does_change_survive(rng):
+                    # ext4 journals the new size ahead of the data, as far as the file's last block reaches.
+                    size = os.fstat(copy_fd).st_size
+                    os.ftruncate(copy_fd, min(size + -size % BLOCK_BYTES, current_size))
             elif current_size < synced_size:
                 if _does_change_survive(rng):
                     os.ftruncate(copy_fd, current_size)
@@ -275,9 +279,7 @@ class DurableFile:
         Returns the number of lost blocks.
         """
         surviving_size = rng.randint(synced_size, current_size) if rng and _does_change_survive(rng) else synced_size
-        # ext4 journals the new size at once as far as the file's last block reaches, so the file can end in zeros.
-        padding = -surviving_size % BLOCK_BYTES if _does_change_survive(rng) else 0
-        os.ftruncate(copy_fd, min(surviving_size + padding, current_size))
+        os.ftruncate(copy_fd, surviving_size)
         copy_byte_range(self.fd, copy_fd, synced_size, surviving_size)
         return sum(1 for _ in iter_data_block_offsets(self.fd, surviving_size, current_size))
 

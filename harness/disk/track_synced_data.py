@@ -1,8 +1,8 @@
 """Tracks which data in a data folder is durable, and rolls the folder back to that state at a simulated power cut.
 
 Synced data always survives, because a second folder holds a copy of each file as of its last sync
-(`synced_file_copy.py`). Some unsynced data may survive too: a prefix of the appended data, perhaps followed by zeros,
-and a random subset of the overwritten blocks.
+(`synced_file_copy.py`). Some unsynced data may survive too: a prefix of the appended data, and a random subset of the
+overwritten blocks.
 
 By default, metadata behaves as on ext4, whose journal keeps changes in order. A *commit* of the journal makes all
 earlier creations, renames, removals, resizes and changes of extended attributes durable.
@@ -376,7 +376,7 @@ class DurableState:
             for inode in removed - self._strict_names.durable_inodes:
                 self._files.pop(inode).close()
 
-    def cut_power(self, rng: Random | None, *, strict_names: bool = False) -> PowerCutLosses:
+    def cut_power(self, rng: Random | None, *, strict_names: bool = False, zero_tails: bool = False) -> PowerCutLosses:
         """Rolls the data folder back as a power cut would. No process may use the folder in the meantime.
 
         `rng` chooses which unsynced changes survive. If it is None, all unsynced changes are lost.
@@ -388,7 +388,9 @@ class DurableState:
         tree = self._choose_strict_names(rng) if strict_names else self._journaled_tree()
         surviving_inodes = {entry.inode for entry in tree.values()}
         lost_blocks_by_inode = {
-            inode: file.apply_power_cut_to_copy(rng) for inode, file in self._files.items() if inode in surviving_inodes
+            inode: file.apply_power_cut_to_copy(rng, zero_tails=zero_tails)
+            for inode, file in self._files.items()
+            if inode in surviving_inodes
         }
         lost_block_counts = list(lost_blocks_by_inode.values())
         damaged_paths = sorted(path for path, entry in tree.items() if lost_blocks_by_inode.get(entry.inode))

@@ -52,6 +52,11 @@ MAX_SURVIVAL_SEED = 2**31
 # simulator always does it. But many stores rely on ext4 and XFS being safer, so this fault runs only if the user names
 # it.
 UNSYNCED_NAMES = "unsynced-names"
+# `power:zero-tails` cuts the power of all nodes, and a lost append may leave zeros at the end of its file. ext4 does
+# that if its journal commits between the append and the sync. That is rare, and a store may take the zeros for
+# corruption and refuse to start by design, so this fault also runs only if the user names it.
+ZERO_TAILS = "zero-tails"
+OPT_IN_LABELS = {UNSYNCED_NAMES: "power cut that loses unsynced names", ZERO_TAILS: "power cut that leaves zero tails"}
 
 
 def describe_power_loss(nodes: Sequence[str]) -> str:
@@ -113,8 +118,9 @@ def _run_real_power_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
         # This random seed decides which unsynced writes survive, whole or torn. With 0, none of them survives.
         survival_seed = lifecycle.fault.parameters.get("survives", 0)
         strict_names = lifecycle.fault.kind == UNSYNCED_NAMES
+        zero_tails = lifecycle.fault.kind == ZERO_TAILS
         return ctx.nodes[name].call_while_down(
-            partial(ctx.disks.cut_power, name, survival_seed, strict_names=strict_names)
+            partial(ctx.disks.cut_power, name, survival_seed, strict_names=strict_names, zero_tails=zero_tails)
         )
 
     def drop_unsynced_writes_of_all(exited: Collection[str]) -> Evidence:
@@ -137,7 +143,7 @@ def _run_real_power_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
 
 def _sample_power_cut_variant(variant: str, rng: Random, _number: int) -> SampledFault:
     parameters = {"survives": draw_seed_for_unsynced_write_loss(rng)}
-    if variant == UNSYNCED_NAMES:
+    if variant in OPT_IN_LABELS:
         return SampledFault(variant, ("all",), parameters)
     return SampledFault(None, (variant,), parameters)
 
@@ -161,7 +167,7 @@ def _translate_power_cut_for_real_nodes(fault: Fault) -> tuple[Fault | None, str
 
 
 def _format_power_cut_label(fault: Fault) -> str:
-    return "power cut that loses unsynced names" if fault.kind == UNSYNCED_NAMES else fault.kind
+    return OPT_IN_LABELS.get(fault.kind, fault.kind)
 
 
 POWER = FaultType(
@@ -182,7 +188,7 @@ POWER = FaultType(
         ),
         variants=KILL_VARIANTS,
         opening_variants=("all", "leader"),
-        opt_in_variants=(UNSYNCED_NAMES,),
+        opt_in_variants=tuple(OPT_IN_LABELS),
         sample_variant=_sample_power_cut_variant,
     ),
     sample_for_chaos=_sample_power_cut_for_chaos,

@@ -120,8 +120,15 @@ def test_prefix_of_appended_data_and_any_overwritten_blocks_may_survive(data: Pa
                 for offset in range(0, len(table), BLOCK_BYTES)
             )
         )
-    assert logs == {b"old", b"olde", b"older", b"old\0\0", b"olde\0"}
+    assert logs == {b"old", b"olde", b"older"}
     assert len(tables) == 8
+
+
+def test_zero_tail_reaches_to_the_end_of_the_last_block(data: Path) -> None:
+    state = start_tracking_folder(data)
+    (data / "log").write_bytes(b"old" * BLOCK_BYTES)
+    state.cut_power(None, zero_tails=True)
+    assert (data / "log").read_bytes() == b"old".ljust(BLOCK_BYTES, b"\0")
 
 
 def test_hard_links_holes_and_modes_are_preserved(data: Path) -> None:
@@ -309,13 +316,13 @@ def test_synced_file_survives_in_a_directory_whose_mtime_was_set_back(data: Path
 
 def test_new_file_may_keep_its_name_and_lose_part_of_its_content(data: Path) -> None:
     outcomes = set()
-    for seed in range(SEED_COUNT):
+    for seed in range(60):
         state = start_tracking_folder(data)
         (data / "new").write_bytes(b"ab")
         state.cut_power(Random(seed))
         outcomes.add(read_all_files(data).get("new"))
         (data / "new").unlink(missing_ok=True)
-    assert outcomes == {None, b"", b"a", b"a\0", b"ab"}
+    assert outcomes == {None, b"", b"a", b"ab"}
 
 
 def replace_log_atomically(state: DurableState, data: Path) -> None:

@@ -56,7 +56,7 @@ def main(host, port, data, sync_policy):
     log.touch()
     for line in log.read_bytes().split(b"\\n"):
         try:
-            key, value = json.loads(line.rstrip(b"\\0"))
+            key, value = json.loads(line)
         except ValueError:  # The line was torn by a power cut.
             continue
         values[key] = value
@@ -129,8 +129,10 @@ class RecordingDisks:
     def cancel_power_cut(self, node: str) -> None:
         self._record_call("cancel", node)
 
-    def cut_power(self, node: str, _seed: int, *, strict_names: bool = False) -> dict[str, Any]:
-        self._record_call("strict cut" if strict_names else "cut", node)
+    def cut_power(
+        self, node: str, _seed: int, *, strict_names: bool = False, zero_tails: bool = False
+    ) -> dict[str, Any]:
+        self._record_call("strict " * strict_names + "zeroing " * zero_tails + "cut", node)
         return {"blocks": 1}
 
     def has_unseen_writes(self, _node: str) -> bool:
