@@ -34,6 +34,13 @@ CAUSALITY_VIOLATION = "causality-violation"
 LONG_FORK = "long-fork"
 G_UPDATE = "G-update"
 
+MISSED_OWN_WRITE = "missed-own-write"
+"""A transaction read a key that it had written, and did not get its own last version.
+
+Elle's "internal" covers both this and a non-repeatable read, so weak models allow it. But in Adya's histories, a
+transaction sees its own writes at every level.
+"""
+
 WEAKER_MODELS: dict[str, tuple[str, ...]] = {
     STRICT: ("strong-session-serializable", "strong-snapshot-isolation"),
     "strong-session-serializable": ("serializable", "strong-session-snapshot-isolation"),
@@ -88,7 +95,7 @@ ALIASES = {
 
 _DIRECTLY_FORBIDDEN: dict[str, tuple[str, ...]] = {
     # Even the weakest model forbids duplicate elements, reads of unwritten values, and cyclic version orders.
-    "read-uncommitted": ("G0", "duplicate-elements", "cyclic-versions", "garbage-read"),
+    "read-uncommitted": ("G0", "duplicate-elements", "cyclic-versions", "garbage-read", MISSED_OWN_WRITE),
     "read-committed": ("G1a", "G1b", "G1c"),
     "cursor-stability": ("lost-update",),
     "update-atomic": ("lost-update",),

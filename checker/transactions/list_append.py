@@ -18,6 +18,7 @@ import numpy.typing as npt
 
 from ..budget import BudgetMeter
 from . import numba_graph_loops
+from .consistency_models import MISSED_OWN_WRITE
 from .inferred_dependencies import AnomalyExample, Findings, make_anomalous_read_example, make_lost_update_example
 from .jit import run_interpreted_or_compiled
 from .transaction_table import ABORTED, COMMITTED, INDETERMINATE, NEVER, READ, WRITE, Ints, TransactionTable
@@ -188,6 +189,10 @@ def _report_internal_anomalies(findings: Findings, is_inconsistent: Ints) -> Non
     findings.add_anomalies(
         "internal", len(reads), (make_anomalous_read_example(findings.table, read, problem) for read in reads)
     )
+    for read in reads:
+        appended = findings.table.list_own_writes_before(read)
+        if appended and findings.table.elements_of(read)[-len(appended) :].tolist() != appended:
+            findings.add_bad_read(MISSED_OWN_WRITE, read, "which does not end with its own appends")
 
 
 def _report_program_order_violations(findings: Findings, is_premature: Ints) -> None:

@@ -22,6 +22,7 @@ import numpy as np
 
 from ..budget import BudgetMeter
 from . import numba_graph_loops
+from .consistency_models import MISSED_OWN_WRITE
 from .inferred_dependencies import AnomalyExample, Findings, make_anomalous_read_example, make_lost_update_example
 from .transaction_table import ABORTED, COMMITTED, INDETERMINATE, NIL, READ, WRITE, TransactionTable
 from .version_order import Version, VersionOrder, order_versions_by_revision_and_time, report_cyclic_versions
@@ -136,6 +137,10 @@ def _check_internal_consistency(
         for read, expected in inconsistent_reads
     )
     findings.add_anomalies("internal", len(inconsistent_reads), examples)
+    for read, _ in inconsistent_reads:
+        written = table.list_own_writes_before(read)
+        if written and written[-1] != mops.value[read]:
+            findings.add_bad_read(MISSED_OWN_WRITE, read, f"after it had written {table.format_value(written[-1])}")
     return internal_order, updates
 
 

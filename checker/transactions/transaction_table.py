@@ -103,6 +103,14 @@ class TransactionTable:
         last_element = np.append(self.elements, NIL)[np.where(self.length > 0, self.start + self.length - 1, -1)]
         return np.where(self.kind == WRITE, self.value, last_element)
 
+    def list_own_writes_before(self, read: int) -> list[int]:
+        """Returns the values that a read's transaction had written or appended to the same key, in order."""
+        first = read
+        while first > 0 and self.txn[first - 1] == self.txn[read]:
+            first -= 1
+        writes = (mop for mop in range(first, read) if self.kind[mop] == WRITE and self.key[mop] == self.key[read])
+        return [int(self.value[write]) for write in writes]
+
     def elements_of(self, mop: int) -> Ints:
         """Returns the elements that a read of a list returned."""
         start = int(self.start[mop])

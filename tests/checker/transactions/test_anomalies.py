@@ -8,6 +8,7 @@ import pytest
 
 from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.checker.history import Op
+from splitbrain.checker.transactions.consistency_models import WEAKER_MODELS
 from tests.support.checker import transaction_histories as stores
 from tests.support.checker.transaction_histories import (
     concurrent_history,
@@ -39,7 +40,7 @@ LIST_HISTORIES = {
 # The anomalies that some of those histories necessarily contain as well.
 ACCOMPANYING_ANOMALIES = {
     "G1b": {"G-single"},  # The reader comes after the first append and before the second.
-    "internal": set(),
+    "internal": {"missed-own-write"},
     "dirty-update": {"G1a"},
     "lost-update": {"G2-item"},
     "G0": {"G-single"},
@@ -145,7 +146,7 @@ REGISTER_HISTORIES = {
 
 @pytest.mark.parametrize("kind", REGISTER_HISTORIES)
 def test_register_anomaly_is_reported_alone(kind: str) -> None:
-    accompanying = {"G1b": {"G-single"}, "lost-update": {"G2-item"}, "internal": set()}
+    accompanying = {"G1b": {"G-single"}, "lost-update": {"G2-item"}, "internal": {"missed-own-write"}}
     verdict = check(REGISTER_HISTORIES[kind], make_model("rw-register"))
     assert set(verdict.anomalies) - accompanying.get(kind, set()) == {kind}
     assert verdict.verdict == "invalid"
@@ -175,7 +176,7 @@ def test_anomaly_found_before_the_budget_runs_out_stays_invalid() -> None:
         for_valid = check(valid_history, make_model("list-append"), Budget(steps=steps))
         for_invalid = check(invalid_history, make_model("list-append"), Budget(steps=steps))
         verdict_pairs.add((for_valid.verdict, for_invalid.verdict))
-        assert for_invalid.anomalies.keys() <= {"internal"}
+        assert for_invalid.anomalies.keys() <= {"internal", "missed-own-write"}
     assert ("unknown", "invalid") in verdict_pairs
     assert verdict_pairs <= {("unknown", "unknown"), ("unknown", "invalid"), ("valid", "invalid")}
 
@@ -220,3 +221,27 @@ def test_lost_register_write_is_reported_only_for_realtime_models() -> None:
     lost = serial_register_history("wx1", "wx2", "rx1", "rx1")
     assert check(lost, make_model("rw-register")).rule == "lost-write"
     assert "lost-write" not in check(lost, make_model("rw-register", consistency="serializable")).anomalies
+
+
+@pytest.mark.parametrize("consistency", WEAKER_MODELS)
+def test_every_model_requires_a_transaction_to_see_its_own_writes(consistency: str) -> None:
+    for name, history in (
+        ("list-append", concurrent_history("ax1 rx")),
+        ("list-append", concurrent_history("ax1 rx1 rx")),
+        ("list-append", concurrent_history("ax1 rx1 ax2 rx2")),
+        ("list-append", concurrent_history("ax1", "rx1 ax2 rx1")),
+        ("rw-register", concurrent_register_history("wx1 rx")),
+        ("rw-register", concurrent_register_history("wx1 wx2 rx1")),
+        ("rw-register", concurrent_register_history("wx1", "wx2 rx2 rx1")),
+    ):
+        verdict = check(history, make_model(name, consistency=consistency))
+        assert verdict.verdict == "invalid"
+        assert verdict.anomalies["missed-own-write"]["forbidden"]
+
+
+def test_read_committed_allows_a_non_repeatable_read_next_to_own_writes() -> None:
+    for name, history in (
+        ("list-append", concurrent_history("ax1", "rx ax2 rx12")),
+        ("rw-register", concurrent_register_history("wx1", "wy1 rx rx1 wx2 rx2")),
+    ):
+        assert check(history, make_model(name, consistency="read-committed")).verdict == "valid"

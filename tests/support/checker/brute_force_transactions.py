@@ -60,7 +60,7 @@ def check_all_models(history: History) -> dict[str, bool]:
     holds = dict.fromkeys(MODELS, False)
     for committed in _iter_committed_sets(ops):
         observations = _observe_history(ops, committed)
-        if "garbage" in observations.anomalies:
+        if observations.anomalies & {"garbage", "missed-own-write"}:
             return holds
         is_avoidable: dict[CycleRule, bool] = dict.fromkeys({rule for rule, _ in MODELS.values()}, False)
         extra_edges = {"": set(), "session": _session_edges(ops, committed), "time": _realtime_edges(ops, committed)}
@@ -148,6 +148,8 @@ def _observe_history(ops: Sequence[Op], committed: set[int]) -> Observations:
                 reads.add((txn, key, writer))
         if not _is_internally_consistent(_mops_of(ops[txn])):
             anomalies.add("internal")
+        if _misses_own_write(_mops_of(ops[txn])):
+            anomalies.add("missed-own-write")
     if _has_lost_update(ops, committed):
         anomalies.add("lost-update")
     writers: dict[str, list[int]] = {}
@@ -155,6 +157,14 @@ def _observe_history(ops: Sequence[Op], committed: set[int]) -> Observations:
         if txn in committed:
             writers.setdefault(key, []).append(txn)
     return Observations(reads, writers, anomalies)
+
+
+def _misses_own_write(mops: Sequence[Mop]) -> bool:
+    """Checks each read against the transaction's earlier writes alone."""
+    return any(
+        not _is_internally_consistent([*(mop for mop in mops[:index] if mop[0] != "r"), mops[index]])
+        for index in range(len(mops))
+    )
 
 
 def _is_internally_consistent(mops: Sequence[Mop]) -> bool:
