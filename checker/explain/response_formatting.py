@@ -71,13 +71,15 @@ def _describe_versioned_request(model: Versioned, op: Op) -> str:
     parts = [op.f]
     if op.f in WRITES:
         parts.append(text_formatting.format_value(thaw(call.value)))
-    for test, version in call.conditions:
+    for condition in call.conditions:
+        test, version = condition
         if test is ConditionKind.PRECEDES:
             parts.append(f"as {model.describe_version(version)}")
         elif version is None:
             parts.append(f"if the key {test.value}")
         else:
-            parts.append(f"if the key {test.value} {model.describe_version(version)}")
+            versions = ", ".join(map(model.describe_version, condition.list_versions()))
+            parts.append(f"if the key {test.value} {versions}")
     return " ".join(parts)
 
 

@@ -47,7 +47,7 @@ _ANY_ZOOKEEPER_VERSION = -1
 _NO_ERROR = frozenset({"", "-", "0", "ok", "no", "false", "none", "null", "nil", "<nil>"})
 
 
-def _list_case_style_variants(name: str) -> set[str]:
+def list_case_style_variants(name: str) -> set[str]:
     """Returns a snake_case name in all common styles, such as if_match, If-Match, ifMatch and :if-match."""
     words = name.split("_")
     capitalized = [word.capitalize() for word in words]
@@ -60,7 +60,7 @@ def _list_case_style_variants(name: str) -> set[str]:
 _CANONICAL_NAMES = {
     spelling: name
     for name in (*VERSION_NAMES, *_MATCH_NAMES, *_NONE_MATCH_NAMES, *_STATUS_NAMES, *_VALUE_NAMES, "key")
-    for spelling in _list_case_style_variants(name)
+    for spelling in list_case_style_variants(name)
 } | {"eTag": "etag"}
 _PROTOCOL_NAMES = frozenset({*VERSION_NAMES, *_MATCH_NAMES, *_NONE_MATCH_NAMES, *_STATUS_NAMES})
 FIELDS = frozenset({"value", *(spelling for spelling, name in _CANONICAL_NAMES.items() if name in _PROTOCOL_NAMES)})
@@ -94,6 +94,7 @@ class ConditionKind(enum.Enum):
     """
 
     EQUALS = "has"
+    ONE_OF = "has one of"  # The condition's version is a tuple of alternatives.
     DIFFERS = "does not have"
     # The key's version must be one less than the given version. In some stores, a write names the version that it will
     # create, so a write of version 5 succeeds only if the key is at version 4.
@@ -106,6 +107,11 @@ class VersionCondition(NamedTuple):
     test: ConditionKind
     version: Hashable = None
 
+    def list_versions(self) -> tuple[Hashable, ...]:
+        if self.test is ConditionKind.ONE_OF and isinstance(self.version, tuple):
+            return self.version
+        return (self.version,)
+
 
 class VersionedCall(NamedTuple):
     """An operation on a versioned store, in a standard form that does not depend on the store's API.
@@ -117,6 +123,12 @@ class VersionedCall(NamedTuple):
     outcome: CallOutcome
     value: Hashable = None
     version: Hashable = None
+
+
+def collect_versions(calls: Sequence[VersionedCall]) -> set[Hashable]:
+    """Returns the versions that the responses report or the conditions name."""
+    named = {version for call in calls for condition in call.conditions for version in condition.list_versions()}
+    return ({call.version for call in calls} | named) - {None}
 
 
 _INDETERMINATE_PATTERN = re.compile(r"maybe|indeterminate")
@@ -144,6 +156,7 @@ code, that code is appended after a `#`.
 _HTTP_CODE = re.compile(r"\W*(?:http[\W_]*)?(\d{3})(?![a-z0-9]|-[0-9a-f]{4})", re.IGNORECASE)
 """Matches a leading HTTP status code, but not an ETag or a UUID that merely starts with three digits."""
 _STATUS_STRING = re.compile(r"OK|Err[A-Z]\w*")
+_QUOTED_ETAG = re.compile(r'(?:W/)?"[^"]*"')
 
 
 @lru_cache(maxsize=1024)
@@ -160,7 +173,7 @@ def is_error_field_set(content: Any) -> bool:
     return bool(content) and str(content).strip().lower() not in _NO_ERROR
 
 
-def _normalize_version(version: Any) -> Hashable:
+def normalize_version(version: Any) -> Hashable:
     """Returns a version in the form in which versions are compared: 7, "7" and W/"7" are the same."""
     if not isinstance(version, str):
         return freeze(version)
@@ -168,6 +181,21 @@ def _normalize_version(version: Any) -> Hashable:
     if re.fullmatch(r"0|-?[1-9][0-9]{0,18}", text):
         return int(text)
     return text
+
+
+def _parse_version_list(content: Any, version_name: str) -> tuple[Hashable, ...]:
+    """Returns the versions in a condition. HTTP allows several, as in `If-Match: "a", "b"`.
+
+    An array or an unquoted list is split only if the versions are ETags, since other versions may have several parts.
+    """
+    versions = [content]
+    if isinstance(content, str) and not _QUOTED_ETAG.sub("", content).strip(", \t"):
+        versions = _QUOTED_ETAG.findall(content)
+    elif version_name == "etag" and isinstance(content, str):
+        versions = content.split(", ")
+    elif version_name == "etag" and isinstance(content, list | tuple):
+        versions = list(content)
+    return tuple(dict.fromkeys(map(normalize_version, versions or [content])))
 
 
 def _extract_protocol_fields(mapping: Any) -> dict[str, Any]:
@@ -193,7 +221,7 @@ def is_tuple_ending_with_status(result: Any) -> bool:
 
 
 def _is_versioned_pair(value: Any) -> bool:
-    return isinstance(value, list | tuple) and len(value) == 2 and is_integer(_normalize_version(value[1]))
+    return isinstance(value, list | tuple) and len(value) == 2 and is_integer(normalize_version(value[1]))
 
 
 class ParsedPayload(NamedTuple):
@@ -258,11 +286,11 @@ class VersionLayout:
         version fields.
         """
         results = {
-            _normalize_version(result) for result in map(self.get_informative_result, operations) if result is not None
+            normalize_version(result) for result in map(self.get_informative_result, operations) if result is not None
         }
         calls = [self.parse_call(op) for op in operations]
-        versions = {call.version for call in calls} | {test.version for call in calls for test in call.conditions}
-        values = {_normalize_version(self.parse_request(op).value) for op in operations if op.f in WRITES}
+        versions = collect_versions(calls)
+        values = {normalize_version(self.parse_request(op).value) for op in operations if op.f in WRITES}
         self._results_are_counts = bool(results) and results <= {0, 1}
         if not self._results_are_counts:
             self._results_are_versions = not results.isdisjoint(versions) and not results <= values
@@ -298,7 +326,7 @@ class VersionLayout:
         elif (
             op.f in DELETES
             and self._has_pairs
-            and is_integer(_normalize_version(op.value))
+            and is_integer(normalize_version(op.value))
             and freeze(op.value) != op.key
         ):
             payload = ParsedPayload(None, {"version": op.value})
@@ -335,14 +363,14 @@ class VersionLayout:
         """
         if op.f in READS or self.has_match_conditions:
             return None
-        return _normalize_version(self.parse_request(op).parts.get(self.version_name))
+        return normalize_version(self.parse_request(op).parts.get(self.version_name))
 
     def parse_call(self, op: Op) -> VersionedCall:
         request, response = self.parse_request(op), self.parse_response(op)
         outcome = self._infer_outcome(op, request, response)
-        conditions = _explicit_conditions(op, request.parts)
-        version = _normalize_version(response.parts.get(self.version_name))
-        requested = _normalize_version(request.parts.get(self.version_name))
+        conditions = _explicit_conditions(op, request.parts, self.version_name)
+        version = normalize_version(response.parts.get(self.version_name))
+        requested = normalize_version(request.parts.get(self.version_name))
         if op.f in READS or self.has_match_conditions or self.versions_are_new:
             if version is None:
                 version = requested
@@ -354,7 +382,7 @@ class VersionLayout:
                 # The response just echoes the version that the request expected, so the key's new version is unknown.
                 version = None
         if version is None and self._results_are_versions:
-            version = _normalize_version(self.get_informative_result(op))
+            version = normalize_version(self.get_informative_result(op))
         if self.ignores_response_version(op):
             version = None
         if outcome is not CallOutcome.APPLIED:
@@ -380,7 +408,7 @@ class VersionLayout:
         )
 
     def reported_version(self, op: Op) -> Hashable:
-        return _normalize_version(self.parse_response(op).parts.get(self.version_name))
+        return normalize_version(self.parse_response(op).parts.get(self.version_name))
 
     def _collect_statuses(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> list[Any]:
         """Returns everything that may say how the operation ended: its error, its status fields, and maybe its result.
@@ -490,14 +518,16 @@ def _is_status(content: Any) -> bool:
     return content == 0 or _outcome_of_text(text) is not None or _STATUS_STRING.fullmatch(text) is not None
 
 
-def _explicit_conditions(op: Op, parts: Mapping[str, Any]) -> list[VersionCondition]:
+def _explicit_conditions(op: Op, parts: Mapping[str, Any], version_name: str) -> list[VersionCondition]:
     """Returns the preconditions that a request states explicitly.
 
     For example, an If-Match field requires a certain version, and a `create` operation requires the key to be absent.
     """
     conditions = []
-    match = _normalize_version(_get_first_present_field(parts, _MATCH_NAMES))
-    if match == _ANY:
+    match, *alternatives = _parse_version_list(_get_first_present_field(parts, _MATCH_NAMES), version_name)
+    if alternatives:
+        conditions.append(VersionCondition(ConditionKind.ONE_OF, (match, *alternatives)))
+    elif match == _ANY:
         conditions.append(VersionCondition(ConditionKind.EXISTS))
     elif match is not None and match != _ANY_ZOOKEEPER_VERSION:
         conditions.append(VersionCondition(ConditionKind.EQUALS, match))
@@ -505,5 +535,6 @@ def _explicit_conditions(op: Op, parts: Mapping[str, Any]) -> list[VersionCondit
     if op.f in CREATES or none_match == _ANY or parse_success_flag(none_match):
         conditions.append(VersionCondition(ConditionKind.ABSENT))
     elif none_match not in (None, "") and parse_success_flag(none_match) is None:
-        conditions.append(VersionCondition(ConditionKind.DIFFERS, _normalize_version(none_match)))
+        excluded = _parse_version_list(none_match, version_name)
+        conditions += [VersionCondition(ConditionKind.DIFFERS, version) for version in excluded]
     return conditions

@@ -36,6 +36,7 @@ from .version_field_parsing import (
     VersionCondition,
     VersionedCall,
     VersionLayout,
+    collect_versions,
     is_tuple_ending_with_status,
 )
 
@@ -172,7 +173,7 @@ number.
         calls = [layout.parse_call(op) for op in operations]
         if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
             return True
-        versions = _collect_versions(calls)
+        versions = collect_versions(calls)
         # Guess from the field's name whether it holds the key's version, because no conditional write gives a clue.
         # Trust only the names "etag" and "version". A field with another name may hold the version of a schema, of the
         # server or of the whole store.
@@ -287,7 +288,7 @@ number.
 
         For example, each write may add exactly 1 to the version, or versions may be tags without an order.
         """
-        are_numbers = all(map(is_integer, _collect_versions(calls) - {""}))
+        are_numbers = all(map(is_integer, collect_versions(calls) - {""}))
         if "version" in self.meanings:
             numbering = Numbering(self.meanings["version"])
             if numbering is not Numbering.OPAQUE and not are_numbers:
@@ -497,6 +498,8 @@ number.
             if self._is_next_version(entry, version):
                 return None
             return entry
+        if test is ConditionKind.ONE_OF:
+            return self._assume_one_of(entry, key, condition.list_versions(), holds=holds)
         wants_equal = (test is ConditionKind.EQUALS) == holds
         if not entry.exists:
             if self._can_match_missing_key(entry, key, version, wants_equal=wants_equal):
@@ -521,6 +524,20 @@ number.
         if not can_be_equal:
             return entry
         return VersionedEntry(entry.value, HiddenVersion(entry.version.at_least, entry.version.excluded | {version}))
+
+    def _assume_one_of(
+        self, entry: VersionedEntry, key: Hashable, versions: Sequence[Hashable], *, holds: bool
+    ) -> VersionedEntry | None:
+        conditions = [VersionCondition(ConditionKind.EQUALS, version) for version in versions]
+        if holds:
+            possible = {self._assume_condition(entry, key, condition, holds=True) for condition in conditions} - {None}
+            return entry if len(possible) > 1 else next(iter(possible), None)
+        for condition in conditions:
+            refuting = self._assume_condition(entry, key, condition, holds=False)
+            if refuting is None:
+                return None
+            entry = refuting
+        return entry
 
     def _can_match_missing_key(
         self, entry: VersionedEntry, key: Hashable, version: Hashable, *, wants_equal: bool
@@ -765,11 +782,6 @@ def _reads_return_collections(layout: VersionLayout, operations: Sequence[Op]) -
     written = {layout.parse_call(op).value for op in operations if op.f in WRITES}
     values = (layout.parse_response(op).value for op in operations if op.f in READS)
     return any(isinstance(value, list | tuple | set | frozenset) and freeze(value) not in written for value in values)
-
-
-def _collect_versions(calls: Sequence[VersionedCall]) -> set[Hashable]:
-    versions = {call.version for call in calls} | {test.version for call in calls for test in call.conditions}
-    return versions - {None}
 
 
 def _is_not_modified(op: Op, call: VersionedCall) -> bool:

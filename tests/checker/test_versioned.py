@@ -337,3 +337,18 @@ def test_inserts_into_a_collection_are_not_taken_for_creates() -> None:
     inserts: list[Call] = [({"f": "insert", "value": element}, {}) for element in (1, 2)]
     with pytest.raises(ModelError, match="no model knows"):
         infer_model_name(History.from_events(sequential_events(*inserts, ({"f": "read"}, {"value": [1, 2]}))))
+
+
+@pytest.mark.parametrize("etags", ['"e0", "e1"', '"e1",W/"e,0"', "e0, e1", ["e0", '"e1"'], ["e1"]])
+@pytest.mark.parametrize("header", ["If-Match", "If-None-Match"])
+@pytest.mark.parametrize("current", ["e1", "e5"])
+def test_condition_may_list_several_etags(etags: Any, header: str, current: str) -> None:
+    holds = (current == "e1") == (header == "If-Match")
+    for first in ([put("a", {"etag": current})], [put("a"), get("a", etag=current)]):
+        accepted = verdict_of(*first, put("b", {"etag": "e2"}, **{header: etags})).verdict
+        refused = verdict_of(*first, put("b", REFUSED, **{header: etags})).verdict
+        assert (accepted, refused) == (("valid", "invalid") if holds else ("invalid", "valid"))
+
+
+def test_comma_inside_an_etag_makes_no_list() -> None:
+    assert verdict_of(FIRST, put("b", {"etag": "e2"}, if_match='"e0,e1"')).verdict == "invalid"
