@@ -219,7 +219,9 @@ def test_operations_in_the_message_exist_and_are_described_correctly(model: Mode
             assert (match["how"] == "failed") == (mentioned[0].type == "fail")
             mention_count += 1
             after = reason[match.end() :]
-            if after.startswith((") had overwritten ", ") replaced it before", ") was acknowledged before")):
+            if after.startswith(
+                (") had overwritten ", ") had stored ", ") replaced it before", ") was acknowledged before")
+            ):
                 assert mentioned[0].returned is not None
                 assert mentioned[0].returned < impossible.invoked, verdict.explanation
         for process in re.findall(r"process (\d+) had already read", reason):
@@ -292,3 +294,13 @@ def test_possible_states_are_found_despite_hundreds_of_indeterminate_writes(monk
     assert verdict.verdict == "invalid"
     assert "-1" in verdict.possible_states
     assert "of the operations leaves -1" in verdict.explanation or "tried leave" in verdict.explanation
+
+
+def test_cas_is_not_said_to_overwrite_a_value_that_it_did_not_expect() -> None:
+    calls = [("write", 197), ("cas", [197, 222]), ("read", None)]
+    operations = [
+        Op(process=n, f=f, value=value, type=OK, invoked=2 * n, returned=2 * n + 1)
+        for n, (f, value) in enumerate(calls)
+    ]
+    explanation = check(History(operations), Register(), Budget(seconds=None)).explanation
+    assert "cas from 197 to 222 (process 1, completed at event 3) had stored a newer value than nil" in explanation
