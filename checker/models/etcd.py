@@ -12,7 +12,8 @@ The whole store is one object, because all keys share one revision. Requests and
 - A range read at an older revision must return the contents at that revision. (etcd's tests check this in a second
   pass, from the WAL.)
 - Defragmentation changes nothing, and neither does granting a lease whose ID was not recorded.
-- Watches take no part in the search for an order. `etcd_watches.py` checks them first.
+- Watches take no part in the search for an order. `etcd_watches.py` and `etcd_replay.py` check them first.
+- Leases do not expire.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ import msgspec
 from ..budget import BudgetMeter
 from ..history import FAIL, INFO, OK, History, HistoryError, Op
 from ..verdict import INVALID, UNKNOWN, Verdict
-from ..watches.anomalies import build_watch_verdict
+from ..watches.anomalies import ALLOWED, build_watch_verdict
 from .base import BuiltInModel, Model, State, format_frozen_value
+from .etcd_replay import find_replay_anomalies
 from .etcd_watches import WATCH_STREAM, find_watch_anomalies, parse_watch
 from .hash_long_etcd_values import hash_value_if_long
 
@@ -86,8 +88,18 @@ class EtcdModel(BuiltInModel):
             raise HistoryError("it has only watches: name the report's folder, which also has the clients' requests")
         if incomplete := self._check_empty_start(history):
             return incomplete
-        verdict = build_watch_verdict(find_watch_anomalies(history, meter), self.name, len(history))
-        return verdict if verdict.verdict == INVALID else None
+        watches = [(op, parse_watch(op)) for op in history if op.f == WATCH_STREAM and op.type == OK]
+        if not watches:
+            return None
+        found = find_watch_anomalies(history, watches, meter)
+        if all(anomaly.kind in ALLOWED for anomaly in found):
+            found += find_replay_anomalies(self, history.operations, watches, meter)
+        verdict = build_watch_verdict(found, self.name, len(history))
+        if verdict.verdict == INVALID:
+            return verdict
+        # The search makes the verdict, and takes its warnings from the history.
+        history.warnings = list(dict.fromkeys([*history.warnings, *verdict.warnings]))
+        return None
 
     def _check_empty_start(self, history: History) -> Verdict | None:
         """Returns the verdict "unknown" if the store seems not to have started empty, and otherwise None.

@@ -5,11 +5,13 @@ checks in `checker/watches/`, and two more that are specific to etcd:
 
 - The events of one revision must not be split across two responses.
 - An event's fields `IsCreate` and `PrevValue` must agree with the previous event for the same key.
+
+These checks need no knowledge of the store's contents. If they pass, `etcd_replay.py` does those that do.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Literal, TypedDict
 
@@ -41,6 +43,7 @@ class RecordedValue(TypedDict, total=False):
 class RecordedPreviousValue(msgspec.Struct, rename="pascal"):
     value: RecordedValue | None = None
     mod_revision: int = 0
+    version: int = 0
 
 
 class RecordedEvent(msgspec.Struct, rename="pascal"):
@@ -48,7 +51,7 @@ class RecordedEvent(msgspec.Struct, rename="pascal"):
     key: str
     revision: int
     value: RecordedValue | None = None
-    is_create: bool = False
+    is_create: bool | None = None
     prev_value: RecordedPreviousValue | None = None
 
     def to_change(self) -> KeyChange:
@@ -75,17 +78,19 @@ class RecordedWatch(msgspec.Struct, rename="pascal"):
     request: RecordedRequest
     responses: list[RecordedResponse] | None = None
 
+    def list_events(self) -> list[RecordedEvent]:
+        return [event for response in self.responses or () for event in response.events or ()]
+
 
 def parse_watch(op: Op) -> RecordedWatch:
     """Converts a watch operation to a `RecordedWatch`. Raises `msgspec.ValidationError` if it is malformed."""
     return msgspec.convert({"Request": op.value, **(op.result or {})}, RecordedWatch)
 
 
-def find_watch_anomalies(history: History, meter: BudgetMeter) -> list[WatchAnomaly]:
-    watches = [(op, parse_watch(op)) for op in history if op.f == WATCH_STREAM and op.type == OK]
-    if not watches:
-        return []
-    streams = [_create_stream(op, watch) for op, watch in watches]
+def find_watch_anomalies(
+    history: History, watches: Sequence[tuple[Op, RecordedWatch]], meter: BudgetMeter
+) -> list[WatchAnomaly]:
+    streams = [create_stream(op, watch) for op, watch in watches]
     log = ChangeLog([update for op in history if op.f == "transaction" for update in _list_updates(op)], streams, meter)
     found = list(log.anomalies)
     for (op, watch), stream in zip(watches, streams, strict=True):
@@ -96,7 +101,7 @@ def find_watch_anomalies(history: History, meter: BudgetMeter) -> list[WatchAnom
     return found
 
 
-def _create_stream(op: Op, watch: RecordedWatch) -> Stream:
+def create_stream(op: Op, watch: RecordedWatch) -> Stream:
     deliveries = []
     for response in watch.responses or ():
         deliveries += [Delivery(event.revision, event.to_change(), op) for event in response.events or ()]
@@ -104,7 +109,7 @@ def _create_stream(op: Op, watch: RecordedWatch) -> Stream:
             deliveries.append(Delivery(response.revision, None, op))
     request = watch.request
     # The revision 0 means that the watch starts at the store's current revision, which is not recorded.
-    return Stream(_name_watch(watch), request.key, request.with_prefix, request.revision or None, deliveries)
+    return Stream(_name_watch(watch), request.key, request.with_prefix, max(request.revision, 0) or None, deliveries)
 
 
 def _name_watch(watch: RecordedWatch) -> str:
@@ -144,7 +149,7 @@ def _find_split_revisions(op: Op, watch: RecordedWatch) -> Iterator[WatchAnomaly
 
 def _find_wrong_previous_values(op: Op, watch: RecordedWatch) -> Iterator[WatchAnomaly]:
     last_changes: dict[str, KeyChange] = {}
-    for event in (event for response in watch.responses or () for event in response.events or ()):
+    for event in watch.list_events():
         change = event.to_change()
         last_change = last_changes.get(event.key)
         last_changes[event.key] = change
@@ -157,7 +162,7 @@ def _find_wrong_previous_values(op: Op, watch: RecordedWatch) -> Iterator[WatchA
 
 
 def _find_contradicting_field(event: RecordedEvent, last_change: KeyChange) -> str | None:
-    if event.type == "put-operation" and event.is_create != (last_change.value is None):
+    if event.type == "put-operation" and event.is_create not in {None, last_change.value is None}:
         return "IsCreate"
     previous = event.prev_value  # etcd omits the previous value if that revision was compacted.
     if previous is None:

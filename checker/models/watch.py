@@ -8,8 +8,8 @@ docs/watches.md describes the format, and `checker/watches/` holds the checks.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Sequence
-from typing import Annotated, Any
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from typing import Annotated, Any, ClassVar
 
 import msgspec
 
@@ -20,10 +20,13 @@ from ..watches import anomalies
 from ..watches.anomalies import WatchAnomaly, build_watch_verdict, describe_key_change, describe_process_and_time
 from ..watches.check_watch_events import find_stream_anomalies
 from ..watches.reconstruct_store_changes import ChangeLog
+from ..watches.unnumbered_deletes import find_passed_delete
 from ..watches.watch_event_types import Delivery, KeyChange, KeyUpdate, Stream
 from .base import BuiltInModel, is_integer
+from .watch_revisions import REVISION_FIELDS, get_key, parse_updates
 
 WATCH = "watch"
+_ADVICE = "record the revision as the result, or in the field `revision` of the completion"
 
 
 class ProgressEvent(msgspec.Struct, forbid_unknown_fields=True):
@@ -50,6 +53,8 @@ class Watch(BuiltInModel):
 
     name = "watch"
     functions = frozenset({"write", "delete", WATCH})
+    aliases: ClassVar[Mapping[str, str]] = {"put": "write", "set": "write", "del": "delete", "remove": "delete"}
+    fields = frozenset(REVISION_FIELDS)
     fixed_init_reason = "a watch delivers only the changes in the history"
 
     def partition(self, op: Op) -> Hashable:
@@ -65,38 +70,33 @@ class Watch(BuiltInModel):
             return "a write needs a value"
         if op.f == WATCH and op.type == OK:
             try:
-                msgspec.convert(op.result, WatchResult)
+                _parse_result(op)
             except msgspec.ValidationError as error:
                 return f"the result of a watch must be an object with `stream` and `events`: {error}"
         return ""
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict:
-        updates = [_parse_update(op) for op in history if op.f != WATCH]
-        polls = [(op, msgspec.convert(op.result, WatchResult)) for op in history if op.f == WATCH and op.type == OK]
+        polls = [(op, _parse_result(op)) for op in history if op.f == WATCH and op.type == OK]
         streams = list(_assemble_streams(polls))
+        delivered = {delivery.change for stream in streams for delivery in stream.deliveries if delivery.change}
+        updates = parse_updates(history.operations, delivered)
         log = ChangeLog(updates, streams, meter)
         found = [anomaly for stream in streams for anomaly in find_stream_anomalies(stream, log, meter)]
         found += [anomaly for op, result in polls if (anomaly := _check_final_wait(op, result, log))]
         verdict = build_watch_verdict([*log.anomalies, *found], self.name, len(history))
-        if verdict.verdict == VALID and (reason := _explain_incomplete_check(updates, streams)):
+        if verdict.verdict == VALID and (reason := _explain_incomplete_check(updates, streams, log, meter)):
             verdict.verdict, verdict.reason = UNKNOWN, reason
         return verdict
 
 
-def _get_key(op: Op) -> str:
-    return "" if op.key is None else str(op.key)
-
-
-def _parse_update(op: Op) -> KeyUpdate:
-    value = freeze(op.value) if op.f == "write" else None
-    revision = op.result if op.type == OK and is_integer(op.result) else None
-    return KeyUpdate(_get_key(op), value, revision, op)
+def _parse_result(op: Op) -> WatchResult:
+    return msgspec.convert(op.result, WatchResult, strict=False)  # JSON APIs send 64-bit revisions as strings.
 
 
 def _create_stream(op: Op, result: WatchResult, start: int | None, deliveries: list[Delivery]) -> Stream:
     name = f"watch {result.stream} at {op.node}" if op.node else f"watch {result.stream}"
     return Stream(
-        name, _get_key(op), is_prefix=True, start=start, deliveries=deliveries, kept_versions=result.kept_versions
+        name, get_key(op), is_prefix=True, start=start, deliveries=deliveries, kept_versions=result.kept_versions
     )
 
 
@@ -169,14 +169,21 @@ def _check_final_wait(op: Op, result: WatchResult, log: ChangeLog) -> WatchAnoma
     return WatchAnomaly(kind, f"{message} {log.describe_evidence(overdue)}", [log.get_witness(overdue), op])
 
 
-def _explain_incomplete_check(updates: Sequence[KeyUpdate], streams: Sequence[Stream]) -> str | None:
+def _explain_incomplete_check(
+    updates: Sequence[KeyUpdate], streams: Sequence[Stream], log: ChangeLog, meter: BudgetMeter
+) -> str | None:
     """Returns a message if the history has too little evidence that the watches work, and otherwise None.
 
     For example, a history proves nothing if its watches never delivered a single change.
     """
     writes = [update for update in updates if update.op.f == "write" and update.op.type == OK]
     if any(write.revision is None for write in writes):
-        return "a write did not return its revision as an integer, so a missing event could go unnoticed"
+        return f"a write did not return its revision as an integer, so a missing event could go unnoticed: {_ADVICE}"
     if updates and not any(delivery.change for stream in streams for delivery in stream.deliveries):
         return "no watch delivered any change"
+    if delete := find_passed_delete(updates, streams, log, meter):
+        return (
+            f"no watch delivered the delete of {delete.key} by {describe_process_and_time(delete.op)}, although the key"
+            f" had been written. Without its revision, it is unknown whether it changed anything: {_ADVICE}"
+        )
     return None

@@ -27,13 +27,15 @@ SPLIT_REVISION = "watch-split-revision"
 WRONG_PREVIOUS_VALUE = "watch-wrong-previous-value"
 INVENTED = rules.INVENTED
 REFUSED = rules.REFUSED
-# The next two anomalies are only warnings:
+# The next three anomalies are only warnings:
 # - A watch stops delivering events. That does not prove a bug, because its connection may have died unnoticed.
-# - A progress notification names a revision from before the watch's start. The store is allowed to do that, but a
-#   client that resumes from that revision gets events that it did not ask for.
+# - A progress notification names a revision from before the watch's start. That skips no change, but a client that
+#   resumes from that revision gets events that it did not ask for. etcd treats it as a bug (etcd-io/etcd#20221).
+# - The history lacks what a part of the check needs.
 SILENT_STREAM = "watch-silent-stream"
 PROGRESS_BEFORE_START = "watch-progress-before-start"
-ALLOWED = frozenset({SILENT_STREAM, PROGRESS_BEFORE_START})
+PARTLY_CHECKED = "watch-partly-checked"
+ALLOWED = frozenset({SILENT_STREAM, PROGRESS_BEFORE_START, PARTLY_CHECKED})
 
 ALGORITHM = "watches"
 

@@ -41,14 +41,16 @@ class ChangeLog:
         self._discard_times: dict[tuple[str, int], dict[int, int]] = {}
         for update in meter.iter_with_budget(sorted(updates, key=lambda update: update.op.invoked)):
             self._add_update(update)
-        for change, (stream, delivery) in _find_first_deliveries(streams, meter).items():
+        first_deliveries = _find_first_deliveries(streams, meter)
+        for change, (stream, delivery) in first_deliveries.items():
             if change not in self._acknowledged:
                 self._match_with_indeterminate_update(change, stream, delivery.op)
             elif self._acknowledged[change].invoked > (delivery.op.returned or 0):
                 self.anomalies.append(_describe_invented_event(change, stream, delivery.op))
         for (key, _), ops in self._indeterminate.items():
             self._revisions_by_key[key] += [(None, op) for op in ops]
-        self.anomalies += _find_decreasing_revisions(self._acknowledged)
+        self.anomalies += self._find_decreasing_revisions(first_deliveries)
+        self.anomalies += self._find_rival_changes()
         self._changes_sorted_by_key = sorted((*self._acknowledged, *self._observed), key=_get_key)
 
     def _add_update(self, update: KeyUpdate) -> None:
@@ -87,6 +89,44 @@ class ChangeLog:
         else:
             self.anomalies.append(_describe_invented_event(change, stream, receiver))
 
+    def _find_decreasing_revisions(
+        self, first_deliveries: dict[KeyChange, tuple[Stream, Delivery]]
+    ) -> Iterator[WatchAnomaly]:
+        """Finds updates that got no higher revision than a change that a client had seen before they began."""
+        sightings = [(change, op, "it had acknowledged") for change, op in self._acknowledged.items()]
+        for change, (_, delivery) in first_deliveries.items():
+            if change in self._acknowledged or change in self._observed:
+                sightings.append((change, delivery.op, "a watch had delivered"))
+        pending = deque(sorted(sightings, key=lambda sighting: sighting[1].returned or 0))
+        highest: tuple[KeyChange, Op, str] | None = None
+        for change, op in sorted(self._acknowledged.items(), key=lambda pair: pair[1].invoked):
+            while pending and (pending[0][1].returned or 0) < op.invoked:
+                sighting = pending.popleft()
+                if highest is None or sighting[0].revision > highest[0].revision:
+                    highest = sighting
+            if highest is None:
+                continue
+            seen, witness, verb = highest
+            if change.revision <= seen.revision and change != seen:
+                message = (
+                    f"the store acknowledged {describe_key_change(change)} to {describe_process_and_time(op)}."
+                    f" Before that update began, {verb} {describe_key_change(seen)}"
+                    f" to {describe_process_and_time(witness)}."
+                )
+                yield WatchAnomaly(anomalies.REVISION_WENT_BACK, message, [witness, op])
+
+    def _find_rival_changes(self) -> Iterator[WatchAnomaly]:
+        """Finds two changes of one key at one revision. Different keys may share a revision, as in a batch."""
+        first_changes: dict[tuple[int, str], KeyChange] = {}
+        for change in (*self._acknowledged, *self._observed):
+            first = first_changes.setdefault((change.revision, change.key), change)
+            if first != change and not self.are_of_one_update(first, change):
+                message = (
+                    f"clients saw both {describe_key_change(first)} and {describe_key_change(change)}."
+                    f" {self.describe_evidence(first)} {self.describe_evidence(change)}"
+                )
+                yield WatchAnomaly(anomalies.DIVERGED, message, [self.get_witness(first), self.get_witness(change)])
+
     def list_changes(self, stream: Stream, first_revision: int, end_revision: int) -> list[KeyChange]:
         """Returns the changes to the keys that `stream` watches, with `first_revision <= revision < end_revision`."""
         key_filter = stream.key, stream.is_prefix
@@ -116,6 +156,13 @@ class ChangeLog:
             updates = self._revisions_by_key[change.key]
             self._discard_times[retention] = _find_earliest_discard_times(updates, stream.kept_versions)
         return self._discard_times[retention].get(change.revision, math.inf) < (receiver.returned or 0)
+
+    def may_have_replaced(self, key: str, first_revision: int, stream: Stream) -> bool:
+        """Returns whether the key may have more changes from `first_revision` on than the store keeps."""
+        if stream.kept_versions is None:
+            return False
+        count = sum(revision is None or revision >= first_revision for revision, _ in self._revisions_by_key[key])
+        return count > stream.kept_versions
 
     def are_of_one_update(self, first: KeyChange, second: KeyChange) -> bool:
         """Returns whether one acknowledged transaction made both changes."""
@@ -191,24 +238,3 @@ def _describe_invented_event(change: KeyChange, stream: Stream, receiver: Op) ->
         " No update that had been requested by then can have made that change."
     )
     return WatchAnomaly(anomalies.INVENTED, message, [receiver])
-
-
-def _find_decreasing_revisions(acknowledged: dict[KeyChange, Op]) -> Iterator[WatchAnomaly]:
-    """Finds revisions that contradict real time.
-
-    If update A completed before update B began, then B must get a higher revision than A.
-    """
-    by_completion = deque(sorted(acknowledged, key=lambda change: acknowledged[change].returned or 0))
-    highest: KeyChange | None = None
-    for change, op in sorted(acknowledged.items(), key=lambda pair: pair[1].invoked):
-        while by_completion and (acknowledged[by_completion[0]].returned or 0) < op.invoked:
-            completed = by_completion.popleft()
-            if highest is None or completed.revision > highest.revision:
-                highest = completed
-        if highest is not None and change.revision <= highest.revision:
-            message = (
-                f"the store acknowledged {describe_key_change(change)} to {describe_process_and_time(op)}."
-                f" Before that update began, it had acknowledged {describe_key_change(highest)}"
-                f" to {describe_process_and_time(acknowledged[highest])}."
-            )
-            yield WatchAnomaly(anomalies.REVISION_WENT_BACK, message, [acknowledged[highest], op])

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import History, HistoryError, Verdict, check, make_model
+from splitbrain.checker.models.catalog import infer_model_name
 from splitbrain.checker.streaming import Checker
 from tests.support.sampling import seeds
 
@@ -81,6 +82,8 @@ WRONG_HISTORIES = [
     ("refused-update-happened", [write("k3", 5, outcome="fail"), watch(E, start=10)]),
     ("revision-went-back", [write("k3", 5, 8), watch(A)]),
     ("revision-went-back", [write("k3", 5, 9), watch(D, start=9), watch([9, "k3", 5], stream=2, start=9)]),
+    ("revision-went-back", [UNKNOWN_WRITE, watch([12, "k3", 5], start=12), write("k4", 6, 11)]),
+    ("watch-diverged", [write("k3", 6, outcome="info"), UNKNOWN_WRITE, watch(E, [10, "k3", 6], start=10)]),
     ("watch-stalled", [watch(request=FINAL_WAIT, start=7, next=7)]),
 ]
 RIGHT_HISTORIES = [
@@ -282,3 +285,81 @@ def test_one_wrong_event_in_a_random_history_is_found(rule: str) -> None:
             checker.feed(event)
         assert checker.finish().verdict == "invalid", seed
         assert list(check(History.from_events(events), make_model("watch")).anomalies) == [rule], seed
+
+
+def check_events(events: Events) -> Verdict:
+    history = History.from_events(events)
+    return check(history, make_model(infer_model_name(history)))
+
+
+RESPONSE_STYLES: dict[str, Callable[[int, Any], dict[str, Any]]] = {
+    "digits": lambda revision, _: {"value": str(revision)},
+    "record": lambda revision, _: {"value": {"revision": revision}},
+    "echo and field": lambda revision, value: {"value": value, "revision": revision},
+    "count and field": lambda revision, _: {"value": 1, "resourceVersion": str(revision)},
+    "only echo": lambda _, value: {"value": value},
+    "only count": lambda *_: {"value": 1},
+    "only status": lambda *_: {"value": 200},
+}
+
+
+def respell(events: Events, style: str) -> Events:
+    arguments = {event["process"]: event.get("value") for event in events if event["type"] == "invoke"}
+    respelled = [{**event, "f": {"write": "put", "delete": "remove"}.get(event["f"], "watch")} for event in events]
+    for event in respelled:
+        if event["type"] == "ok" and event["f"] != "watch":
+            event.update(RESPONSE_STYLES[style](event["value"], arguments[event["process"]]))
+    return respelled
+
+
+@pytest.mark.parametrize("style", RESPONSE_STYLES)
+def test_style_of_the_responses_neither_accuses_a_store_nor_hides_a_gap(style: str) -> None:
+    expected = ("unknown", "unknown") if style.startswith("only") else ("valid", "invalid")
+    for seed in seeds(50):
+        events = RandomStore(seed, None).generate()
+        assert check_events(respell(events, style)).verdict == expected[0], seed
+        successes = [event for event in events if event["type"] == "ok"]
+        written = {event["value"] for event in successes if event["f"] == "write"}
+        batches = [event["value"]["events"] for event in successes if event["f"] == "watch"]
+        skipped = next(change for batch in batches for change in batch[:-1] if change[0] in written)
+        for batch in batches:
+            batch[:] = [change for change in batch if change != skipped]
+        assert check_events(respell(events, style)).verdict == expected[1], seed
+
+
+@pytest.mark.parametrize("kept_versions", [None, 1, 3])
+def test_random_history_whose_deletes_have_no_revisions_is_valid(kept_versions: int | None) -> None:
+    for seed in seeds(100):
+        events = RandomStore(seed, kept_versions).generate()
+        events = [{**event, "value": None} if event["f"] == "delete" else event for event in events]
+        assert check_events(events).verdict == "valid", seed
+
+
+def test_two_writes_of_a_key_at_one_revision_are_found_in_a_random_history() -> None:
+    for seed in seeds(50):
+        store = RandomStore(seed, None)
+        events = store.generate()
+        rival = Random(seed).choice([event for event in events if event["type"] == "ok" and event["f"] == "write"])
+        twin = {**rival, "process": -1}
+        for event in events:
+            if event["type"] == "ok" and event["f"] == "watch":
+                batch = event["value"]["events"]
+                for index in [n for n, item in enumerate(batch) if isinstance(item, list) and item[0] == twin["value"]]:
+                    batch.insert(index, [twin["value"], twin["key"], "twin"])
+        assert check_events([{**twin, "type": "invoke", "value": "twin"}, *events, twin]).rule == "watch-diverged", seed
+
+
+@pytest.mark.parametrize("kept_versions", [None, 1])
+@pytest.mark.parametrize(
+    "result,expected",
+    [("6", "invalid"), ({"revision": 6}, "invalid"), (None, "unknown"), (1, "unknown"), ("OK", "unknown")],
+)
+def test_skipped_delete_is_never_valid(result: Any, expected: str, kept_versions: int | None) -> None:
+    updates = [write("k1", 1, 2), delete("k1", result), write("k2", 4, 9)]
+    assert check_steps([*updates, watch(A, ["6", "k1", None], D, kept_versions=kept_versions)]).verdict == "valid"
+    assert check_steps([*updates, watch(A, D, kept_versions=kept_versions)]).verdict == expected
+
+
+def test_delete_of_a_missing_key_may_name_the_current_revision() -> None:
+    deletes = [("delete", key, None, "ok", {"revision": 6}) for key in ("k1", "k1", "k7")]
+    assert check_steps([write("k1", 1, 2), *deletes, write("k2", 4, 9), watch(A, C, D)]).verdict == "valid"

@@ -1,0 +1,51 @@
+"""Finds an acknowledged delete without a revision that the watches seem to have skipped.
+
+If a write of the key had completed before the delete began, the key was deleted after that write's revision, and before
+the revision of any update that began after the delete. So a watch that covers this span should have a delete in it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Sequence
+from itertools import accumulate
+
+from ..budget import BudgetMeter
+from ..history import OK
+from .reconstruct_store_changes import ChangeLog
+from .watch_event_types import KeyUpdate, Stream
+
+
+def find_passed_delete(
+    updates: Sequence[KeyUpdate], streams: Sequence[Stream], log: ChangeLog, meter: BudgetMeter
+) -> KeyUpdate | None:
+    invocations = sorted((op.invoked, revision) for _, _, revision, op in updates if revision is not None)
+    lowest_from = list(accumulate((revision for _, revision in reversed(invocations)), min))[::-1]
+    completions_by_key: dict[str, list[tuple[int, int]]] = defaultdict(list)
+    for key, value, revision, op in sorted(updates, key=lambda update: update.op.returned or 0):
+        if value is not None and revision is not None:
+            completions_by_key[key].append((op.returned or 0, revision))
+    for delete in meter.iter_with_budget(updates):
+        if delete.value is not None or delete.revision is not None or delete.op.type != OK:
+            continue
+        writes = completions_by_key[delete.key]
+        earlier_count = bisect_left(writes, (delete.op.invoked,))
+        first_later = bisect_left(invocations, (delete.op.returned or 0,))
+        if earlier_count and first_later < len(invocations):
+            span = range(writes[earlier_count - 1][1] + 1, lowest_from[first_later])
+            if _is_passed_without_delete(delete.key, span, streams, log):
+                return delete
+    return None
+
+
+def _is_passed_without_delete(key: str, span: range, streams: Sequence[Stream], log: ChangeLog) -> bool:
+    only_key = Stream("", key, is_prefix=False, start=None, deliveries=())
+    if any(change.value is None for change in log.list_changes(only_key, span.start, span.stop)):
+        return False
+    for stream in streams:
+        if stream.deliveries and stream.covers_key(key) and not log.may_have_replaced(key, span.start, stream):
+            start = stream.deliveries[0].revision if stream.start is None else stream.start
+            if start <= span.start and stream.deliveries[-1].revision >= span.stop:
+                return True
+    return False
