@@ -304,7 +304,7 @@ def _choose_initial_view(
     """Returns the time range that the timeline shows when the page opens.
 
     This is the time around the violation, or the whole run if there is none. If the counterexample spans a long time,
-    only its end is shown, because the wrong response is there.
+    only its end is shown: the wrong response, and the last update that had completed before it.
     """
     if focus is None:
         run_end_us = run.end_ns // MICROSECOND
@@ -314,6 +314,9 @@ def _choose_initial_view(
     end_us = focus.last_event_ns // MICROSECOND
     start_us = min(operation.start_ns for operation in core) // MICROSECOND
     start_us = max(start_us, end_us - MAX_INITIAL_LOOKBACK_US)
+    updates = [operation for operation in core if not operation.is_read and operation.last_event_ns < focus.start_ns]
+    if updates:
+        start_us = min(start_us, max(update.start_ns for update in updates) // MICROSECOND)
     duration_us = max(MIN_INITIAL_VIEW_US, end_us - start_us)
     return max(0, start_us - duration_us // 6), end_us + duration_us // 4
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SIMULTANEOUS_OUTAGE_TYPES
 from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
@@ -125,3 +127,12 @@ def test_cluster_has_no_leader_between_a_leader_kill_and_the_next_election(viola
 
 def test_reports_agree_with_the_fault_catalog_on_which_faults_take_nodes_down() -> None:
     assert NODE_DOWN_FAMILIES == SIMULTANEOUS_OUTAGE_TYPES
+
+
+def test_timeline_opens_on_the_missed_write_however_old_it_is(
+    violation_run: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("splitbrain.harness.reports.timeline.MAX_INITIAL_LOOKBACK_US", 1000)
+    data = build_timeline_data(read_run(violation_run))
+    first_write, missed_write, read = sorted(data.operations.start[index] for index in data.core_ops)
+    assert first_write < data.initial_view[0] < missed_write < read < data.initial_view[1]
