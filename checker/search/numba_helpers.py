@@ -56,19 +56,24 @@ def _can_cache_on_disk() -> bool:
 
 
 _CACHE_ON_DISK = _can_cache_on_disk()
+_SLOW_KERNELS = {"_run_search_loop": "depth-first search", "run_breadth_first_search_loop": "breadth-first search"}
 
 
 class _CompileListener(event.Listener):
-    """Warns once when numba starts compiling, and stops compile time from counting toward the check's time limit."""
+    """Announces slow compilations, and stops compile time from counting toward the check's time limit.
 
-    # If there is no disk cache, `_can_cache_on_disk` has already warned about compiling, so do not warn again.
-    has_warned = not _CACHE_ON_DISK
+    Each kernel is compiled when a history first needs it, so announcing the small ones too would repeat the notice
+    in one command after another.
+    """
 
-    def on_start(self, event: object) -> None:
+    def on_start(self, event: Any) -> None:
         CLOCK.pause()
-        if not self.has_warned:
-            self.has_warned = True
-            logging.getLogger(__name__).warning("compiling the checker's search, once; this takes about ten seconds")
+        kernel = event.data["dispatcher"].py_func
+        algorithm = _SLOW_KERNELS.get(kernel.__name__)
+        if algorithm and _CACHE_ON_DISK:  # Without a disk cache, `_can_cache_on_disk` has already warned.
+            logging.getLogger(__name__).warning(
+                "compiling the checker's %s for its first use; this takes about ten seconds", algorithm
+            )
 
     def on_end(self, event: object) -> None:
         CLOCK.resume()

@@ -361,13 +361,20 @@ print(len(caught), mentions_cache_dir, numba_helpers._CACHE_ON_DISK, numba_helpe
     assert _stdout_of(program) == "1 True False 3"
 
 
+@pytest.mark.slow
 @pytest.mark.thorough
-def test_compiling_on_first_use_prints_one_notice(tmp_path: Path) -> None:
+def test_compiling_on_first_use_prints_one_notice_per_search(tmp_path: Path) -> None:
     """The notice goes to standard error, and it is not printed again once the cache is filled."""
-    program = (
-        "import numpy; from splitbrain.checker.search.numba_helpers import find_lowest_set_bit_index as f; print(f(8))"
-    )
-    assert _stderr_of(program, NUMBA_CACHE_DIR=str(tmp_path)).count("compiling the checker's search, once") == 1
+    small_kernel = "from splitbrain.checker.search.numba_helpers import find_lowest_set_bit_index as f; print(f(8))"
+    assert _stderr_of(small_kernel, NUMBA_CACHE_DIR=str(tmp_path)) == ""
+    program = """
+from splitbrain.checker.search import precompile
+precompile._disable_compile_notice = lambda: None
+precompile.precompile_depth_first_search()
+precompile.precompile_breadth_first_search()
+"""
+    notices = _stderr_of(program, NUMBA_CACHE_DIR=str(tmp_path)).splitlines()
+    assert [notice.split()[3] for notice in notices] == ["depth-first", "breadth-first"]
     assert _stderr_of(program, NUMBA_CACHE_DIR=str(tmp_path)) == ""
 
 
