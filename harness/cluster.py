@@ -259,6 +259,14 @@ class ClusterError(Exception):
     """An infrastructure failure, such as a missing daemon or a node that does not start. The message suggests a fix."""
 
 
+class StartupError(ClusterError):
+    """The nodes were started, but the cluster did not come up. `advice` assumes that the adapter is at fault."""
+
+    def __init__(self, symptom: str, advice: str = "") -> None:
+        super().__init__(symptom + advice)
+        self.symptom = symptom
+
+
 class ClusterTiming(msgspec.Struct, frozen=True):
     """Tells the run loop how to adapt the load and the fault schedule to the speed of a cluster."""
 

@@ -216,6 +216,10 @@ class System:
     """Whether a node keeps its data when it is killed. If not, nodes are killed only if `--faults` says so."""
     survives_power_cuts: bool = True
     """Whether acknowledged updates survive a power cut. If not, `--faults chaos` omits power cuts by default."""
+    survives_first_start_crash: bool = True
+    """Whether a node that is killed during its very first start comes up without an operator's help."""
+    recovery_timeout_seconds: float | None = None
+    """How long the store may take to serve again once a fault has healed. None means 20 s times `time_scale`."""
     fails_fast: bool = False
     """Whether a node may exit when it cannot continue safely, and expects a restart. If not, an exit is a violation."""
     events: bool = False

@@ -11,6 +11,7 @@ import importlib.util
 import inspect
 import os
 import queue
+import re
 import signal
 import sys
 import threading
@@ -45,6 +46,7 @@ from splitbrain.harness.adapters.locate_adapter_errors import (
     format_error_with_location,
     locate_method_definition,
 )
+from splitbrain.harness.adapters.misspellings import describe_misspelled_attributes
 from splitbrain.harness.adapters.parse_store_settings import parse_store_setting_options, read_declared_settings
 from splitbrain.harness.adapters.randomized_settings import choose_random_setting_values, extract_option_names
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout, Topology
@@ -65,6 +67,10 @@ ATTRIBUTE_RULES: dict[str, tuple[Callable[[Any], bool], str]] = {
     "client_timeout_seconds": (
         lambda value: isinstance(value, int | float) and 0.05 <= value <= 60,
         "seconds, from 0.05 to 60",
+    ),
+    "recovery_timeout_seconds": (
+        lambda value: value is None or (type(value) in {int, float} and 1 <= value <= 3600),
+        "seconds, from 1 to 3600",
     ),
     "environment": (lambda value: isinstance(value, Mapping) or callable(value), "a dict: {'NAME': 'value'}"),
     "run_as": (lambda value: isinstance(value, str), "the name of a user"),
@@ -158,6 +164,8 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     notes: tuple[str, ...] = ()
     """Messages that tell the user which of the adapter's attributes are ignored."""
     survives_power_cuts: bool = True
+    survives_first_start_crash: bool = True
+    recovery_timeout_seconds: float | None = None
     client_is_tested: bool = False
     roles: tuple[RoleLayout, ...] = ()
     """The declared roles, with the nodes that they have in this run. It is empty if the adapter declares none."""
@@ -311,6 +319,7 @@ def read_capabilities(system: System, role_counts: Mapping[str, int] | None = No
         methods -= program.operations
     environment = cast("object", system.environment)
     shared_variables = environment if isinstance(environment, Mapping) else {}
+    source = "\n".join(Path(name).read_text(errors="replace") for name in _list_source_files(file))
     fields = {
         name: get_member_by_any_alias(system, name)
         for name in AdapterCapabilities.__struct_fields__
@@ -325,7 +334,7 @@ def read_capabilities(system: System, role_counts: Mapping[str, int] | None = No
         "repository": (file.parent / system.repository).resolve() if system.repository else "",
         "make": list(map(str, system.make)) if system.repository else [],
         "settings": {name: system.settings.get(name) for name in read_declared_settings(adapter_class)},
-        "uses_first_start": any(b"first_start" in Path(source).read_bytes() for source in _list_source_files(file)),
+        "uses_first_start": bool(re.search(r"\bfirst_start\b", source)),
         "has_per_node_environment": callable(environment),
         "method_locations": {
             name: locate_method_definition(get_member_by_any_alias(adapter_class, name)) for name in sorted(methods)
@@ -333,6 +342,7 @@ def read_capabilities(system: System, role_counts: Mapping[str, int] | None = No
         **_read_optional_declarations(system),
         **_read_role_declarations(system, role_counts or {}),
     }
+    fields["notes"] += describe_misspelled_attributes(system, source)
     try:
         return msgspec.convert(msgspec.to_builtins(fields, enc_hook=str), AdapterCapabilities, strict=False)
     except msgspec.ValidationError as error:

@@ -28,9 +28,10 @@ from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import (
     list_file_damage_events,
     make_note_about_file_damage,
 )
-from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, get_required_consistency_model
+from splitbrain.harness.analysis.caveats import list_caveats
+from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, describe_checked_guarantee
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first, worst_outcome
-from splitbrain.harness.analysis.liveness import check_for_missing_final_reads
+from splitbrain.harness.analysis.liveness import check_liveness
 from splitbrain.harness.analysis.node_exits import check_for_unexpected_node_exits
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
 from splitbrain.harness.analysis.raft.compare_persisted_logs import (
@@ -85,6 +86,7 @@ class RunAnalysis(msgspec.Struct):
     disks: DiskComparison | None = None  # This is None if the nodes' disks were not compared.
     logs: RaftLogs = []  # `logs` holds the Raft logs that were read from the disks.
     resources: ResourceCheck | None = None  # The check for resource leaks, or None if the run was too short for it.
+    caveats: list[str] = []
 
     @property
     def explanation(self) -> str | None:
@@ -128,7 +130,11 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
         criteria += resources.criteria
     findings = _collect_findings(log, raft, criteria, verdicts)
     outcome = worst_outcome(finding.outcome for finding in findings)
-    return RunAnalysis(outcome, findings, verdicts, criteria, raft, disks, raft_logs, resources)
+    # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
+    caveats = list_caveats(log, verdicts) if outcome == Outcome.PASS else list(log.caveats)
+    return RunAnalysis(
+        outcome, findings, verdicts, criteria, raft, disks, raft_logs, resources, list_caveats(log, verdicts)
+    )
 
 
 def summarize_consensus_properties(log: RunLog, analysis: RunAnalysis) -> list[ConsensusProperty]:
@@ -144,7 +150,7 @@ def _check_histories(log: RunLog, print_message: Callable[[str], None]) -> dict[
 
     def check_within_budget(history: History, model: Model) -> Verdict:
         print_message(f"checking {format_count(len(history), 'operation')} against the model {model.name}")
-        return check(history, model, budget)
+        return check(history, model, budget, require_success=False)
 
     verdicts = {
         name: Verdict(verdict="unknown", reason="the checker was interrupted", model=WORKLOADS[name].model)
@@ -210,7 +216,7 @@ def _collect_findings(
     # user interrupting the run.
     if not infrastructure_errors and not log.interrupted:
         findings += liveness_failures
-    findings += check_for_missing_final_reads(log, exited_nodes={finding.node for finding in exits})
+    findings += check_liveness(log, exited_nodes={finding.node for finding in exits})
 
     # If a failure ended the run early, report only that failure. Do not also complain that the run tested too little.
     was_cut_short = (
@@ -314,9 +320,7 @@ def _has_lost_unsynced_names(log: RunLog) -> bool:
 def _pass_finding(log: RunLog) -> Finding:
     """Returns the finding for a run that passed. It names the checked guarantees and summarizes the faults."""
     workloads = log.plan.workloads
-    guarantees = " and ".join(
-        dict.fromkeys(get_required_consistency_model(name, log.plan.promises) for name in workloads)
-    )
+    guarantees = " and ".join(dict.fromkeys(describe_checked_guarantee(name, log.plan.promises) for name in workloads))
     evidence = _summarize_faults_of_passed_run(log)
     if log.failed_starts:
         evidence = f"{join_with_and(sorted(log.failed_starts))} ended, and started again; {evidence}"

@@ -1,14 +1,16 @@
-"""Decides whether the store has violated liveness when the reads at the end of a run get no response.
+"""Decides whether the store has violated liveness when reads or updates fail at the end of a run.
 
 The store is blamed only if every other cause is ruled out:
 
 - Every fault is confirmed as healed.
 - No node has died by itself.
 - The infrastructure has worked, and the harness has not stalled.
-- The adapter works: the same reads have succeeded before, and do not raise programming errors now.
+- The adapter works: the same operations have succeeded before, and do not raise programming errors now.
 """
 
 from __future__ import annotations
+
+from collections.abc import Collection
 
 from splitbrain.harness.adapters.detect_adapter_bugs import PROGRAMMING_ERROR_ADVICE
 from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import (
@@ -19,22 +21,75 @@ from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.look_up_preceding_faults import describe_last_crash
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
+from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT, list_proving_updates
 from splitbrain.harness.analysis.run_log import RunLog, list_started_faults
 from splitbrain.harness.analysis.scan_node_logs import find_error_of_unresponsive_node
+from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.util.text import format_count
+from splitbrain.harness.util.text import format_count, join_with_and
+from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
+FIRST_START_RULE = "first-start"
+SLOW_RULE = "slow"
+# Fewer failures could be bad luck, such as transactions that conflict.
+MIN_FAILED_UPDATES = 10
 
-def check_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
+
+def check_liveness(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
+    """Returns the findings about the worst of these: missing reads, missing updates and slow recovery."""
+    if log.unread_keys or log.unresponsive_nodes:
+        return _check_missing_reads(log, exited_nodes)
+    if log.recovery.stuck_workloads:
+        return _check_missing_updates(log, log.recovery.stuck_workloads)
+    if log.recovery.late_ns and log.has_declared_recovery_timeout and _had_fair_chance_to_recover(log):
+        operations, late_ns = max(log.recovery.late_ns.items(), key=lambda item: item[1])
+        lines = [
+            f"the store recovered, but {operations} succeeded only {late_ns / SECOND:.0f} s after the faults",
+            f"its adapter allows {log.recovery_timeout_ns / SECOND:g} s; {ADVICE_RECOVERY_TIMEOUT}",
+        ]
+        return [Finding(Outcome.VIOLATION, Check.LIVENESS, SLOW_RULE, evidence="\n".join(lines))]
+    return []
+
+
+def _check_missing_updates(log: RunLog, workloads: list[str]) -> list[Finding]:
+    """Returns a violation if the store is provably to blame. Otherwise a coverage requirement prevents a pass."""
+    # A store may turn read-only to protect damaged files.
+    if not _had_fair_chance_to_recover(log) or find_corrupted_nodes(log):
+        return []
+    counts = {name: _count_failed_final_updates(log, name) for name in workloads if name in log.recovery.last_update_ns}
+    proved = {name: count for name, count in counts.items() if count >= MIN_FAILED_UPDATES}
+    if not proved:
+        return []
+    lines = [
+        f"after all faults had healed, reads succeeded, but no update of {join_with_and(list(proved))}",
+        f"{sum(proved.values())} updates failed",
+        _describe_wait(log, "updates"),
+    ]
+    return [Finding(Outcome.VIOLATION, Check.LIVENESS, "updates", evidence="\n".join(lines))]
+
+
+def _count_failed_final_updates(log: RunLog, name: str) -> int:
+    kinds = list_proving_updates(WORKLOADS[name])
+    failed = [op for op in log.failed if op.workload == name and op.f in kinds and op.at_ns > log.recovery.start_ns]
+    if workload_source_file(name) or WORKLOADS[name].invariants:
+        # A user's workload may reach a state in which rejections are right, such as "sold out".
+        failed = [op for op in failed if not any(attempt.was_rejected for attempt in op.attempts)]
+    return sum(op.adapter_error is None for op in failed)
+
+
+def _describe_wait(log: RunLog, operations: str) -> str:
+    wait = f"Splitbrain waited {log.recovery.waited_ns.get(operations, 0) / SECOND:.0f} s"
+    return f"{wait}; {ADVICE_RECOVERY_TIMEOUT}" if log.capabilities.runs_adapter_code else wait
+
+
+def _check_missing_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
     """Returns findings for the reads at the end of the run that got no response.
 
     The nodes in `exited_nodes` have already been reported for exiting, so they are not reported again for failing to
     respond.
     """
-    if not log.unread_keys and not log.unresponsive_nodes:
-        return []
     if log.final_adapter_error is not None:
         evidence = (
             f"final reads keep raising {log.final_adapter_error}, so either the adapter is wrong or the store has not"
@@ -51,7 +106,8 @@ def check_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> list[F
             make_finding_for_corrupted_node(node, [f"{node} runs, but does not serve"])
             for node in sorted(unresponsive - exited_nodes)
         ]
-    is_proved = _had_fair_chance_to_recover(log) and _has_adapter_worked_before(log)
+    workloads = {workload for workload, _ in log.unresponsive_nodes} or log.plan.workloads
+    is_proved = _had_fair_chance_to_recover(log) and has_read_succeeded(log, workloads)
     if (culprit := find_error_of_unresponsive_node(log)) is not None:
         return [_finding_with_logged_error(log, *culprit, is_proved=is_proved)]
     if is_proved:
@@ -72,7 +128,7 @@ def _finding_with_logged_error(log: RunLog, node: str, error: str, *, is_proved:
     return Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", error_signature(error), node=node, evidence=evidence)
 
 
-def _has_adapter_worked_before(log: RunLog) -> bool:
+def has_read_succeeded(log: RunLog, workloads: Collection[str]) -> bool:
     """Returns whether the adapter has shown during the run that it can read from the store.
 
     If no read has ever succeeded, the store may be fine: the adapter may have a wrong path or password.
@@ -80,7 +136,7 @@ def _has_adapter_worked_before(log: RunLog) -> bool:
     if not log.capabilities.runs_adapter_code:
         return True
     succeeded = {(workload, f) for _, workload, f, type_ in log.completions if type_ == "ok"}
-    for workload in {workload for workload, _ in log.unresponsive_nodes} or log.plan.workloads:
+    for workload in workloads:
         final_read = WORKLOADS[workload].final
         if (workload, final_read) in succeeded:
             return True
@@ -110,4 +166,5 @@ def _describe_missing_reads(log: RunLog) -> str:
         detail = f"{len(unread)} of {format_count(log.final_read_count, 'key')} could not be read (first: {unread[0]})"
     else:
         detail = " and ".join(f"{node} served no read of {workload}" for workload, node in log.unresponsive_nodes)
-    return f"after all faults had healed, {detail}, though this machine itself did not stall"
+    headline = f"after all faults had healed, {detail}, though this machine itself did not stall"
+    return f"{headline}\n{_describe_wait(log, 'reads')}"

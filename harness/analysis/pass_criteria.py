@@ -10,11 +10,13 @@ A normal run starts with a period of load without faults, called the baseline. S
 - Reads succeeded during partitions.
 
 Runs with `--faults chaos` are short and have no baseline. Their faults may wait for protocol events that never happen.
-So their criteria are weaker:
+So their criteria are weaker, as are those of a schedule file that leaves no time for a baseline:
 
 - Each workload had a successful operation.
 - At least one fault took effect, and so did each fault for which the user named a target.
 - The cluster recovered from every fault that started.
+
+In every run, reads and updates must succeed again after the last fault, within the recovery timeout.
 
 The harness extends a run if more time could meet a missing criterion (`find_criteria_needing_longer_run`). The criteria
 stay the same, so extending a run never lowers the bar.
@@ -37,6 +39,7 @@ from splitbrain.harness.analysis.detect_leader_failover import (
     find_leader_isolation_period,
     isolates_leader,
 )
+from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT
 from splitbrain.harness.analysis.run_log import (
     RunLog,
     describe_fault_with_actual_target,
@@ -56,6 +59,7 @@ from splitbrain.harness.faults.parse_targeted_fault_names import (
     expand_fault_name_per_target,
 )
 from splitbrain.harness.faults.partition import PARTITION
+from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
 FAILED_PHASE_DESCRIPTIONS = {
@@ -104,7 +108,7 @@ class PassCriterion(msgspec.Struct, frozen=True):
 def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:
     """Evaluates the conditions that a run must meet to pass, and returns both the met and the unmet ones."""
     criteria = _criteria_with_baseline(log) if log.baseline_end_ns else _criteria_without_baseline(log)
-    return [*criteria, *_crash_point_criteria(log), *_final_read_criteria(log)]
+    return [*criteria, *_crash_point_criteria(log), *_recovery_criteria(log), *_final_read_criteria(log)]
 
 
 def _criteria_with_baseline(log: RunLog) -> list[PassCriterion]:
@@ -284,7 +288,10 @@ def _fault_phase_criterion(log: RunLog, fault: Fault, phase: FaultPhase, phase_l
         observed = "none"
     else:
         observed = "none: it never started"
-    return PassCriterion(name, "evidence", observed, met=False)
+    advice = ""
+    if waits := [step.evidence["waited_seconds"] for step in steps if "waited_seconds" in step.evidence]:
+        advice = f"Splitbrain waited {waits[-1]:g} s; {ADVICE_RECOVERY_TIMEOUT}"
+    return PassCriterion(name, "evidence", observed, met=False, advice=advice)
 
 
 def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
@@ -293,7 +300,8 @@ def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
     Some `crash` faults aim at a call that a node makes during startup, so they first kill and restart the node. That
     first kill does not count, because it tests no more than an ordinary `kill` fault does.
     """
-    if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or CHAOS in log.plan.faults:
+    is_like_chaos = CHAOS in log.plan.faults or (not log.baseline_end_ns and len(log.fault_types) > 1)
+    if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or is_like_chaos:
         return []
     crash_ids = {fault.id for fault in log.schedule if fault.family == CRASH.name}
     count = sum(step.fault in crash_ids and "point" in step.evidence for step in log.fault_steps)
@@ -474,6 +482,24 @@ def _partition_periods(log: RunLog) -> list[tuple[int, int]]:
         if FaultPhase.INSTALLED in steps and FaultPhase.HEALED in steps:
             periods.append((steps[FaultPhase.INSTALLED].at, steps[FaultPhase.HEALED].at))
     return periods
+
+
+def _recovery_criteria(log: RunLog) -> Iterator[PassCriterion]:
+    recovery = log.recovery
+    if (stuck := recovery.stuck_workloads) is not None:
+        observed = "all succeeded"
+        if stuck:
+            observed = f"none of {join_with_and(stuck)} in {recovery.waited_ns['updates'] / SECOND:.0f} s"
+        advice = ADVICE_RECOVERY_TIMEOUT if recovery.last_update_ns.keys() >= set(stuck) else "see the client errors"
+        yield PassCriterion("updates after the last fault", "1 of each workload", observed, not stuck, advice)
+    for operations, late_ns in recovery.late_ns.items():
+        yield PassCriterion(
+            f"recovery of {operations} in time",
+            f"at most {log.recovery_timeout_ns / SECOND:.3g} s",
+            f"a slow recovery after {late_ns / SECOND:.0f} s",
+            met=False,
+            advice=ADVICE_RECOVERY_TIMEOUT,
+        )
 
 
 def _final_read_criteria(log: RunLog) -> list[PassCriterion]:

@@ -64,6 +64,7 @@ class ReplicaComparison:
         self._stable_rounds = 0
         self._all_read_ns = start_ns  # The last time at which every replica involved in a mismatch could be read.
         self.finding: Finding | None = None
+        self.is_complete = False  # whether every replica was compared
         self.summary: str | None = None  # The result as text. It is None until the comparison is over.
 
     def run_round(self, now_ns: int) -> None:
@@ -82,8 +83,10 @@ class ReplicaComparison:
         if not differences:
             if len(states) == len(self._nodes) or stable_ns >= UNREADABLE_REPLICA_TIMEOUT_NS:
                 self.summary = self._describe_agreement(states)
+                self.is_complete = len(states) == len(self._nodes)
         elif stable_ns >= self._recovery_ns and self._stable_rounds >= MIN_STABLE_ROUNDS:
             self.finding = _divergence_finding(differences, self._stable_since_ns, stable_ns)
+            self.is_complete = True
             self.summary = f"the replicas differ in {format_count(len(differences), 'key')}"
         if self.summary is None and now_ns - self._start_ns >= MAX_RECOVERY_TIMEOUTS * self._recovery_ns:
             self.summary = "the replicas could not be compared, because they kept changing"

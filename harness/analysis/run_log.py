@@ -28,10 +28,12 @@ from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.nodes.extract_node_errors import OutputSpan
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.topology import RoleLayout
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
 MEMBERSHIP_FAULT_TYPES = frozenset({"members", "replace"})
 CRASH_LOOP_EXITS = 3
+MIN_BASELINE_NS = 1500 * MILLISECOND
 # How many recent operations to search when looking for the last successful one. The limit keeps the search fast.
 RECENT_COMPLETIONS = 10_000
 
@@ -59,12 +61,23 @@ class NodeLogs(msgspec.Struct, frozen=True):
     last_errors: dict[str, list[str]] = {}
 
 
+class Recovery(msgspec.Struct):
+    """How the store came back after the last fault."""
+
+    declared_timeout_seconds: float | None = None  # the adapter's `recovery_timeout_seconds`
+    start_ns: int = 0  # when the harness began to wait, with all faults healed
+    last_update_ns: dict[str, int] = {}  # by workload: when its last update succeeded
+    stuck_workloads: list[str] | None = None  # those whose updates did not come back; None if that was not tested
+    waited_ns: dict[str, int] = {}  # how long the harness waited for "reads" and "updates"
+    late_ns: dict[str, int] = {}  # how long they took, if they came back only after the recovery timeout
+
+
 class RunLog(msgspec.Struct):
     """Everything that was observed during one run."""
 
     plan: Plan
     schedule: tuple[Fault, ...]
-    # The clients run without any faults until this time. With `--faults chaos` there is no such period, and this is 0.
+    # The clients run without any faults until this time. It is 0 with chaos, or with a schedule that starts early.
     baseline_end_ns: int
     faults_end_ns: int
     # The harness may extend a run with extra faults, which moves `faults_end_ns`. This field then keeps the original
@@ -112,6 +125,8 @@ class RunLog(msgspec.Struct):
     # The following fields record how the run went.
     # `findings` holds only what was found while the run was in progress. The later analysis does not add to it.
     findings: list[Finding] = []
+    caveats: list[str] = []  # those that were noticed during the run; see `caveats.py`
+    recovery: Recovery = msgspec.field(default_factory=Recovery)
     interrupted: bool = False
     stopped_at_violation: bool = False
     completed: bool = False  # Whether the main loop has gone through all of its phases.
@@ -150,6 +165,23 @@ class RunLog(msgspec.Struct):
         if self.plan.time_scale != 1:
             return max(1.0, self.plan.time_scale)
         return max(1.0, self.failover_seconds)
+
+    @property
+    def has_declared_recovery_timeout(self) -> bool:
+        """Returns whether the adapter's recovery timeout applies. A plan can override it, as `shrink` does."""
+        return (
+            self.recovery.declared_timeout_seconds is not None and self.plan.recovery_seconds == Plan().recovery_seconds
+        )
+
+    @property
+    def recovery_timeout_ns(self) -> int:
+        """Returns how long the healed cluster may take for each step of its recovery."""
+        declared_seconds = self.recovery.declared_timeout_seconds if self.has_declared_recovery_timeout else None
+        return round((declared_seconds or self.plan.recovery_seconds * self.time_scale) * SECOND)
+
+    @property
+    def last_heal_ns(self) -> int:
+        return max((step.at for step in self.fault_steps if step.phase == FaultPhase.HEALED), default=0)
 
     @property
     def operation_kinds(self) -> tuple[tuple[str, str], ...]:
@@ -218,11 +250,19 @@ def create_empty_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[i
     return RunLog(
         plan=plan,
         schedule=faults,
-        baseline_end_ns=baseline_end_ns or plan.baseline_ns,
+        baseline_end_ns=baseline_end_ns or find_baseline_end_ns(plan),
         faults_end_ns=faults_end_ns or plan.faults_end_ns,
         planned_faults_end_ns=planned_faults_end_ns,
         fault_types=fault_types,
     )
+
+
+def find_baseline_end_ns(plan: Plan) -> int:
+    """Ends the baseline at the first fault of a schedule file. If too little of it is left, the run has none."""
+    starts_ns = [fault.at for fault in plan.scheduled_faults if isinstance(fault.at, int)]
+    if min(starts_ns, default=MIN_BASELINE_NS) < MIN_BASELINE_NS:
+        return 0
+    return min([plan.baseline_ns, *starts_ns])
 
 
 def build_fault_schedule_for_replay(log: RunLog) -> tuple[Fault, ...]:
@@ -273,7 +313,7 @@ def has_op_succeeded_since_last_heal(log: RunLog, now_ns: int, grace_ns: int = 0
 
     Also returns True during the first `grace_ns` after the heal, when it is too early to call the store stuck.
     """
-    last_heal_ns = max((step.at for step in log.fault_steps if step.phase == FaultPhase.HEALED), default=0)
+    last_heal_ns = log.last_heal_ns
     recent_completions = log.completions[-RECENT_COMPLETIONS:]
     last_success_ns = max((end_ns for end_ns, *_, type_ in recent_completions if type_ == "ok"), default=0)
     return last_success_ns > last_heal_ns or now_ns - last_heal_ns < grace_ns

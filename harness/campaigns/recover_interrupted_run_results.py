@@ -46,6 +46,7 @@ class StoredRun(msgspec.Struct):
     explanation: str | None = None
     command: str = ""
     faults_by_role: FaultsByRole = {}
+    caveats: list[str] = []
 
     def to_run_result(self, folder: Path) -> RunResult:
         return replace(
@@ -58,6 +59,7 @@ class StoredRun(msgspec.Struct):
             explanation=self.explanation,
             roles=self.plan.roles,
             faults_by_role=self.faults_by_role,
+            caveats=self.caveats,
         )
 
 

@@ -91,6 +91,10 @@ class FirstStart:
     def crash_and_restart_node(self, context: FaultContext) -> None:
         """Waits until the node reaches the chosen file system call, and then kills and restarts the node."""
 
+    def describe_crash(self) -> str | None:
+        """Describes the crash, if there was one and the node's process has kept running since its restart."""
+        return None
+
     def add_to_schedule(self, log: RunLog) -> None:
         """If a node was crashed, adds that crash to the run's fault schedule, so that a replay repeats it."""
 
@@ -164,6 +168,11 @@ class FirstStartCrash(FirstStart):
             context.crash_coverage.add_attempt(missed)
         disks.disarm_trap(self._node)
 
+    def describe_crash(self) -> str | None:
+        if self._crash is None or self._failed_start is not None:
+            return None
+        return describe_crashes(self._node, encode_crashes_as_fault_parameters([self._crash]))
+
     def add_to_schedule(self, log: RunLog) -> None:
         if self._crash is not None:
             parameters = {**self._fault.parameters, **encode_crashes_as_fault_parameters([self._crash])}
@@ -182,8 +191,7 @@ class FirstStartCrash(FirstStart):
             log.failed_starts[self._node] = self._failed_start
             log.unresponsive_nodes = [(workload, self._node) for workload in log.plan.workloads]
         elif log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
-            cause = describe_crashes(self._node, encode_crashes_as_fault_parameters([self._crash]))
-            log.add_infrastructure_error(f"before that, {cause}; {FIRST_START_ADVICE}")
+            log.add_infrastructure_error(f"before that, {self.describe_crash()}; {FIRST_START_ADVICE}")
 
     def _restart_after_crash(self, node: ClusterNode, context: FaultContext) -> None:
         node.allow_exit(self._fault.id, excuse_log=False)

@@ -45,12 +45,14 @@ class Nemesis:
         on_progress: FaultProgressCallback,
         on_error: Callable[[BaseException], None],
         time_scale: float = 1.0,
+        recovery_timeout_seconds: float | None = None,
     ) -> None:
         """Creates the nemesis. `on_error` is called if a fault's thread dies from an unexpected exception."""
         self._context = context
         self._on_progress = on_progress
         self._on_error = on_error
         self._time_scale = max(1.0, time_scale)
+        self._recovery_timeout_seconds = recovery_timeout_seconds
         self._lifecycles: dict[str, FaultLifecycle] = {}
         self._threads: list[threading.Thread] = []
 
@@ -81,7 +83,13 @@ class Nemesis:
     def inject(self, fault: Fault, leaders: LeaderHistory) -> None:
         """Starts a fault in the background. Errors from the kernel or Docker go to the progress callback."""
         fault_type = FAULT_TYPES[fault.family]
-        lifecycle = FaultLifecycle(fault, self._report_progress, leader=leaders.current, time_scale=self._time_scale)
+        lifecycle = FaultLifecycle(
+            fault,
+            self._report_progress,
+            leader=leaders.current,
+            time_scale=self._time_scale,
+            recovery_timeout_seconds=self._recovery_timeout_seconds,
+        )
         self._lifecycles[fault.id] = lifecycle
         if fault_type.real is None or (fault_type.select_edges and not self._context.optional_partitions):
             lifecycle.report_phase(FaultPhase.REQUESTED)

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterError
-from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.cluster import ClusterError, StartupError
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
@@ -21,7 +21,7 @@ NODE_START_POLL_SECONDS = 0.02
 READINESS_CHECK_SECONDS = 2.0
 
 
-class NodeNotServingError(ClusterError):
+class NodeNotServingError(StartupError):
     """A node exited before it accepted connections, or did not accept any in time."""
 
 

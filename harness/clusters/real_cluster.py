@@ -28,6 +28,7 @@ from splitbrain.harness.cluster import (
     FaultProgress,
     NodeEvent,
     OperationRequest,
+    StartupError,
     UnsupportedFault,
 )
 from splitbrain.harness.clusters.classify_requests_as_reads_or_updates import has_changed_data, is_update
@@ -39,7 +40,7 @@ from splitbrain.harness.clusters.leader_tracker import LeaderTracker
 from splitbrain.harness.clusters.log_tailer import LogTailer
 from splitbrain.harness.clusters.monitor_node_readiness import PortMonitor
 from splitbrain.harness.clusters.nemesis import Nemesis
-from splitbrain.harness.clusters.node_startup import NodeStartup
+from splitbrain.harness.clusters.node_startup import NODE_START_TIMEOUT_SECONDS, NodeStartup
 from splitbrain.harness.clusters.node_supervisor import NodeSupervisor
 from splitbrain.harness.clusters.resource_monitor import ResourceMonitor, ResourceSample
 from splitbrain.harness.containers.docker_engine import format_engine_error
@@ -156,18 +157,32 @@ class RealCluster:
         if partitions := self.context.optional_partitions:
             partitions.find_probeable_pairs()
         self.nemesis = Nemesis(
-            self.context, self._report_fault_progress, self._reports.report_error, self._timeout_scale
+            self.context,
+            self._report_fault_progress,
+            self._reports.report_error,
+            self._timeout_scale,
+            self.adapter.capabilities.recovery_timeout_seconds,
         )
         self._cleanup_stack.append(("abandoning the faults", self.nemesis.abandon_faults))
         first_start.crash_and_restart_node(self.context)
         self.await_all_serving()
         if self._must_poll_for_leader:
             self.client_processes.start_polling_nodes(self._possible_leaders)
-        begin_timeout_seconds = ADAPTER_BEGIN_TIMEOUT_SECONDS * self._timeout_scale
-        self.client_processes.call_adapter(self.topology.client_nodes[0], "begin", seconds=begin_timeout_seconds)
+        self._call_begin()
         if self.backend.starts_nodes:
             resource_monitor = ResourceMonitor(self.nodes, self._report_resource_sample)
             self._cleanup_stack.append(("stopping the resource monitor", resource_monitor.close))
+
+    def _call_begin(self) -> None:
+        started = time.monotonic()
+        timeout_seconds = ADAPTER_BEGIN_TIMEOUT_SECONDS * self._timeout_scale
+        try:
+            self.client_processes.call_adapter(self.topology.client_nodes[0], "begin", seconds=timeout_seconds)
+        except AdapterError as error:
+            # A `begin` that gives up at once does not show that the cluster would not have come up.
+            if time.monotonic() - started < NODE_START_TIMEOUT_SECONDS:
+                raise
+            raise StartupError(f"the adapter {self.adapter.name} failed: {error}") from error
 
     @property
     def _must_poll_for_leader(self) -> bool:

@@ -34,7 +34,7 @@ from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
 from splitbrain.harness.reports.violation_causes import explain_violation_causes
 from splitbrain.harness.run_dir import relative_to_cwd
-from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs
+from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs, summarize_caveats
 from splitbrain.harness.sim.coverage.counters import Coverage, build_coverage_table_rows
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count, join_with_and
@@ -54,7 +54,7 @@ def exit_status_for_runs(records: Sequence[RunResult]) -> int:
 
 
 def print_run_result(
-    record: RunResult, *, with_properties: bool = False, with_coverage: bool = True, with_roles: bool = True
+    record: RunResult, *, with_properties: bool = False, with_coverage: bool = True, with_limits: bool = True
 ) -> None:
     """Prints a run's outcome, the reasons for it, its statistics, and the files and commands for investigating it."""
     print_findings(record.outcome, record.findings)
@@ -63,6 +63,10 @@ def print_run_result(
             print_lines_with_label("led to it", *explain_violation_causes(read_run(Path(record.run))))
         if rule := find_violated_rule(record.findings):
             print_lines_with_label("the rule", f"{rule.statement} ({rule.source})")
+    if record.outcome != Outcome.PASS:
+        print_lines_with_label("caveats", *record.caveats)
+    elif with_limits:
+        print_limits_of_passes([record])
     console = make_stdout_console()
     if record.adapter_check_skipped:
         console.print(f"[yellow]caution[/]     {ADAPTER_CHECK_SKIPPED_WARNING}")
@@ -70,8 +74,6 @@ def print_run_result(
         console.print(f"[yellow]caution[/]     the adapter may be wrong: {escape(warning)}")
     print_lines_with_label("operations", ", ".join(f"{count} {type_}" for type_, count in record.operations.items()))
     print_client_errors(record.client_errors, record.outcome)
-    if with_roles:
-        print_fault_coverage_gaps([record])
     if record.coverage and with_coverage:
         print_lines_with_label("coverage", *format_fault_coverage_lines(record.coverage, record.crash_points))
     if with_properties:
@@ -81,13 +83,14 @@ def print_run_result(
     _print_pages_and_commands(record)
 
 
-def print_fault_coverage_gaps(records: Sequence[RunResult]) -> None:
-    """Prints which node roles were never hit by which fault types, so that the user knows what a pass did not test.
+def print_limits_of_passes(records: Sequence[RunResult]) -> None:
+    """Prints what the passes did not test: their caveats, and which roles were never hit by which fault types.
 
     Prints nothing if no run has passed.
     """
     if not any(record.outcome == Outcome.PASS for record in records):
         return
+    print_lines_with_label("caveats", *summarize_caveats(records))
     lines = describe_roles_missed_by_faults(count_faults_in_conclusive_runs(records))
     if lines and len(records) > 1:
         lines.append(f"(counted over all {len(records)} runs)")
@@ -141,7 +144,7 @@ def print_results_of_runs(records: Sequence[RunResult]) -> None:
         if number in repeats and not is_last:
             print_verdict(Outcome.VIOLATION, f"as in an earlier run; results in {record.run}")
         else:
-            print_run_result(record, with_coverage=is_last, with_roles=False)
+            print_run_result(record, with_coverage=is_last, with_limits=False)
         print_plain()
     outcomes = [record.outcome for record in records]
     details = []
@@ -154,7 +157,7 @@ def print_results_of_runs(records: Sequence[RunResult]) -> None:
     print_verdict(
         worst_outcome(outcomes), f"{format_count(len(records), 'run')}: {format_outcome_counts(outcomes)}", details
     )
-    print_fault_coverage_gaps(records)
+    print_limits_of_passes(records)
 
 
 def print_simulator_coverage(coverage: Coverage, *, list_probes: bool) -> None:

@@ -19,7 +19,7 @@ from splitbrain.harness.campaigns.seed_search import keep_violation_if_rerun_pas
 from splitbrain.harness.commands.parse_time_budget import parse_budget_seconds
 from splitbrain.harness.commands.print_run_results import (
     exit_status_for_runs,
-    print_fault_coverage_gaps,
+    print_limits_of_passes,
     print_results_of_runs,
     print_run_result,
     print_simulator_coverage,
@@ -176,7 +176,9 @@ def run_store_test(
     plan = record_settings_given_by_user(
         copy_plan_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )
-    plan = validate_plan(load_fault_schedule_into_plan(plan, schedule) if schedule else plan)
+    if schedule:
+        plan = load_fault_schedule_into_plan(plan, schedule, list_options_given_on_command_line(context))
+    plan = validate_plan(plan)
     if seeds is None and budget is None:
         _run_once_and_exit(plan, json=json, with_properties=promises)
     seed_range = range(plan.seed, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)
@@ -240,8 +242,8 @@ def _run_series_and_exit(
         print_results_of_runs(records)
     else:
         for record in records:
-            print_run_result(record, with_roles=False)
-        print_fault_coverage_gaps(records)
+            print_run_result(record, with_limits=False)
+        print_limits_of_passes(records)
     if outcome == Outcome.VIOLATION and budget_seconds is not None and not (keep_going or json):
         print_plain("To look for further bugs after a violation, add --keep-going.")
     raise typer.Exit(exit_status_for_runs(records))

@@ -66,6 +66,7 @@ def print_saved_run_summary(
                 "run": str(folder),
                 "outcome": outcome,
                 "reasons": files.metadata.get("reasons") or [],
+                "caveats": files.metadata.get("caveats", []),
                 "rule": rule,
                 "causes": explain_violation_causes(files),
                 "client_errors": files.client_errors,
@@ -81,6 +82,7 @@ def print_saved_run_summary(
     if rule:
         print_lines_with_label("the rule", f"{rule.statement} ({rule.source})")
     print_client_errors(files.client_errors, outcome)
+    print_lines_with_label("caveats", *files.metadata.get("caveats", []))
     if outcome == Outcome.PASS:
         print_lines_with_label("never hit", *describe_roles_missed_by_faults(files.metadata.get("faults_by_role", {})))
     if coverage := files.coverage:

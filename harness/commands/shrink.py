@@ -11,6 +11,7 @@ from typing import Annotated, NoReturn
 import msgspec
 import typer
 
+from splitbrain.harness.analysis.run_log import find_baseline_end_ns
 from splitbrain.harness.commands.parse_time_budget import parse_budget_seconds
 from splitbrain.harness.commands.terminal_output import (
     EXIT_INTERRUPTED,
@@ -128,7 +129,7 @@ def write_bug_report_and_exit(
     if only_measure and not source.scenario_path.is_file():
         # Do not store the clients' operations in the saved scenario. It is not being shrunk, so its operations are
         # those of the original run, and they can be generated again from that run's seed.
-        periods = (plan.baseline_ns, plan.faults_end_ns, plan.faults_end_ns)
+        periods = (find_baseline_end_ns(plan), plan.faults_end_ns, plan.faults_end_ns)
         scenario = replace_scenario_fields(scenario, operations=None, periods=periods)
     scratch_folder = results.absolute() / f"shrink-{os.getpid()}"
     result, example_run = shrink_real_cluster_run(

@@ -83,7 +83,8 @@ def validate_plan(plan: Plan) -> Plan:
     _require_value_in_range("--rate", plan.rate, 0, 100_000)
     _require_value_in_range("--concurrency", plan.concurrency, 1, MAX_CONCURRENCY)
     _require_value_in_range("--seed", plan.seed, 0, MAX_SEEDS)
-    if CHAOS not in plan.faults:
+    # Simulated chaos also draws faults for clusters that are too small to serve under them.
+    if CHAOS not in plan.faults and not (plan.schedule and plan.cluster == "sim"):
         _validate_cluster_size(plan)
     return plan
 

@@ -100,6 +100,8 @@ def _find_option_value(plan: Plan, field: str) -> str | None:
     is_explicit = field in plan.explicit_fields
     if (field == "faults" and plan.schedule) or (field == "promises" and not is_explicit):
         return None
+    if field in {"nodes", "seconds"} and plan.schedule:
+        is_explicit = True  # Otherwise the schedule would choose them.
     if field == "nodes" and (plan.roles or plan.role_counts):
         return ",".join(plan.role_counts) or None
     value = getattr(plan, field)

@@ -10,6 +10,7 @@ from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import ANY_NODE, ClusterError, Completion
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.generator import Op
+from splitbrain.workloads.register import is_cas_on_missing_key
 
 
 class ErrorTracker:
@@ -33,6 +34,9 @@ class ErrorTracker:
         failed = FailedOperation(now_ns, op.workload, op.f, completion.attempts)
         self._log.failed.append(failed)
         if (error := failed.adapter_error) is None:
+            return
+        if is_cas_on_missing_key(op.f, op.value):
+            # An adapter that cannot handle a missing key still tests everything else. The verdict has a warning.
             return
         if self._detector.record_error(kind, now_ns, healthy=not self._log.fault_steps):
             raise ClusterError(

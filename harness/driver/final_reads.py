@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import find_corrupted_nodes
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
+from splitbrain.harness.analysis.liveness import has_read_succeeded
 from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, select_nodes_to_compare
 from splitbrain.harness.cluster import ANY_NODE
 from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, FINAL_TIMEOUT_FACTOR, LoopState, ReadId
+from splitbrain.harness.driver.overtime import wait_overtime
 from splitbrain.harness.driver.poll_cluster_events import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.driver.submit_client_operations import invoke_operation
 from splitbrain.harness.util.text import format_count
@@ -38,7 +41,7 @@ def await_convergence(loop: LoopState) -> set[str]:
     reads = [op for op in loop.load.final_ops() if _may_return_stale_state(op, loop.plan.promises)]
     if not reads or loop.log.has_node_failure:
         return set()
-    loop.progress.print_message("the faults are over; waiting until all nodes return the same results")
+    loop.progress.print_message(f"the faults are over; waiting until {_name_read_nodes(loop)} return the same results")
     deadline_ns = loop.new_recovery_deadline()
     stable_since_ns = loop.cluster.now()
     previous_results: dict[ReadId, set[str]] = {}
@@ -51,6 +54,8 @@ def await_convergence(loop: LoopState) -> set[str]:
         _send_to_every_node(loop, reads, deadline_ns)
         if is_first_round:
             overdue_nodes = _await_recovering_nodes(loop, reads, deadline_ns)
+            if overdue_nodes and _read_in_overtime(loop, reads, loop.served_convergence_reads):
+                overdue_nodes, deadline_ns = set(), loop.new_recovery_deadline()
         if results != previous_results or any(len(values) > 1 for values in results.values()):
             stable_since_ns = loop.cluster.now()
         previous_results = results
@@ -156,10 +161,35 @@ def run_final_reads(loop: LoopState, overdue_nodes: set[str]) -> None:
     reads = loop.load.final_ops()
     pending = [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in reads]
     loop.log.final_read_count = len(reads)
-    loop.progress.print_message(f"the faults are over; reading {format_count(len(reads), 'key')} from every node")
+    keys = {key for op in reads for key in ([step[1] for step in op.value] if op.f == "txn" else [op.key])}
+    loop.progress.print_message(
+        f"the faults are over; reading {format_count(len(keys), 'key')} from {_name_read_nodes(loop)}"
+    )
     deadline_ns = loop.new_recovery_deadline()
-    missing = _read_until_served(loop, pending, reads, loop.served_final_reads, deadline_ns, overdue_nodes)
-    _record_missing_reads(loop, missing)
+    if _read_until_served(loop, pending, reads, loop.served_final_reads, deadline_ns, overdue_nodes):
+        _read_in_overtime(loop, reads, loop.served_final_reads)
+    loop.log.recovery.waited_ns["reads"] = loop.elapsed_ns() - loop.log.recovery.start_ns
+    _record_missing_reads(loop, _list_missing_reads(loop, reads, loop.served_final_reads))
+
+
+def _name_read_nodes(loop: LoopState) -> str:
+    if len(loop.client_nodes) == len(loop.plan.node_ids):
+        return "all nodes"
+    return f"the nodes that serve clients ({', '.join(loop.client_nodes)})"
+
+
+def _read_in_overtime(loop: LoopState, reads: list[Op], served: set[tuple[ReadId, str]]) -> bool:
+    """Retries the missing reads, unless more time would not explain them. Returns whether all have succeeded."""
+    log = loop.log
+    missing = _list_missing_reads(loop, reads, served)
+    silent_nodes = {read.node for read in missing} - {ANY_NODE}
+    if silent_nodes and silent_nodes <= {*find_corrupted_nodes(log), *log.crashes}:
+        return False
+    if not has_read_succeeded(log, {read.op.workload for read in missing}):
+        return False
+    return wait_overtime(
+        loop, "reads", lambda deadline_ns: not _read_until_served(loop, missing, reads, served, deadline_ns, set())
+    )
 
 
 def _read_until_served(
@@ -231,7 +261,7 @@ def _compare_replicas_until_decided(loop: LoopState, nodes: list[str]) -> None:
     if loop.read_replica is None or len(nodes) < 2 or loop.should_stop_load():
         return
     used_keys = {op.key for op in loop.load.final_ops()}
-    comparison = ReplicaComparison(nodes, loop.read_replica, used_keys, loop.elapsed_ns(), loop.recovery_timeout_ns)
+    comparison = ReplicaComparison(nodes, loop.read_replica, used_keys, loop.elapsed_ns(), loop.log.recovery_timeout_ns)
     comparison.run_round(loop.elapsed_ns())
     if comparison.summary is None:
         loop.progress.print_message("waiting for the replicas to converge")
@@ -243,5 +273,7 @@ def _compare_replicas_until_decided(loop: LoopState, nodes: list[str]) -> None:
     loop.progress.print_message(comparison.summary)
     line = {"t": loop.elapsed_ns(), "node": "", "kind": "replicas-compared", "summary": comparison.summary}
     loop.recording.append_line("cluster.jsonl", line)
+    if not comparison.is_complete:
+        loop.log.caveats.append(comparison.summary)
     if comparison.finding is not None:
         loop.log.findings.append(comparison.finding)

@@ -6,8 +6,11 @@ are:
 | module | job |
 |---|---|
 | `loop_state.py` | the state that all parts share |
+| `first_leader.py` | waiting for the first leader |
 | `run_workload_phases.py` | the baseline without faults, the load under faults, and the extension of a run |
 | `verify_cluster_recovery.py` | healing all faults, and waiting for the cluster to recover |
+| `final_updates.py` | waiting until updates succeed again |
+| `overtime.py` | waiting beyond the recovery timeout |
 | `final_reads.py` | reading every key at every node, and comparing the replicas |
 | `wait_for_watch_clients.py` | waiting until all watchers have received the last change |
 | `poll_cluster_events.py` | waiting for the cluster, and dispatching its reports |
@@ -20,13 +23,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.analysis.adaptive_fault_timing import FaultTiming
 from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
-from splitbrain.harness.cluster import LEADER_POLL_FAILED, Cluster, ClusterError, ClusterTiming, NodeEvent
+from splitbrain.harness.cluster import Cluster, ClusterTiming
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
 from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, drain_queues, run_final_reads
+from splitbrain.harness.driver.final_updates import await_final_updates
+from splitbrain.harness.driver.first_leader import await_first_leader
 from splitbrain.harness.driver.handle_node_events import REQUIRED_EVENT_KINDS, handle_node_event
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.recorder import Recording
@@ -41,15 +45,14 @@ from splitbrain.harness.driver.wait_for_watch_clients import wait_for_watch_clie
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.triggers import FaultScheduler, warn_if_trigger_delay_too_short
 from splitbrain.harness.util.progress import ProgressReporter
-from splitbrain.harness.util.text import join_with_and
-from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.alternate_load_between_builds import AlternatingLoad
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.combine_workloads import WorkloadMix
+from splitbrain.workloads.generator import GENERATOR_VERSION
 from splitbrain.workloads.replay_recorded_operations import PlannedOp, ScriptedLoad
 from splitbrain.workloads.schedule_invocations import LONG_TIMEOUT_CLIENT_STRIDE, GeneratedLoad, Load, TimeoutSampler
 
-FIRST_LEADER_TIMEOUT_SECONDS = 10.0
 # The number of clients per node when the performance of two builds is compared. It is small because with more clients,
 # the measured latency would be mostly queueing time.
 COMPARISON_CLIENTS_PER_NODE = 2
@@ -62,13 +65,14 @@ def create_run_loop_state(
     log: RunLog,
     progress: ProgressReporter,
     operations: Sequence[PlannedOp] | None = None,
+    generator_version: int = GENERATOR_VERSION,
 ) -> LoopState:
     """Prepares a run. It replays `operations` if they are given, and otherwise generates them from the workloads."""
     timeouts = _create_timeout_sampler(plan, cluster.timing)
     is_replay = operations is not None
     load: Load
     if operations is None:
-        load = _create_generated_load(plan, cluster.timing, timeouts)
+        load = _create_generated_load(plan, cluster.timing, timeouts, generator_version)
     else:
         load = ScriptedLoad(operations, timeouts)
     # A run that has tested too little by its planned end, for example because few operations succeeded, may continue
@@ -103,8 +107,8 @@ def _create_timeout_sampler(plan: Plan, timing: ClusterTiming) -> TimeoutSampler
     return TimeoutSampler(plan.seed, plan.operation_timeout_ms, plan.attempt_timeout_ms, long_timeout_clients)
 
 
-def _create_generated_load(plan: Plan, timing: ClusterTiming, timeouts: TimeoutSampler) -> Load:
-    mix = WorkloadMix([WORKLOADS[name] for name in plan.workloads], plan.seed)
+def _create_generated_load(plan: Plan, timing: ClusterTiming, timeouts: TimeoutSampler, generator_version: int) -> Load:
+    mix = WorkloadMix([WORKLOADS[name] for name in plan.workloads], plan.seed, generator_version)
     has_reads = any(WORKLOADS[name].is_read(f, ()) for name in plan.workloads for f in WORKLOADS[name].kinds)
     read_only_clients = range(0)
     node_count = len(plan.topology.client_nodes)
@@ -146,6 +150,7 @@ def run_all_test_phases(loop: LoopState) -> None:
         heal_all_faults(loop)
         if loop.log.stopped_at_violation:
             return
+        await_final_updates(loop)
         overdue_nodes = await_convergence(loop)
         drain_queues(loop)
         loop.is_final_phase = True
@@ -162,55 +167,21 @@ def run_all_test_phases(loop: LoopState) -> None:
 def _start_run(loop: LoopState) -> bool:
     """Waits for the first leader, and starts the clock of the run. Returns False if no leader was elected."""
     loop.cluster.subscribe(REQUIRED_EVENT_KINDS | loop.recording.event_kinds | loop.fault_scheduler.awaited_event_kinds)
-    early_events, is_ready = _await_first_leader(loop)
+    if loop.plan.has_leader:
+        loop.progress.print_message("waiting for the first leader")
+    has_crashed = any(attempt.fired_at for attempt in loop.log.crash_visits)
+    early_events, error = await_first_leader(
+        loop.cluster, loop.plan, loop.log.recovery_timeout_ns if has_crashed else 0
+    )
     loop.before_load()
     loop.start_ns = loop.log.start_ns = loop.cluster.now()
     # Record the events from the first election. This could not be done earlier, because event times are stored relative
     # to the run's start time, which has only just been set.
     for event in early_events:
         handle_node_event(loop, event)
-    if not is_ready:
-        _report_missing_first_leader(loop, early_events)
-    return is_ready
-
-
-def _await_first_leader(loop: LoopState) -> tuple[list[NodeEvent], bool]:
-    """Waits until the cluster has elected its first leader. Stops early if a node reports a broken invariant.
-
-    If the store has several groups of nodes (roles) that elect leaders, this waits for all of them. Returns the node
-    events received so far, and a flag that is False if the wait timed out.
-    """
-    if not loop.plan.has_leader:
-        return [], True
-    loop.progress.print_message("waiting for the first leader")
-    deadline_ns = loop.cluster.now() + round(FIRST_LEADER_TIMEOUT_SECONDS * loop.plan.time_scale * SECOND)
-    events: list[NodeEvent] = []
-    while _list_roles_without_leader(loop.plan, events) and all(event.kind != "invariant-broken" for event in events):
-        if loop.cluster.now() > deadline_ns:
-            return events, False
-        events += [report for report in loop.cluster.poll(deadline_ns + 1) if isinstance(report, NodeEvent)]
-    return events, True
-
-
-def _list_roles_without_leader(plan: Plan, events: Sequence[NodeEvent]) -> list[str]:
-    leaders = {event.node for event in events if event.kind == "leader-elected"}
-    return [role.name for role in plan.topology.roles_with_leader if leaders.isdisjoint(role.nodes)]
-
-
-def _report_missing_first_leader(loop: LoopState, events: Sequence[NodeEvent]) -> None:
-    """Reports that the cluster did not elect a leader after it started.
-
-    This is a liveness violation if the harness can inspect the nodes, as in the simulator. With real nodes, the cause
-    could also be a slow machine or a wrong adapter, so `ClusterError` is raised instead.
-    """
-    message = f"no leader was elected within {FIRST_LEADER_TIMEOUT_SECONDS * loop.plan.time_scale:g} s of the start"
-    if loop.introspection is not None:
-        record_liveness_failure(loop, "election", message)
-        return
-    if loop.plan.roles:
-        message += f" in {join_with_and(_list_roles_without_leader(loop.plan, events))}"
-    if advice := get_store_specific_checks(loop.plan.system).no_leader_advice:
-        message += f" ({advice})"
-    if failed_polls := [event for event in events if event.kind == LEADER_POLL_FAILED]:
-        message += f"; {failed_polls[-1].node}: {failed_polls[-1].fields['trouble']}"
-    raise ClusterError(f"{message}; see the nodes' logs in nodes/ of the run's folder")
+    if error is None:
+        return True
+    if loop.introspection is None:
+        raise error  # With real nodes, the cause could also be a slow machine or a wrong adapter.
+    record_liveness_failure(loop, "election", error.symptom)
+    return False

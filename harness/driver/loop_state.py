@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from splitbrain.harness.analysis.adaptive_fault_timing import FaultTiming
 from splitbrain.harness.analysis.replica_comparison import ReadReplica
-from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import Cluster, Fault, Introspection
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
@@ -114,14 +114,12 @@ class LoopState:
         """Returns the time since the start of the run."""
         return self.cluster.now() - self.start_ns
 
-    @property
-    def recovery_timeout_ns(self) -> int:
-        """Returns how long the healed cluster may take for each step of its recovery."""
-        return round(self.plan.recovery_seconds * self.log.time_scale * SECOND)
+    def has_unhealed_faults(self) -> bool:
+        return bool(self.unrecovered_faults or find_nodes_with_unhealed_faults(self.log, ()))
 
     def new_recovery_deadline(self) -> int:
         """Returns the deadline, on the cluster's clock, for a step of recovery that starts now, such as an election."""
-        return self.cluster.now() + self.recovery_timeout_ns
+        return self.cluster.now() + self.log.recovery_timeout_ns
 
     def can_wait_until(self, deadline_ns: int) -> bool:
         """Returns True if the cluster's clock has not reached the deadline yet, and no node has failed."""

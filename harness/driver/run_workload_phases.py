@@ -69,10 +69,11 @@ def run_fault_free_baseline(loop: LoopState) -> None:
     if loop.latest_end_ns == loop.end_ns:
         return
     run_load(loop, log.baseline_end_ns)
-    if unmet := check_enough_ops_succeeded_before_faults(log):
+    if not log.fault_steps and (unmet := check_enough_ops_succeeded_before_faults(log)):
         _announce_extension(loop, unmet)
     while (
         check_enough_ops_succeeded_before_faults(log)
+        and not log.fault_steps  # A triggered fault can start early, and a new scheduler would start it again.
         and loop.end_ns < loop.latest_end_ns
         and not loop.should_stop_load()
     ):
@@ -92,7 +93,7 @@ def run_load_until_fault_finishes(loop: LoopState) -> None:
     These faults depend on client traffic. For example, a series of crashes waits for a few acknowledged writes between
     one crash and the next.
     """
-    deadline_ns = loop.end_ns + loop.recovery_timeout_ns
+    deadline_ns = loop.end_ns + loop.log.recovery_timeout_ns
     while (
         loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults)
         and loop.elapsed_ns() < deadline_ns

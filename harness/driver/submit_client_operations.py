@@ -14,6 +14,7 @@ from splitbrain.harness.adapters.identify_responding_node import (
 from splitbrain.harness.adapters.validate_operation_results import UNACKNOWLEDGED
 from splitbrain.harness.analysis.check_final_reads import order_independent_repr
 from splitbrain.harness.analysis.consistency import SESSION_CONSISTENCY_LEVELS
+from splitbrain.harness.analysis.recovery import list_proving_updates
 from splitbrain.harness.cluster import ANY_NODE, Completion
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, ReadId
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
@@ -141,6 +142,8 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
     workload = WORKLOADS[completed.workload]
     if not workload.is_read(invoked.f, invoked.value):
         loop.fault_timing.record_update(at_ns)
+        if invoked.f in list_proving_updates(workload):
+            loop.log.recovery.last_update_ns[workload.name] = at_ns
     elif loop.convergence_results is not None:
         loop.convergence_results.setdefault(ReadId.from_op(invoked), set()).add(order_independent_repr(completed.value))
     if workload.final == DRAIN:

@@ -33,6 +33,7 @@ def heal_all_faults(loop: LoopState) -> None:
     deadline_ns = loop.new_recovery_deadline()
     while (loop.unrecovered_faults or loop.has_operations_in_flight()) and loop.cluster.now() < deadline_ns:
         await_and_handle_cluster_events(loop, deadline_ns)
+    loop.log.recovery.start_ns = loop.elapsed_ns()
 
 
 def check_recovery(loop: LoopState) -> bool:

@@ -82,7 +82,7 @@ def _resume_and_wait(loop: LoopState, worker: Worker, op: Op, *, may_stall: bool
     violation if a single operation both reopens a watch and waits in vain. So with `may_stall`, the two steps are
     recorded in the history as separate operations.
     """
-    timeout_ns = loop.recovery_timeout_ns
+    timeout_ns = loop.log.recovery_timeout_ns
     if not may_stall:
         return _run_watch(loop, worker, replace(op, value={**op.value, "resume": True}), timeout_ns)
     resume = replace(op, value={"watcher": op.value["watcher"], "resume": True})
@@ -112,6 +112,6 @@ def _run_watch(loop: LoopState, worker: Worker, op: Op, timeout_ns: int) -> dict
 
 
 def _await_idle(loop: LoopState, worker: Worker) -> None:
-    deadline_ns = loop.new_recovery_deadline() + loop.recovery_timeout_ns
+    deadline_ns = loop.new_recovery_deadline() + loop.log.recovery_timeout_ns
     while worker.open_op is not None and loop.can_wait_until(deadline_ns):
         await_and_handle_cluster_events(loop, deadline_ns)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import codecs
+import math
+from collections.abc import Collection
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -16,6 +18,7 @@ from splitbrain.harness.config.parse_fault_from_name import build_fault_from_nam
 from splitbrain.harness.config.parse_nodes_option import MAX_NODES, parse_node_count_per_role
 from splitbrain.harness.config.plan import Plan, parse_cluster_type
 from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.failures.prepare_scripted_faults_for_replay import extra_run_time_for_slow_faults_ns
 from splitbrain.harness.failures.replay_scenario_loader import decode_json_file
 from splitbrain.harness.failures.validate_scenario import DAY_SECONDS, validate_scenario
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
@@ -43,13 +46,20 @@ class NamedFaultEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     duration_seconds: Annotated[float, msgspec.Meta(gt=0, le=DAY_SECONDS)]
 
 
-def load_fault_schedule_into_plan(plan: Plan, path: str) -> Plan:
+def load_fault_schedule_into_plan(plan: Plan, path: str, given_options: Collection[str] = ()) -> Plan:
     """Returns a copy of the plan that takes its faults from `path`, which is a schedule file or a run folder.
+
+    A run's own schedule brings that run's nodes and duration, unless `given_options` has "nodes" or "seconds".
 
     Raises `UsageError` if the schedule is invalid, or needs a larger cluster.
     """
     file = Path(path, "schedule.json") if Path(path).is_dir() else Path(path)
     entries = _read_entries(file, path)
+    earlier = _read_run_of_schedule(file)
+    if earlier is not None:
+        plan = _adopt_size_of_run(plan, earlier, given_options)
+    elif not entries:
+        raise UsageError(f"{path} has no faults; use --faults none to run without")
     if any(map(_may_depend_on_roles, entries)):
         plan = _add_roles_of_adapter(plan)
     faults = tuple(_build_fault(entry, number, plan, path) for number, entry in enumerate(entries, start=1))
@@ -62,14 +72,34 @@ def load_fault_schedule_into_plan(plan: Plan, path: str) -> Plan:
         faults=tuple(dict.fromkeys(fault.family for fault in faults)),
         schedule=path,
         scheduled_faults=faults,
-        varied_options=_read_varied_options(file.parent, plan),
+        varied_options=_select_varied_options(earlier, plan),
     )
     validate_scenario(generate_scenario(plan), path)
     last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
-    if last_start_ns >= plan.faults_end_ns:
-        needed_seconds = last_start_ns / SECOND + SUGGESTED_SECONDS_AFTER_LAST_FAULT
+    needed_seconds = last_start_ns / SECOND + SUGGESTED_SECONDS_AFTER_LAST_FAULT
+    if "seconds" not in given_options:
+        slack_ns = extra_run_time_for_slow_faults_ns(faults)
+        if last_start_ns + slack_ns >= plan.faults_end_ns:
+            plan = msgspec.structs.replace(plan, seconds=float(math.ceil(needed_seconds + slack_ns / SECOND)))
+    elif last_start_ns >= plan.faults_end_ns:
         raise UsageError(f"{path} has faults after the end of this run: use --time {needed_seconds:.0f} or more")
     return plan
+
+
+def _read_run_of_schedule(file: Path) -> Plan | None:
+    """Returns the plan of the run in whose folder the schedule lies, if any."""
+    run_file = file.with_name("run.json")
+    return decode_json_file(run_file, _StoredPlan).plan if run_file.is_file() else None
+
+
+def _adopt_size_of_run(plan: Plan, earlier: Plan, given_options: Collection[str]) -> Plan:
+    if "seconds" not in given_options:
+        plan = msgspec.structs.replace(plan, seconds=max(plan.seconds, earlier.seconds))
+    if "nodes" in given_options or plan.at:
+        return plan
+    if not earlier.roles:
+        return msgspec.structs.replace(plan, nodes=earlier.nodes)
+    return msgspec.structs.replace(plan, role_counts=earlier.role_counts)
 
 
 def _read_entries(file: Path, path: str) -> list[Fault | NamedFaultEntry]:
@@ -78,8 +108,6 @@ def _read_entries(file: Path, path: str) -> list[Fault | NamedFaultEntry]:
         documents = msgspec.json.decode(file.read_bytes().removeprefix(codecs.BOM_UTF8), type=list[dict[str, Any]])
     except (OSError, msgspec.DecodeError, RecursionError) as error:
         raise UsageError(f"{problem}: {error}") from error
-    if not documents:
-        raise UsageError(f"{path} has no faults; use --faults none to run without")
     entries: list[Fault | NamedFaultEntry] = []
     for number, document in enumerate(documents, start=1):
         try:
@@ -132,16 +160,13 @@ def _build_fault(entry: Fault | NamedFaultEntry, number: int, plan: Plan, path: 
         raise UsageError(f"{path}, entry {number}: {error}") from error
 
 
-def _read_varied_options(run_folder: Path, plan: Plan) -> tuple[str, ...]:
+def _select_varied_options(earlier_plan: Plan | None, plan: Plan) -> tuple[str, ...]:
     """Returns the store settings that an earlier run chose at random, so that this run can reuse them.
 
     Settings that the user has given with `--set` are left out. The result is empty if the earlier run tested another
     store.
     """
-    if not (run_folder / "run.json").is_file():
-        return ()
-    earlier_plan = decode_json_file(run_folder / "run.json", _StoredPlan).plan
-    if earlier_plan.system != plan.system:
+    if earlier_plan is None or earlier_plan.system != plan.system:
         return ()
     explicit_names = extract_option_names(plan.options)
     return tuple(option for option in earlier_plan.varied_options if option.partition("=")[0] not in explicit_names)

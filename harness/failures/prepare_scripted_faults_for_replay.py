@@ -15,6 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from splitbrain.harness.analysis.run_log import find_baseline_end_ns
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.fault_start_end_times import (
@@ -61,7 +62,7 @@ def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Coll
     works.
     """
     plan = scenario.plan
-    baseline_end_ns = scenario.periods[0] or plan.baseline_ns
+    baseline_end_ns = scenario.periods[0] or find_baseline_end_ns(plan)
     faults_end_ns = scenario.periods[1] or plan.faults_end_ns
     reached_faults = [fault for fault in scenario.faults if fault.id in reached_fault_ids]
     faults = drop_references_to_removed_faults(reached_faults, faults_end_ns)

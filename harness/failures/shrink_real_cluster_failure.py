@@ -466,12 +466,15 @@ class _RealShrinker:
         return is_frequent
 
     def _shorten_recovery_timeout(self, candidate: Scenario) -> Scenario:
-        """Returns the candidate with a shorter recovery timeout, if the failure is a node that exits with an error.
+        """Returns the candidate with a shorter recovery timeout, if the failure prevents recovery.
 
-        Such a node often cannot start again, so each trial run would spend most of its time waiting for the cluster to
-        recover. The final measurement of the failure rate still uses the full timeout.
+        Each trial run would spend most of its time waiting.
+        The final measurement of the failure rate still uses the full timeout.
         """
-        if self._violation.check != Check.EXIT or not node_error_signature(self._violation):
+        violation = self._violation
+        exits_with_error = violation.check == Check.EXIT and node_error_signature(violation)
+        stays_unavailable = violation.check == Check.LIVENESS and violation.rule in {"reads", "updates"}
+        if not exits_with_error and not stays_unavailable:
             return candidate
         recovery_seconds = min(candidate.plan.recovery_seconds, SHORT_RECOVERY_SECONDS)
         return replace_scenario_fields(candidate, recovery_seconds=recovery_seconds)

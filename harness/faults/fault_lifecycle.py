@@ -62,10 +62,17 @@ class FaultLifecycle:
     """The state of one running fault. Methods that wait raise `FaultAbandonedError` if the cluster shuts down."""
 
     def __init__(
-        self, fault: Fault, on_progress: FaultProgressCallback, *, leader: str, time_scale: float = 1.0
+        self,
+        fault: Fault,
+        on_progress: FaultProgressCallback,
+        *,
+        leader: str,
+        time_scale: float = 1.0,
+        recovery_timeout_seconds: float | None = None,
     ) -> None:
         self.fault = fault
         self.time_scale = time_scale
+        self._recovery_timeout_seconds = recovery_timeout_seconds or 0
         # `resolved` says which nodes a target such as `leader` turned out to be. Every progress report includes it.
         self.resolved: dict[str, Any] = {"leader": leader}
         self._heal_requested = threading.Event()
@@ -218,7 +225,7 @@ class FaultLifecycle:
         reported as unconfirmed, with the details that `describe_timeout` returns.
         """
         self.report_phase(FaultPhase.HEALED, **heal_evidence)
-        timeout_seconds = RECOVERY_TIMEOUT_SECONDS * self.time_scale
+        timeout_seconds = max(RECOVERY_TIMEOUT_SECONDS * self.time_scale, self._recovery_timeout_seconds)
         deadline = time.monotonic() + timeout_seconds
         while (evidence := probe()) is None:
             if time.monotonic() > deadline:

@@ -13,6 +13,7 @@ import msgspec
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
+from splitbrain.harness.analysis.liveness import FIRST_START_RULE, SLOW_RULE
 from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
 from splitbrain.harness.outcome import Check, Outcome
@@ -64,6 +65,8 @@ RULE_PHRASES = {
     "bank": "money was made or lost",
     rules.NO_ORDER: "responses that fit no valid order",
     "liveness": "the cluster did not recover after the faults were healed",
+    f"liveness/{FIRST_START_RULE}": "the cluster did not come up after a crash in its first start",
+    f"liveness/{SLOW_RULE}": "the cluster recovered more slowly than its adapter allows",
     "exit": "a node exited unexpectedly",
     "assertion": "an assertion of a node failed",
     "log": "a node logged an error",
@@ -76,7 +79,7 @@ NODE_ROLE_PHRASES = {
     "new-leader": "by a node that was elected at about that time",
     "leader": "by a healthy leader",
 }
-UNORDERED_WORKLOADS = frozenset({"echo", "kafka", "set", "unique-ids", "unordered-work-queue", "work-queue"})
+UNORDERED_WORKLOADS = frozenset({"echo", "kafka", "unique-ids", "unordered-work-queue", "work-queue"})
 """The workloads whose verdicts must not use the word "linearizable".
 
 Their checkers test specific rules, such as "no element is lost", and do not search for an order of the operations.
@@ -99,6 +102,8 @@ def _describe_rule_and_role(failure: str) -> str:
     rule, slash, detail = failure.partition("/")
     if rule == rules.BROKEN_INVARIANT and detail:
         return detail
+    if failure in RULE_PHRASES:
+        return RULE_PHRASES[failure]
     phrase = RULE_PHRASES.get(rule, rule)
     if detail in NODE_ROLE_PHRASES:
         return f"{phrase} {NODE_ROLE_PHRASES[detail]}"

@@ -70,6 +70,7 @@ class _MetadataSchema(msgspec.Struct):
     crash_points: list[PointSummary] = []
     coverage: SearchCoverage | None = None
     faults_by_role: FaultsByRole = {}
+    caveats: list[str] = []
 
 
 class RunFiles(msgspec.Struct):

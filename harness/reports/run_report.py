@@ -173,6 +173,7 @@ def _build_banner_variables(run: RunFiles, outcome: Outcome, walkthrough: Walkth
 def _build_explanation_variables(run: RunFiles, outcome: Outcome) -> TemplateVariables:
     variables: TemplateVariables = {
         "adapter_warnings": (run.metadata.get("trial") or {}).get("warnings", []),
+        "caveats": run.metadata.get("caveats", []),
         "client_errors": select_client_errors_to_show(run.client_errors, outcome),
         "explanation": [],
         "reasons": [],

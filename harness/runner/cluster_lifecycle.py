@@ -16,7 +16,7 @@ from splitbrain.harness.adapter_check.result_cache import check_adapter_unless_c
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.cluster import Cluster, ClusterError, UnsupportedFault
+from splitbrain.harness.cluster import Cluster, ClusterError, StartupError, UnsupportedFault
 from splitbrain.harness.clusters.crash_during_first_boot import FirstStart, plan_crash_during_first_boot
 from splitbrain.harness.config.check_open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES, Plan
@@ -28,6 +28,7 @@ from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
+from splitbrain.harness.runner.control_start import judge_failed_first_start
 from splitbrain.harness.runner.real_cluster_session import (
     CLUSTER_OPENERS,
     choose_cluster_start_function,
@@ -111,17 +112,22 @@ def run_scenario_on_cluster(
     streaming_checks: StreamingChecks | None = None
     first_start = FirstStart()
     crash_points = CoverageRecord() if search_history is None else copy.deepcopy(search_history.crash_points)
+    open_session = SESSION_OPENERS.get(plan.cluster, connect_to_external_cluster)
+    failed_start: str | None = None
     try:
         first_start = _plan_first_start_crash(adapter, log, search_history)
         first_start.crash_coverage.resume_from(crash_points)
-        open_session = SESSION_OPENERS.get(plan.cluster, connect_to_external_cluster)
-        session = open_session(SessionInputs(scenario, adapter, folder.path, log, progress, first_start))
+        inputs = SessionInputs(scenario, adapter, folder.path, log, progress, first_start)
+        session = open_session(inputs)
+        log.crash_visits = first_start.crash_coverage.attempts
         cluster = session.cluster
         if CHAOS in plan.faults:
             _drop_unsupported_chaos_faults(cluster, log, progress, search_history)
         first_start.add_to_schedule(log)
         if CHAOS in plan.faults or _check_requested_faults_are_supported(cluster, log):
-            loop = create_run_loop_state(plan, cluster, FolderRecording(folder), log, progress, scenario.operations)
+            loop = create_run_loop_state(
+                plan, cluster, FolderRecording(folder), log, progress, scenario.operations, scenario.generator_version
+            )
             loop.before_load = partial(_prepare_for_load, scenario, session, folder)
             if plan.stop_at_violation:
                 streaming_checks = _start_streaming_checks(plan, folder)
@@ -131,7 +137,10 @@ def run_scenario_on_cluster(
         log.interrupted = True
         progress.print_message("interrupted: ending the faults, stopping the cluster, and checking the history so far")
     except Exception as error:  # noqa: BLE001 - the history so far must be analyzed, whatever has failed
-        _record_run_error(log, error)
+        if isinstance(error, StartupError) and first_start.describe_crash():
+            failed_start = error.symptom
+        else:
+            _record_run_error(log, error)
     finally:
         if streaming_checks is not None:
             for workload in streaming_checks.close():
@@ -142,6 +151,8 @@ def run_scenario_on_cluster(
         first_start.record_failed_opening(log)
         if session is not None:
             session.record_state_after_shutdown()
+    if failed_start and not log.interrupted:
+        judge_failed_first_start(inputs, open_session, failed_start)
     return crash_points
 
 
@@ -168,7 +179,10 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
     #   after the crash.
     # - A store with several kinds of node, such as an app and its database. These nodes wait for each other when they
     #   first start, so one crash could block all of them.
-    if search_history is None or adapter.capabilities.uses_first_start or log.plan.roles:
+    # - A store whose adapter says that it needs an operator after such a crash.
+    capabilities = adapter.capabilities
+    is_spared = capabilities.uses_first_start or log.plan.roles or not capabilities.survives_first_start_crash
+    if search_history is None or is_spared:
         return plan_crash_during_first_boot(log, None)
     may_crash_nodes = "crash:kill" in allowed_variants_by_fault_type(log.plan).get("crash", ())
     return plan_crash_during_first_boot(log, search_history.crash_points if may_crash_nodes else None)

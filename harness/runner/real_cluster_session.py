@@ -64,7 +64,8 @@ class RealClusterSession:
         record_node_log_positions(self._log, outputs, self._adapter.capabilities, self.cluster.now())
 
     def record_state_after_shutdown(self) -> None:
-        """Records how often the nodes were restarted. The count goes into the statistics that are kept across runs."""
+        """Records how often the nodes were restarted, for the search history, and the cluster's caveats."""
+        self._log.caveats += self.cluster.backend.list_caveats()
         self._log.restarts = sum(max(0, node.start_count - 1) for node in self.cluster.nodes.values())
 
 

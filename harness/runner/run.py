@@ -110,6 +110,8 @@ def run_scenario(
     _require_same_nodes(plan, adapter)
     adapter = adapter.with_settings(workloads=list(plan.workloads))
     log = create_empty_run_log(plan, scenario.faults, scenario.periods)
+    log.recovery.declared_timeout_seconds = adapter.capabilities.recovery_timeout_seconds
+    log.caveats += adapter.capabilities.notes
     metadata = collect_run_metadata(scenario, adapter, argv, command or format_run_command(plan))
     metadata["trial"] = check_adapter(adapter, log, progress)
     folder = _create_run_folder(plan, progress)

@@ -5,6 +5,7 @@ Commands read a run's outcome from this summary, and `splitbrain run --json` pri
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 
@@ -34,6 +35,8 @@ from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.units import SECOND
 
+CAVEAT_KIND_LENGTH = 60  # Beyond this, caveats of one kind differ in their examples.
+
 
 class RunResult(msgspec.Struct):
     """The result of one run. The field names are the keys that `run --json` prints."""
@@ -62,6 +65,7 @@ class RunResult(msgspec.Struct):
     # was never exercised.
     promises: list[ConsensusProperty] = []
     findings: list[Finding] = []
+    caveats: list[str] = []  # what the run did not test or check, and the checker's warnings
     adapter_check_skipped: bool = False
     # Warnings from the test of the adapter that precedes a run. Either the adapter or the store may be at fault,
     # because that test cannot tell which.
@@ -115,6 +119,7 @@ def make_run_result_from_analysis(scenario: Scenario, log: RunLog, analysis: Run
         make_run_result(log.plan, analysis.outcome, [], command),
         reasons=format_findings_as_lines(analysis.findings),
         findings=analysis.findings,
+        caveats=analysis.caveats,
         operations={type_: count_by_type[type_] for type_ in ("ok", "fail", "info")},
         explanation=analysis.explanation,
         extended_seconds=round(log.extended_ns / SECOND, 3),
@@ -138,3 +143,17 @@ def count_faults_in_conclusive_runs(results: Sequence[RunResult]) -> FaultsByRol
     """
     conclusive = [result for result in results if result.outcome in {Outcome.PASS, Outcome.VIOLATION}]
     return sum_faults_by_role([result.faults_by_role for result in conclusive])
+
+
+def summarize_caveats(results: Sequence[RunResult]) -> list[str]:
+    """Returns the caveats of the runs that passed. Of those that begin alike, the first stands for all."""
+    passed = [result for result in results if result.outcome == Outcome.PASS]
+    if len(passed) == 1:
+        return passed[0].caveats
+    examples: dict[str, str] = {}
+    run_counts: Counter[str] = Counter()
+    for result in passed:
+        by_kind = {re.sub(r"\d+", "#", caveat)[:CAVEAT_KIND_LENGTH]: caveat for caveat in result.caveats}
+        examples = by_kind | examples
+        run_counts.update(by_kind.keys())
+    return [f"in {count} of {len(passed)} passes: {examples[kind]}" for kind, count in run_counts.most_common()]

@@ -77,7 +77,9 @@ def simulate(
     cluster = create_simulated_cluster(scenario, event_log_handler, observer, coverage)
     log = create_empty_run_log(scenario.plan, scenario.faults, scenario.periods)
     recording = MemoryRecording()
-    loop = create_run_loop_state(scenario.plan, cluster, recording, log, SilentProgress(), scenario.operations)
+    loop = create_run_loop_state(
+        scenario.plan, cluster, recording, log, SilentProgress(), scenario.operations, scenario.generator_version
+    )
     drive_simulated_run(loop, cluster, scenario)
     cluster.close()
     log.history = recording.events

@@ -17,6 +17,7 @@ from splitbrain.harness.config.rerun_command import format_non_default_settings_
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.fault_coverage_text import summarize_faults_tried_so_far
 from splitbrain.harness.reports.templates import render_markdown_document
+from splitbrain.harness.runner.run_result import RunResult, summarize_caveats
 from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES
 from splitbrain.harness.util.text import escape_for_terminal, format_count, join_with_and
 
@@ -108,6 +109,11 @@ def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
         if never_hit:
             line += f"; never: {', '.join(never_hit)}"
         lines.append(f"{line}.")
+    records_by_store: dict[str, list[RunResult]] = {}
+    for cell, records in zip(report.metadata.cells, results.records_by_cell, strict=True):
+        records_by_store.setdefault(cell.plan.target_name, []).extend(records)
+    for store, records in records_by_store.items():
+        lines += [f"Caveat for {store}: {caveat}" for caveat in summarize_caveats(records)]
     return lines
 
 

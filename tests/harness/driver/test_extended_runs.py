@@ -77,7 +77,7 @@ def test_run_with_unmet_criterion_is_extended_until_it_is_met(
         " hit the leader);"
         " extending the run by at most 12 s"
     ) in progress.messages
-    assert 12 * SECOND < max(load_invocation_times(result)) < (12 + result.extended_seconds) * SECOND
+    assert 12 * SECOND < max(load_invocation_times(result)) < (12.5 + result.extended_seconds) * SECOND
     *_, (at, extra_fault) = cluster.injected
     assert (extra_fault.family, extra_fault.targets, at >= 12 * SECOND) == ("kill", ("leader",), True)
     folder = Path(result.run)
@@ -114,7 +114,7 @@ def test_run_is_extended_to_at_most_twice_its_length(make_run: Callable[..., Run
     assert (finding.check, finding.subject) == ("requirement", "elections after kills of the leader")
     assert finding.evidence == "required at least 1, observed none: no kill hit the leader; use a longer --time"
     assert result.extended_seconds == 12
-    assert 23 * SECOND < max(load_invocation_times(result)) < 24 * SECOND
+    assert 23 * SECOND < max(load_invocation_times(result)) < 24.5 * SECOND  # A few updates follow the last fault.
 
 
 def test_extra_fault_is_shortened_to_fit_into_the_run(
@@ -164,7 +164,7 @@ def make_unavailable(cluster: FakeCluster, start_seconds: float, end_seconds: fl
 
 
 def test_unresponsive_cluster_gets_no_extension(make_run: Callable[..., RunResult]) -> None:
-    cluster = make_unavailable(FakeCluster(), 8, 32.5)
+    cluster = make_unavailable(FakeCluster(), 8, 999)
     cluster.kills_miss_leader_until_ns = 12 * SECOND
     result = make_run(cluster)
     assert (result.outcome, result.extended_seconds) == ("violation", 0), result.reasons

@@ -281,8 +281,10 @@ def test_stall_of_the_harness_does_not_cut_short_the_wait_for_a_late_node() -> N
 def test_waiting_for_convergence_does_not_double_the_recovery_timeout(late_nodes: set[str]) -> None:
     plan, cluster = msgspec.structs.replace(PLAN, workloads=("g-set",)), FakeCluster()
     make_nodes_come_up_late(cluster, late_nodes, seconds=1.5 * plan.recovery_seconds)
-    log = run_loop_on(plan, cluster, MemoryRecording())
-    assert {node for _, node in log.unresponsive_nodes} == late_nodes
+    memory = MemoryRecording()
+    log = run_loop_on(plan, cluster, memory)
+    assert log.recovery.late_ns["reads"] == pytest.approx(1.5 * plan.recovery_seconds * SECOND, rel=0.05)
+    assert check_workload_history("g-set", memory.events, LINEARIZABLE, check).verdict == "valid"
 
 
 @pytest.mark.parametrize("seconds, verdict", [(4.0, "valid"), (60.0, "invalid")])

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import NodePhase
@@ -139,6 +140,37 @@ def test_node_that_cannot_restart_after_crash_in_first_start_is_a_violation(run_
     assert "n1 was killed after creating `id` while it was starting for the first time" in result.reasons[0]
     assert "fatal: the file id is empty" in result.reasons[0]
     assert "start the node through `sh -c`" in result.reasons[0]
+    assert "no data was at stake" in result.reasons[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "is_leader, outcome, signatures",
+    [
+        ("(node.data / 'vote').read_text() != ''", "violation", ("liveness/first-start",)),
+        ("False", "infrastructure", ()),
+    ],
+    ids=["store", "adapter"],
+)
+def test_control_start_decides_who_is_to_blame_for_no_first_leader(
+    adapter, run_crash_fault, is_leader, outcome, signatures
+):
+    source = adapter.read_text().replace('exists("id")', 'exists("vote")').replace('open("id"', 'open("vote"')
+    adapter.write_text(
+        f"{source}\n    recovery_timeout_seconds = 1\n    def is_leader(self, node): return {is_leader}\n"
+    )
+    result = run_crash_fault("unsafe-id", {**FIRST_START, "point": "create vote"})
+    assert (result.outcome, compute_violation_signatures(result.findings)) == (outcome, signatures), result.reasons
+    assert ("no data was at stake" in result.reasons[0]) == (outcome == "violation")
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("survives", [True, False])
+def test_search_spares_the_first_start_of_a_store_that_would_need_an_operator(adapter, tmp_path, survives):
+    adapter.write_text(f"{adapter.read_text()}\n    survives_first_start_crash = {survives}\n")
+    plan = Plan(**{**single_node_options(adapter, "safe", tmp_path), "faults": ("crash:kill",), "seconds": 10.0})
+    phases = {point.phase for point in run_plan(plan, SilentProgress(), report=False).crash_points}
+    assert ("first-start" in phases) == survives
 
 
 @pytest.mark.thorough

@@ -46,20 +46,6 @@ READS = {"read", "elements"}
 TIMED_PHASES = ("triggered", "installed", "healed")
 
 
-@pytest.fixture
-def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MakeRun:
-    def run_on_cluster(fake: FakeCluster, *, with_report: bool = False, **options: Any) -> RunResult:
-        """Runs a plan on the cluster. Tables and reports take most of the time, so they are written only on request."""
-        monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: fake)
-        plan = Plan(**{"seconds": 12.0, "rate": 100.0, "concurrency": 10, "out": str(tmp_path), **options})
-        with monkeypatch.context() as patch:
-            if not with_report:
-                patch.setattr(write_results, "_write_tables_and_reports", lambda *_: None)
-            return run_plan(plan, SilentProgress())
-
-    return run_on_cluster
-
-
 def lose_all_updates(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
     """Responds like a store that acknowledges updates, but returns no value for any read."""
     if request.f in READS:
@@ -412,7 +398,7 @@ def test_checker_crash_does_not_hide_a_violation_in_another_workload(
 ) -> None:
     real_check = analyze.check
 
-    def crash_on_registers(history: History, model: Model, budget: Budget) -> Verdict:
+    def crash_on_registers(history: History, model: Model, budget: Budget, **_: Any) -> Verdict:
         if model.name == "cas-register":
             raise ZeroDivisionError("by chance")
         return real_check(history, model, budget)
@@ -602,7 +588,7 @@ def test_interrupt_after_the_load_keeps_the_results_so_far(
     """The cluster is always shut down completely, whereas the check or the report is abandoned."""
     cluster = FakeCluster()
 
-    def raise_interrupt(*_: Any) -> None:
+    def raise_interrupt(*_: Any, **_options: Any) -> None:
         raise KeyboardInterrupt
 
     owner = {"close": cluster, "check": analyze, "write_csv_and_parquet_tables": write_results}[where]
@@ -717,7 +703,8 @@ def test_node_that_serves_no_final_read_is_a_liveness_violation(make_run: MakeRu
     assert result.outcome == "violation"
     assert result.reasons[0] == (
         "liveness: after all faults had healed, n4 served no read of append and n4 served no read of register,"
-        " though this machine itself did not stall"
+        " though this machine itself did not stall; Splitbrain waited 7 s; if the store needs longer to recover,"
+        " raise `recovery_timeout_seconds` in its adapter"
     )
     last = json.loads((Path(result.run) / "run.json").read_text())["floors"][-1]
     assert (last["name"], last["met"]) == ("final reads at every node", False)

@@ -1,0 +1,48 @@
+"""Lists the caveats of a run: what it did not test or check, and the checker's warnings. They stand next to a pass."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from splitbrain.checker import Verdict
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.util.text import format_count, join_with_and
+
+
+def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:
+    caveats = [*log.caveats, *_describe_unread_roles(log), *_describe_missing_faults(log)]
+    for workload, verdict in verdicts.items():
+        caveats += [f"{workload}: {warning}" for warning in verdict.warnings]
+    return list(dict.fromkeys(caveats))
+
+
+def _describe_unread_roles(log: RunLog) -> Iterator[str]:
+    if not log.plan.roles:
+        return
+    responders = {log.responders.get(event["op"], event["node"]) for event in log.history if event["type"] == "ok"}
+    has_unknown_responders = "" in responders
+    for role in log.plan.roles:
+        may_have_responded = responders.intersection(role.nodes) or (role.serves_clients and has_unknown_responders)
+        if role.durable and not may_have_responded:
+            yield f"no client read from {role.name}: its data was checked only as far as other roles serve it"
+
+
+def _describe_missing_faults(log: RunLog) -> Iterator[str]:
+    if log.unsupported_fault_types:
+        yield f"not tested: {join_with_and(log.unsupported_fault_types)} faults, which do not work here"
+    if not log.plan.scheduled_faults:
+        return  # A generated schedule has spare faults, and the coverage says which ones were tried.
+    if missed := [fault.id for fault in log.schedule if not _has_taken_effect(log, fault)]:
+        faults = format_count(len(log.schedule), "fault")
+        yield f"not tested: {len(missed)} of the schedule's {faults} took no effect ({', '.join(missed)})"
+
+
+def _has_taken_effect(log: RunLog, fault: Fault) -> bool:
+    """A crash that only restarted its node, and missed its crash point, does not count."""
+    step = log.steps_by_phase(fault.id).get(FaultPhase.TOOK_EFFECT)
+    return step is not None and (
+        "point" not in fault.parameters or fault.family != CRASH.name or "point" in step.evidence
+    )

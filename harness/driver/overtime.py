@@ -1,0 +1,35 @@
+"""Tells slow recovery from none, by waiting on after the recovery timeout. That extra wait is the overtime.
+
+A run has one overtime, which all steps of its recovery share. A run that needed it does not pass.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from splitbrain.harness.driver.loop_state import LoopState
+from splitbrain.harness.util.units import SECOND
+
+OVERTIME_FACTOR = 6  # times the recovery timeout
+MAX_OVERTIME_NS = 120 * SECOND
+
+
+def wait_overtime(loop: LoopState, awaited: str, wait_until: Callable[[int], bool]) -> bool:
+    """Continues a wait that has timed out, and returns whether it succeeded after all.
+
+    `wait_until` gets a deadline on the cluster's clock. `awaited` names the operations, such as "reads".
+    """
+    log, timeout_ns = loop.log, loop.log.recovery_timeout_ns
+    limit_ns = timeout_ns + min(OVERTIME_FACTOR * timeout_ns, MAX_OVERTIME_NS)
+    deadline_ns = loop.start_ns + log.recovery.start_ns + limit_ns
+    # With a fault that has not healed, the run can neither pass nor blame the store, however long it waits.
+    if log.capabilities.is_deterministic or loop.has_unhealed_faults() or not loop.can_wait_until(deadline_ns):
+        return False
+    loop.progress.print_message(
+        f"{awaited} still fail after the recovery timeout of {timeout_ns / SECOND:.3g} s;"
+        f" waiting up to {(deadline_ns - loop.cluster.now()) / SECOND:.0f} s more, to tell slow recovery from none"
+    )
+    if not wait_until(deadline_ns):
+        return False
+    log.recovery.late_ns[awaited] = loop.elapsed_ns() - log.recovery.start_ns
+    return True

@@ -1,0 +1,56 @@
+"""Decides whose failure it is if a cluster does not come up after a crash in a node's first start.
+
+The control start is a second cluster with the same adapter and settings, but no crash. If it comes up, neither the
+adapter nor the machine explains the failure.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+from dataclasses import replace
+
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.liveness import FIRST_START_RULE
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
+from splitbrain.harness.driver.first_leader import await_first_leader
+from splitbrain.harness.faults.describe_crash import FIRST_START_FACTS
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
+from splitbrain.harness.util.signals import defer_interrupts
+
+CONTROL_FOLDER = "control-start"
+
+
+def judge_failed_first_start(
+    inputs: SessionInputs, open_session: Callable[[SessionInputs], ClusterSession], symptom: str
+) -> None:
+    """Makes the control start, and adds a violation or an infrastructure error to the run's log."""
+    log, crash = inputs.log, inputs.first_start.describe_crash()
+    inputs.progress.print_message("the cluster did not come up; starting another one without the crash, as a control")
+    try:
+        _start_without_crash(inputs, open_session)
+    except KeyboardInterrupt:
+        log.interrupted = True
+    except (ClusterError, OSError) as error:
+        log.add_infrastructure_error(f"{symptom}, after {crash}")
+        log.add_infrastructure_error(f"the cluster in {CONTROL_FOLDER}/ failed without that crash, too: {error}")
+    else:
+        lines = [f"{crash}, and the cluster did not come up", symptom, "it came up in a second try without that crash"]
+        evidence = "\n".join([*lines, *FIRST_START_FACTS])
+        log.findings.append(Finding(Outcome.VIOLATION, Check.LIVENESS, FIRST_START_RULE, evidence=evidence))
+
+
+def _start_without_crash(inputs: SessionInputs, open_session: Callable[[SessionInputs], ClusterSession]) -> None:
+    folder = inputs.folder / CONTROL_FOLDER
+    folder.mkdir()
+    cluster = open_session(replace(inputs, folder=folder, first_start=FirstStart())).cluster
+    try:
+        _, error = await_first_leader(cluster, inputs.log.plan)
+    finally:
+        with defer_interrupts():
+            cluster.close()
+    if error:
+        raise error
+    shutil.rmtree(folder, ignore_errors=True)

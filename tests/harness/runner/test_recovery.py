@@ -1,0 +1,92 @@
+"""Tests the outcome of runs whose store comes back late, in part or not at all after the faults."""
+
+import math
+from pathlib import Path
+
+import pytest
+
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
+from splitbrain.harness.cluster import Fault, OperationAttempt
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
+from splitbrain.harness.runner import real_cluster_session
+from splitbrain.harness.runner.run import run_scenario
+from splitbrain.harness.sim.env.environment_parameters import Conditions
+from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.replay_recorded_operations import PlannedOp
+from tests.support.harness.fake_cluster import FakeCluster, correct_response
+
+PAUSE = Fault("pause-1", "pause", "pause", ("n1",), {"order": ["n1", "n2", "n3", "n4", "n5"]}, 8 * SECOND, 9 * SECOND)
+FAULTS = {"faults": ("pause",), "scheduled_faults": (PAUSE,)}
+READS, UPDATES = {"read", "elements"}, {"write", "cas", "append"}
+ADAPTER = """
+from splitbrain.systems import System
+class Store(System):
+    recovery_timeout_seconds = {}
+    read = write = cas = append = elements = lambda *_: None
+"""
+
+
+def make_cluster(failing, seconds):
+    """Returns a cluster in which some operations fail from the start of the fault until `seconds` after the load."""
+    cluster = FakeCluster()
+
+    def respond(request, state):
+        if request.f in failing and PAUSE.at <= cluster.now() < (12 + seconds) * SECOND:
+            return OperationAttempt("n1", 503, "unavailable", definite=True)
+        return correct_response(request, state)
+
+    cluster.respond = respond
+    return cluster
+
+
+@pytest.mark.parametrize("failing, rule", [(UPDATES, "updates"), ({"append"}, "updates"), (READS | UPDATES, "reads")])
+def test_store_that_never_recovers_is_told_the_wait_and_how_to_raise_it(make_run, failing, rule):
+    result = make_run(make_cluster(failing, math.inf), **FAULTS)
+    assert compute_violation_signatures(result.findings) == (f"liveness/{rule}",)
+    assert f"Splitbrain waited {140 if rule == 'updates' else 160} s" in result.reasons[0]
+    assert "`recovery_timeout_seconds`" in result.reasons[0]
+
+
+@pytest.mark.parametrize("failing", [READS, UPDATES], ids=["reads", "updates"])
+@pytest.mark.parametrize(
+    "declared, seconds, outcome",
+    [(None, 5, "pass"), (None, 40, "inconclusive"), (50, 40, "pass"), (30, 40, "violation")],
+)
+def test_slow_recovery_is_a_violation_only_of_a_declared_timeout(
+    make_run, tmp_path, failing, declared, seconds, outcome
+):
+    (tmp_path / "store.py").write_text(ADAPTER.format(declared))
+    result = make_run(
+        make_cluster(failing, seconds), system=str(tmp_path / "store.py"), skip_adapter_check=True, **FAULTS
+    )
+    assert result.outcome == outcome, result.reasons
+    assert compute_violation_signatures(result.findings) == (("liveness/slow",) if outcome == "violation" else ())
+    assert ("recovery_timeout_seconds" in result.reasons[0]) == (outcome != "pass")
+
+
+def test_updates_that_never_worked_neither_pass_nor_accuse_the_store(make_run):
+    cluster = FakeCluster()
+    denied = OperationAttempt("n1", 403, "denied", definite=True)
+    cluster.respond = lambda request, state: denied if request.f in UPDATES else correct_response(request, state)
+    result = make_run(cluster, faults=("chaos",))
+    assert result.outcome == "inconclusive"
+    assert "updates after the last fault" in {finding.subject for finding in result.findings}
+
+
+def test_replay_shows_missing_updates_again(make_run, tmp_path, monkeypatch):
+    original = make_run(make_cluster(UPDATES, math.inf), **FAULTS)
+    scenario = load_run_or_scenario_to_replay(tmp_path, str(Path(original.run))).scenario
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: make_cluster(UPDATES, math.inf))
+    assert run_scenario(scenario, SilentProgress(), report=False).failure == original.failure is not None
+
+
+def test_scenario_without_late_updates_passes_with_a_caveat(tmp_path, monkeypatch):
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: FakeCluster())
+    plan = Plan(workloads=("register",), faults=("chaos",), seconds=12.0, out=str(tmp_path))
+    scenario = Scenario(plan, Conditions(), (PAUSE,), (PlannedOp(0, 0, "register", "write", "r0", 1),))
+    result = run_scenario(scenario, SilentProgress(), report=False)
+    assert result.outcome == "pass", result.reasons
+    assert any("updates of register after the last fault" in caveat for caveat in result.caveats)
