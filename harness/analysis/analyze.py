@@ -132,9 +132,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     outcome = worst_outcome(finding.outcome for finding in findings)
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
     caveats = list_caveats(log, verdicts) if outcome == Outcome.PASS else list(log.caveats)
-    return RunAnalysis(
-        outcome, findings, verdicts, criteria, raft, disks, raft_logs, resources, list_caveats(log, verdicts)
-    )
+    return RunAnalysis(outcome, findings, verdicts, criteria, raft, disks, raft_logs, resources, caveats)
 
 
 def summarize_consensus_properties(log: RunLog, analysis: RunAnalysis) -> list[ConsensusProperty]:
