@@ -364,6 +364,10 @@ class CrashChoice(msgspec.Struct, frozen=True):
     # them, the attempt is wasted. These calls then get a lower priority when later crashes are planned.
     wanted: tuple[str, ...] = ()
 
+    def __post_init__(self) -> None:
+        """Lets the points of a stored schedule match, although they may have parts of UUIDs."""
+        self.methods.update({replace_uuid_remainders(point): method for point, method in self.methods.items()})
+
     def method_at(self, point: str) -> str | None:
         """Returns the planned action at a system call, or None if the node should keep running.
 

@@ -13,7 +13,6 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.harness.disk.crash_point_coverage import parse_syscall_from_crash_point
-from splitbrain.harness.disk.path_patterns import replace_uuid_remainders
 from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
 
 
@@ -98,7 +97,7 @@ class TrapSpec(msgspec.Struct, frozen=True):
         """Returns how the node is stopped at this file system call, or None if the call is to proceed normally."""
         if self.pattern is not None and not crash_point_matches_glob(point, self.pattern):
             return None
-        if point in self.avoid or (self.only is not None and replace_uuid_remainders(self.only) != point):
+        if point in self.avoid or self.only not in {None, point}:
             return None
         return self.modes.get(point) or self.modes.get(parse_syscall_from_crash_point(point)) or self.mode
 

@@ -7,7 +7,9 @@ import re
 MIN_RANDOM_WORD_LENGTH = 8
 LONG_HEX_WORD = re.compile(r"[a-f]{8,}|[A-F]{8,}")
 # More than three inner groups match, because counters may come before or after the UUID.
-UUID_REMAINDERS = re.compile(r"(?:\*|[a-f]{8})(?:[-_](?:\*|[a-f]{4})){3,}[-_](?:\*|[a-f]{12})", re.IGNORECASE)
+UUID_REMAINDERS = re.compile(
+    r"(?:\*|[a-z]*[a-f]{8})(?:[-_](?:\*|[a-f]{4})){3,}[-_](?:\*|[a-f]{12}[a-z]*)", re.IGNORECASE
+)
 
 
 def replace_path_counters_with_wildcards(path: str) -> str:
@@ -30,4 +32,4 @@ def replace_uuid_remainders(pattern: str) -> str:
 
 
 def _replace_groups(match: re.Match[str]) -> str:
-    return re.sub(r"[a-fA-F]+", "*", match[0])
+    return re.sub(r"[a-zA-Z]+", "*", match[0])

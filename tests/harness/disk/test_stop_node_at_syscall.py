@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from splitbrain.harness.disk.disk_fault_interface import TrapMode, TrapSpec
-from splitbrain.harness.disk.name_crash_points import replace_path_counters_with_wildcards
+from splitbrain.harness.disk.path_patterns import replace_path_counters_with_wildcards
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
 from tests.support.harness.real_time_polling import TIMEOUT_SECONDS, wait_until
 

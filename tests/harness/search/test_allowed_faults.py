@@ -8,6 +8,7 @@ from splitbrain.harness.search.fault_coverage import FaultKindSummary, summarize
 from splitbrain.harness.search.tried_fault_counts import FaultKindStats, SearchHistory, SearchRunRecord, SearchTotals
 
 UNSYNCED_NAMES, STOPPED_CLOCK = "power:unsynced-names", "compound:stopped-clock"
+ZERO_TAILS = "power:zero-tails"
 FILE_DAMAGE = ["rot:truncate", "rot:old-block"]
 
 
@@ -20,9 +21,9 @@ def summarize_empty_run(plan, memory=None):
 @pytest.mark.parametrize(
     "nodes, faults, expected",
     [
-        (3, ("chaos",), [UNSYNCED_NAMES, *FILE_DAMAGE, STOPPED_CLOCK]),
-        (1, ("chaos",), [UNSYNCED_NAMES]),
-        (3, ("chaos", UNSYNCED_NAMES), [*FILE_DAMAGE, STOPPED_CLOCK]),
+        (3, ("chaos",), [UNSYNCED_NAMES, ZERO_TAILS, *FILE_DAMAGE, STOPPED_CLOCK]),
+        (1, ("chaos",), [UNSYNCED_NAMES, ZERO_TAILS]),
+        (3, ("chaos", UNSYNCED_NAMES), [ZERO_TAILS, *FILE_DAMAGE, STOPPED_CLOCK]),
         (3, ("chaos", "-power", "-clock", "-rot"), []),
         (3, ("crash",), []),
     ],
