@@ -17,11 +17,11 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.compose.known_products import (
-    BACK_END,
     CONSOLE,
     DASHBOARD,
     DEBUGGER_PORTS,
     PRODUCTS,
+    SUPPORTING_SERVICE,
     TOOL,
     Product,
 )
@@ -81,6 +81,10 @@ def _is_dashboard(name: str, service: Service) -> bool:
 def _is_auxiliary(name: str, service: Service) -> bool:
     """Returns whether a service only observes or uses the system under test."""
     return any(_has_name(pattern, name, service) for pattern in (DASHBOARD, CONSOLE, TOOL))
+
+
+def _is_supporting(name: str, services: Mapping[str, Service]) -> bool:
+    return not services[name].build and _has_name(SUPPORTING_SERVICE, name, services[name])
 
 
 def _join_command(service: Service) -> str:
@@ -229,7 +233,7 @@ def _guess_client_roles(services: Mapping[str, Service], roles: list[RoleGuess])
     a database, the clients probably talk to the application.
     """
     servers = [role for role in roles if not _is_auxiliary(role.services[0], services[role.services[0]])] or roles
-    listening = [role for role in servers if any(role.ports)]
+    listening = [role for role in servers if any(role.ports) and not _is_supporting(role.services[0], services)]
     needed = {
         other for role in listening for member in role.services for other in services[member].depends_on
         if other not in role.services
@@ -237,14 +241,13 @@ def _guess_client_roles(services: Mapping[str, Service], roles: list[RoleGuess])
 
     def rank_role(role: RoleGuess) -> tuple[bool, ...]:
         members = [services[member] for member in role.services]
-        is_built = any(member.build for member in members)
         return (
             any(role.ports),
-            is_built or not _has_name(BACK_END, role.services[0], members[0]),
+            role in listening,
             needed.isdisjoint(role.services),
             any(member.ports for member in members),
             # What the project builds itself is more likely to serve clients than a stock image is.
-            is_built,
+            any(member.build for member in members),
             _guess_product(role.services[0], members[0]) is not None,
         )
 

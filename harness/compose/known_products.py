@@ -64,5 +64,8 @@ DASHBOARD = re.compile(
 )
 CONSOLE = _match_words("console|dashboards?|ui|webui|gui|admin|monitor|monitoring")
 TOOL = _match_words("certs?|client|cli|driver|tester|workload|bench|benchmark|loadgen|backup|tools|toolbox|box")
-BACK_END = _match_words("zookeeper|keeper|etcd|consul|sentinel|pd|tikv|tispark|configsvr|controller|arbiter")
+SUPPORTING_SERVICE = _match_words(
+    "zookeeper|keeper|etcd|consul|sentinel|pd|tikv|tispark|configsvr|controller|arbiter"
+    "|connect|schema-registry|rest-proxy|ksqldb|logstash"
+)
 """Services that usually work for another server, if the project has one."""

@@ -87,10 +87,8 @@ def describe_platform_mismatches(project: Project, images: Mapping[str, ServiceI
         wanted = service.platform.lower().removeprefix("linux").strip("/").partition("/")[0]
         actual = images[name].architecture
         if wanted and ARCHITECTURE_ALIASES.get(wanted, wanted) != actual:
-            advice = (
-                "" if service.build else f". To change that: {_format_pull_command(service.image, service.platform)}"
-            )
-            yield f"{name} has `platform: {service.platform}`, but runs an image for {actual}{advice}"
+            remedy = "docker buildx" if service.build else _format_pull_command(service.image, service.platform)
+            yield f"{name} has `platform: {service.platform}`, but runs an image for {actual}: it needs `{remedy}`"
 
 
 def _format_pull_command(tag: str, platform: str) -> str:

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -25,6 +26,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.compose import service_images
 from splitbrain.harness.compose.create_mounts import chown_folders_to_current_user
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.containers.docker_engine import NAME_PREFIX
@@ -417,10 +419,12 @@ def test_set_up_commands_pass_text_and_report_failures(splitbrain: RunCli, pytho
 
 
 @pytest.mark.thorough
-def test_platform_selects_the_architecture_of_a_build(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_platform_is_passed_to_builds_and_verified(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """Without BuildKit, Compose ignores the platform. So the built image cannot show that it was passed."""
     (tmp_path / "Dockerfile").write_text("FROM scratch\nCOPY Dockerfile /\n")
-    text = "services: {a: {build: ., image: a, platform: linux/s390x}, b: {image: a, platform: linux/x86_64}}"
+    text = "services: {a: {build: ., image: a, platform: linux/arm64}, b: {image: a, platform: linux/s390x}}"
     adapter_file = write_project(tmp_path, text, "{'a': Role()}")
-    adapter = find_and_set_up_adapter(str(adapter_file), "current", {"cluster": "local", "seed": 1}, print)
-    assert adapter.deployment.images["a"].architecture == "s390x"
-    assert "b has `platform: linux/x86_64`, but runs an image for s390x" in capsys.readouterr().out
+    with mock.patch.object(service_images, "build_images", wraps=service_images.build_images) as build:
+        find_and_set_up_adapter(str(adapter_file), "current", {"cluster": "local", "seed": 1}, print)
+    assert build.call_args.args[0]["services"]["a"]["platform"] == "linux/arm64"
+    assert "b has `platform: linux/s390x`, but runs an image for" in capsys.readouterr().out

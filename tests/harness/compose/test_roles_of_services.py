@@ -73,6 +73,7 @@ AFTER_DB = depends_on(db="started")
         ({"db": stock("grafana/loki", 3100), "grafana": stock("grafana/grafana", 3000, **AFTER_DB)}, 3100),
         ({"a": stock("redpandadata/console", 8080, **AFTER_DB), "db": stock("redpanda", 18081, 19092)}, 19092),
         ({"a": stock("kibana", 5601, **AFTER_DB), "db": stock("elasticsearch")}, 9200),
+        ({"a": stock("kafka-connect", 8083, **AFTER_DB), "b": stock("postgres"), "db": stock("kafka", 9092)}, 9092),
         ({"pd0": stock("pingcap/pd", 2379), "db": stock("pingcap/tidb", 10080)}, 4000),
         ({"client": stock("etcd-client", **AFTER_DB), "db": stock("etcd")}, 2379),
         ({"admin-ui": stock("unknown", 80), "db": stock("unknown")}, 0),
