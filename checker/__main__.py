@@ -17,10 +17,10 @@ from .check_history_file import (
     check_file,
     parse_initial_value,
     parse_memory_size,
-    recheck_whole_file,
     resolve_model,
 )
 from .follow_growing_file import FollowOptions, check_growing_history_file
+from .formats.field_roles import parse_field_options
 from .formats.history_loader import FORMATS
 from .history import HistoryError
 from .models.base import ModelError
@@ -51,9 +51,8 @@ def _build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--workload", help="check only this workload")
     parser.add_argument("--init", help="the initial value: JSON, nil, or unknown (any value); default: the model's")
-    parser.add_argument(
-        "--meaning", help="what results or fields mean if the history leaves that open, such as add=old"
-    )
+    parser.add_argument("--meaning", action="append", default=[], help="what results or versions mean, such as add=old")
+    parser.add_argument("--field", action="append", default=[], help="NAME=ROLE, such as bucket=key or ttl=ignored")
     parser.add_argument("--format", choices=list(FORMATS), help="default: recognized by the content")
     parser.add_argument(
         "--consistency", help="the consistency model for transactions, by Elle's name; default: strict-serializable"
@@ -96,6 +95,8 @@ def _build_parser() -> argparse.ArgumentParser:
 def main(arguments: list[str] | None = None) -> int:
     """Prints the verdict and returns the exit status: 0 valid, 1 invalid, 2 usage or bad input, 3 unknown."""
     args = _build_parser().parse_args(arguments)
+    args.meaning = ",".join(args.meaning)
+    command = [sys.executable, "-m", __package__, *(sys.argv[1:] if arguments is None else arguments)]
     escape_unencodable_output()
     for name, limit in (("seconds", args.seconds), ("steps", args.steps)):
         if limit is not None and not limit > 0:
@@ -111,9 +112,9 @@ def main(arguments: list[str] | None = None) -> int:
             return _report_error(f"cannot write {args.witness}: {error.strerror}")
         return _report_error(f"cannot read {args.file}: {error.strerror}")
     except HistoryError as error:
-        return _report_error(f"{args.file}: {error}")
+        return _report_error(f"{args.file}: {error}{error.format_answers(command)}")
     except ModelError as error:
-        return _report_error(str(error))
+        return _report_error(f"{error}{error.format_answers(command)}")
     _print_verdict(verdict, args)
     if verdict.verdict == INVALID:
         return _EXIT_INVALID
@@ -142,6 +143,7 @@ def _check_history_file(args: argparse.Namespace) -> Verdict:
         witness_file=args.witness,
         options=model_options,
         order=args.order,
+        fields=parse_field_options(args.field),
     )
 
 
@@ -149,14 +151,22 @@ def _follow_and_check(args: argparse.Namespace, init: Any, model_options: dict[s
     model = None
     if args.model is not None:
         model = resolve_model(args.model, init, model_options)
-    path = Path(args.file)
-    options = FollowOptions(path, model, args.workload, args.idle, args.parent, args.allow_torn_tail)
-    verdict = check_growing_history_file(options, budget)
-    if args.parent is not None:
-        # `recheck_whole_file` guards against a wrongly guessed model, and is not needed here. `--parent` means that
-        # Splitbrain's test harness started this process, and the harness always names the model.
-        return verdict
-    return recheck_whole_file(path, verdict, model, args.workload, budget)
+    options = FollowOptions(
+        Path(args.file),
+        model,
+        args.workload,
+        args.idle,
+        args.parent,
+        args.allow_torn_tail,
+        init=init,
+        model_options=model_options,
+        fields=parse_field_options(args.field),
+        order=args.order,
+        format=args.format,
+        workers=args.workers,
+        witness_file=args.witness,
+    )
+    return check_growing_history_file(options, budget)
 
 
 def _print_verdict(verdict: Verdict, args: argparse.Namespace) -> None:

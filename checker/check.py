@@ -34,6 +34,7 @@ from .models.history_warnings import collect_history_warnings, collect_type_mism
 from .models.operation_name_aliases import translate_operation_names_for_model
 from .models.user_model_validation import is_builtin_model, validate_model_instance
 from .models.versioned_key_value import Versioned
+from .questions import Answer
 from .scheduling.check_single_key import KeyCheck, KeyResult
 from .scheduling.schedule_key_checks import KeyScheduler, Progress
 from .split_history import find_keyless_operation_name, split_into_independent_objects
@@ -74,7 +75,7 @@ def check(
     workers: int | None = None,
     progress: Callable[[Progress], None] | None = None,
     witness: bool = False,
-    require_success: bool = False,
+    require_success: bool = True,
 ) -> Verdict:
     """Checks whether a history is linearizable with respect to a model.
 
@@ -203,9 +204,7 @@ class _InterpretationSearch:
             if attempt.verdict.verdict != VALID:
                 continue
             if attempt.interpretation.is_fallback:
-                raise ModelError(
-                    _format_ambiguity_message(self._pick_most_plausible_attempt(usual_attempts), attempt.interpretation)
-                )
+                raise _ask_for_meaning(self._pick_most_plausible_attempt(usual_attempts), attempt.interpretation)
             return attempt
         for attempt in attempts:
             if attempt.verdict.verdict == UNKNOWN:
@@ -337,17 +336,22 @@ def _list_interpretations(keyed: History, normalized: History, model: Model) -> 
     return infer_meaning_of_update_results.list_result_interpretations(keyed, normalized, model)
 
 
-def _format_ambiguity_message(invalid: _InterpretationVerdict, valid: Interpretation) -> str:
-    """Returns a message that asks what the results in a history mean, because the verdict depends on the answer."""
+def _ask_for_meaning(invalid: _InterpretationVerdict, valid: Interpretation) -> ModelError:
+    """Returns an error that asks what the results in a history mean, because the verdict depends on the answer."""
     invalid_choices = invalid.interpretation.choices
     strict = [choice for choice in invalid_choices if choice.option not in _format_option_names(valid.choices)]
     lenient = [choice for choice in valid.choices if choice.option not in _format_option_names(invalid_choices)]
-    return (
+    answers = [
+        Answer(f"if {_join_choice_clauses(choices)}", ["--meaning", ",".join(_format_option_names(choices))])
+        for choices in (strict, lenient)
+        if choices
+    ]
+    return ModelError(
         f"the history is invalid if {_join_choice_clauses(strict)}, and valid if {_join_choice_clauses(lenient)}: "
         f"choose with --meaning {','.join(_format_option_names(strict))} or --meaning "
         f"{','.join(_format_option_names(lenient))}. "
         f"In the first case: {invalid.verdict.explanation}"
-    )
+    ).with_answers(*answers)
 
 
 def _format_option_names(choices: Sequence[MeaningChoice]) -> list[str]:
@@ -399,7 +403,10 @@ def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verd
     ops_by_key: dict[Hashable, list[Op]] = {}
     for op in history:
         ops_by_key.setdefault(op.key, []).append(op)
-    if all(check(History(ops), model, meter.make_sub_meter().budget).verdict == VALID for ops in ops_by_key.values()):
+    if all(
+        check(History(ops), model, meter.make_sub_meter().budget, require_success=False).verdict == VALID
+        for ops in ops_by_key.values()
+    ):
         raise ModelError(
             f"{warning}, and the verdict depends on it: the history is invalid together and valid key by key. Add "
             f"partition(self, op) to model {model.name}: it returns op.key if step knows one key, None if it knows all"

@@ -17,21 +17,20 @@ from . import timestamp_order
 from .budget import Budget, BudgetMeter, OutOfBudgetError
 from .check import Interrupted, check, find_linearization_witness
 from .formats import history_loader
-from .formats.outcomes_from_http_status_column import has_outcomes_from_http_statuses
 from .history import History, HistoryError, Op
 from .models.base import Model, ModelError, Start
-from .models.catalog import infer_model_name, make_model
-from .models.extract_keys_from_values import split_keys_from_values
-from .models.infer_meaning_of_update_results import has_ambiguous_update_result
-from .models.operation_name_aliases import normalize_function_name, resolve_function_alias
+from .models.catalog import find_declared_model, infer_model_name, make_model
+from .models.operation_name_aliases import normalize_function_name
+from .questions import Answer
 from .reject_verdict_based_on_guess import (
+    compare_with_other_models,
+    compare_with_unwrapped_values,
     reject_if_counter_results_are_ambiguous,
     reject_if_ignored_field_changes_verdict,
-    reject_if_other_model_changes_verdict,
 )
 from .scheduling.schedule_key_checks import Progress
 from .user_models import is_model_file_path, load_model
-from .verdict import INVALID, UNKNOWN, VALID, Verdict
+from .verdict import UNKNOWN, VALID, Verdict
 
 INTERRUPTED_REASON = "interrupted before anything was decided"
 ORDERS = (EVENTS, TIME) = ("events", "time")
@@ -48,7 +47,7 @@ _BYTES_PER_UNIT = {
 
 def check_file(
     path: str | Path,
-    model: str | None = None,
+    model: str | Model | None = None,
     init: Any = None,
     format: str | None = None,  # noqa: A002 - named after the option
     budget: Budget | None = None,
@@ -60,12 +59,13 @@ def check_file(
     progress: Callable[[Progress], None] | None = None,
     witness_file: str | Path | None = None,
     order: str | None = None,
+    fields: Mapping[str, str] | None = None,
 ) -> Verdict:
     """Reads the history in a file or folder, and checks it.
 
     Args:
         path: The history file, or a folder that contains one.
-        model: The name of a built-in model, or FILE.py:Name. By default, the model is guessed from the history.
+        model: A model, the name of a built-in one, or FILE.py:Name. By default, it is guessed from the history.
         init: The initial value. The default depends on the model, and is nil or empty.
         format: One of `formats.history_loader.FORMATS`. By default, it is detected from the content.
         budget: The time limit covers reading and checking together. The memory limit applies to each separately.
@@ -77,6 +77,7 @@ def check_file(
         witness_file: The file to write a linearization to. If there is no linearization, the verdict gets a warning.
         order: What to trust if timestamps contradict the order of the events: "events" or "time". By default, the
             history is rejected if its verdict depends on this choice.
+        fields: The roles of fields or columns, such as {"bucket": "key", "ttl": "ignored"}.
 
     Raises:
         HistoryError: The history is malformed.
@@ -84,29 +85,28 @@ def check_file(
         OSError: The history cannot be read, or the witness file cannot be written. `filename` tells which.
         Interrupted: The user pressed Ctrl-C.
     """
-    if witness_file is not None and Path(witness_file).exists() and Path(witness_file).samefile(path):
-        raise HistoryError(f"the witness {witness_file} is the history itself: choose another file")
-    verdict = Verdict(verdict=UNKNOWN, reason=INTERRUPTED_REASON, model=model or "")
+    _require_separate_witness_file(witness_file, path)
+    verdict = Verdict(verdict=UNKNOWN, reason=INTERRUPTED_REASON, model=model if isinstance(model, str) else "")
     try:
         budget = budget or Budget()
         read_meter = BudgetMeter(budget)
-        history = read_history(path, format, budget, allow_torn_tail=allow_torn_tail)
+        history = read_history(path, format, budget, allow_torn_tail=allow_torn_tail, fields=fields)
         if isinstance(history, Verdict):
             return history
         history = _select_workload(history, workload)
         budget = _remaining_budget(read_meter)
         if order == TIME:
             history = timestamp_order.reorder_by_time(history)
+        model = model or find_declared_model(history)
         history, chosen_model = _choose_model(history, model, init, options)
         meter = BudgetMeter(budget)
         verdict = check(history, chosen_model, budget, workers=workers, progress=progress)
         reject_if_ignored_field_changes_verdict(history, chosen_model, meter, verdict)
         reject_if_counter_results_are_ambiguous(history, verdict, meter, init, options)
+        verdict = compare_with_unwrapped_values(history, chosen_model, meter, verdict, fields or {})
         if model is None:
-            reject_if_other_model_changes_verdict(history, verdict, meter, init, options)
-        time_warnings = timestamp_order.collect_backwards_timestamp_warnings(history.columns)
-        if time_warnings and order is None and verdict.verdict != UNKNOWN:
-            _require_same_verdict_by_time(history, chosen_model, meter, verdict)
+            verdict = compare_with_other_models(history, verdict, meter, init, options)
+        time_warnings = _check_timestamps(history, chosen_model, meter, verdict, order)
         verdict.warnings = [*history.warnings, *time_warnings, *verdict.warnings]
         if witness_file is not None:
             _write_witness_or_warn(witness_file, history, chosen_model, budget, verdict)
@@ -115,6 +115,11 @@ def check_file(
     except KeyboardInterrupt:
         raise Interrupted(verdict) from None
     return verdict
+
+
+def _require_separate_witness_file(witness_file: str | Path | None, path: str | Path) -> None:
+    if witness_file is not None and Path(witness_file).exists() and Path(witness_file).samefile(path):
+        raise HistoryError(f"the witness {witness_file} is the history itself: choose another file")
 
 
 def report_data_lost_in_format_conversion(
@@ -147,11 +152,18 @@ def _remaining_budget(read_meter: BudgetMeter) -> Budget:
 
 
 def read_history(
-    path: str | Path, format_name: str | None, budget: Budget, *, allow_torn_tail: bool
+    path: str | Path,
+    format_name: str | None,
+    budget: Budget,
+    *,
+    allow_torn_tail: bool,
+    fields: Mapping[str, str] | None = None,
 ) -> History | Verdict:
     """Reads a history as `history_loader.load` does, or returns an unknown verdict if reading exceeds the budget."""
     try:
-        return history_loader.load(path, format_name, allow_torn_tail=allow_torn_tail, meter=BudgetMeter(budget))
+        return history_loader.load(
+            path, format_name, allow_torn_tail=allow_torn_tail, meter=BudgetMeter(budget), fields=fields
+        )
     except OutOfBudgetError as error:
         option = "--memory" if error.out_of_memory else "--budget"
         reason = f"the history was not read to its end: {error}; a larger {option} may help"
@@ -159,7 +171,7 @@ def read_history(
 
 
 def _choose_model(
-    history: History, name: str | None, init: Any, options: Mapping[str, Any] | None
+    history: History, name: str | Model | None, init: Any, options: Mapping[str, Any] | None
 ) -> tuple[History, Model]:
     """Loads the model `name`, or guesses a model from the history if `name` is None.
 
@@ -168,7 +180,7 @@ def _choose_model(
     if name is None:
         history = _normalize_function_names(history, None)
         return history, resolve_model(infer_model_name(history), init, options)
-    model = resolve_model(name, init, options)
+    model = resolve_model(name, init, options) if isinstance(name, str) else name
     return _normalize_function_names(history, model), model
 
 
@@ -197,6 +209,16 @@ def resolve_model(name: str, init: Any = None, options: Mapping[str, Any] | None
     raise ModelError(f"{option} works only with built-in models: set the value in the class of {name}")
 
 
+def _check_timestamps(
+    history: History, model: Model, meter: BudgetMeter, verdict: Verdict, order: str | None
+) -> list[str]:
+    """Returns warnings about times that go back. Raises `HistoryError` if the user has to choose an order."""
+    warnings = timestamp_order.collect_backwards_timestamp_warnings(history.columns)
+    if warnings and order is None and verdict.verdict != UNKNOWN:
+        _require_same_verdict_by_time(history, model, meter, verdict)
+    return warnings
+
+
 def _require_same_verdict_by_time(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
     """Checks the history again with its events sorted by timestamp, and raises `HistoryError` if the verdict flips.
 
@@ -212,52 +234,10 @@ def _require_same_verdict_by_time(history: History, model: Model, meter: BudgetM
             f"{warning.partition(': ')[0]}, and the verdict depends on it: the history is {verdict.verdict} in the "
             f"order of its events and {verdict_by_time} in the order of their times. "
             "Use --order time if all times come from one clock, otherwise --order events"
+        ).with_answers(
+            Answer("if all times come from one clock", ["--order", TIME]),
+            Answer("if the events were written in the order in which they happened", ["--order", EVENTS]),
         )
-
-
-def recheck_whole_file(
-    path: Path, verdict: Verdict, model: Model | None, workload: str | None, budget: Budget
-) -> Verdict:
-    """Checks a finished history file again as a whole, after `--follow` has checked it event by event.
-
-    The whole file can change the verdict. For example, it may fit another model better, or show that the values are
-    [key, value] pairs. `model` is None if the user did not name one.
-
-    Raises `HistoryError` or `ModelError` if the history can be read in two plausible ways that give opposite verdicts.
-    """
-    meter = BudgetMeter(budget)
-    try:
-        history = _select_workload(history_loader.load(path, allow_torn_tail=True, meter=meter), workload)
-    except (OutOfBudgetError, OSError) as error:
-        verdict.warnings = [*verdict.warnings, f"the file was checked only event by event, not as a whole: {error}"]
-        return verdict
-    history = _normalize_function_names(history, model)
-    chosen_model = model or make_model(infer_model_name(history))
-    is_same_model = chosen_model.name == verdict.model
-    if verdict.verdict != INVALID or not is_same_model or _needs_whole_file_interpretation(history, chosen_model):
-        revised = check(history, chosen_model, budget)
-        revised.warnings = list(dict.fromkeys([*verdict.warnings, *history.warnings, *revised.warnings]))
-        if verdict.verdict == VALID and revised.verdict != INVALID and is_same_model:
-            verdict = msgspec.structs.replace(verdict, ignored=revised.ignored, warnings=revised.warnings)
-        else:
-            verdict = revised
-    reject_if_ignored_field_changes_verdict(history, chosen_model, meter, verdict)
-    if model is None:
-        reject_if_counter_results_are_ambiguous(history, verdict, meter)
-        reject_if_other_model_changes_verdict(history, verdict, meter)
-    return verdict
-
-
-def _needs_whole_file_interpretation(history: History, model: Model) -> bool:
-    """Checks whether the history needs preprocessing that the streaming checker cannot do event by event.
-
-    Examples are splitting [key, value] pairs, and working out what the results of updates mean.
-    """
-    if split_keys_from_values(history) is not history or has_outcomes_from_http_statuses(history):
-        return True
-    return any(
-        has_ambiguous_update_result(model, resolve_function_alias(op, model)) for op in history if not op.workload
-    )
 
 
 def _select_workload(history: History, workload: str | None) -> History:
@@ -269,7 +249,9 @@ def _select_workload(history: History, workload: str | None) -> History:
     if workload is not None:
         history = history.of_workload(workload)
     elif len(workloads) > 1:
-        raise HistoryError(f"it has several workloads ({', '.join(workloads)}): choose one with --workload")
+        raise HistoryError(
+            f"it has several workloads ({', '.join(workloads)}): choose one with --workload"
+        ).with_answers(*(Answer(f"for {name}", ["--workload", name]) for name in workloads))
     if not len(history):
         raise HistoryError("it has no operations: expected at least one invoke")
     return history

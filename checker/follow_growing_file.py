@@ -2,6 +2,9 @@
 
 A violation is reported as soon as it is proved. Otherwise the check ends when the file has not grown for a while, on
 Ctrl-C, or when the parent process exits.
+
+The incremental `Checker` only decides when to stop. The verdict comes from `check_file`, as it does without `--follow`.
+The checker's own verdict counts only if the file is gone or exceeds the budget, or if a run started this process.
 """
 
 from __future__ import annotations
@@ -10,26 +13,27 @@ import contextlib
 import json
 import os
 import time
-from collections.abc import Callable, Iterator
-from itertools import islice
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
 from .budget import Budget
-from .check import Interrupted, check
-from .check_history_file import INTERRUPTED_REASON
+from .check import Interrupted
+from .check_history_file import INTERRUPTED_REASON, TIME, check_file
 from .formats import input_limits
-from .formats.fast_history_parser import has_jepsen_independent_tuples
-from .formats.history_loader import split_key_from_value
+from .formats.field_roles import FieldRoles
+from .formats.history_loader import normalize_event, split_key_from_value
 from .formats.jsonl import convert_nan_or_infinity_to_string
-from .formats.tabular.rows_to_history import ResultFields, rename_aliased_fields
+from .formats.outcomes_from_http_status_column import is_http_status_field_name
+from .formats.reader_helpers import is_transaction, is_two_element_list
+from .formats.tabular.rows_to_history import ResultFields
 from .history import INVOKE, NEMESIS, OK, History, HistoryError, get_event_process
 from .models.base import Model, ModelError
 from .models.catalog import find_models_supporting_functions, infer_model_name, make_model
 from .models.operation_name_aliases import normalize_function_name
-from .models.versioned_key_value import Versioned
-from .report_ignored_input import NEMESIS_EVENTS, Ignored, IgnoredKind
+from .questions import InputError
 from .streaming import Checker
+from .untested_history import NOTHING_TESTED
 from .value_interning import TOO_DEEP, enforce_nesting_limit
 from .verdict import INVALID, UNKNOWN, Verdict
 
@@ -66,7 +70,7 @@ class FollowOptions(NamedTuple):
     """Specifies which file to follow, and when to stop.
 
     If `model` is None, it is guessed from the functions in the history. Following ends when the file has not grown for
-    `idle_seconds`, or when the process `parent_pid` has exited.
+    `idle_seconds`, or when the process `parent_pid` has exited. The other options are those of `check_file`.
     """
 
     path: Path
@@ -75,10 +79,13 @@ class FollowOptions(NamedTuple):
     idle_seconds: float = 5.0
     parent_pid: int | None = None
     allow_torn_tail: bool = False
-    # True if the values are [key, value] pairs, as in Jepsen's independent-key tests. A file is first checked with
-    # `keyed=False`. If that finds a violation and the values look like pairs, the file is checked again with
-    # `keyed=True`.
-    keyed: bool = False
+    init: Any = None
+    model_options: Mapping[str, Any] | None = None
+    fields: Mapping[str, str] | None = None
+    order: str | None = None
+    format: str | None = None
+    workers: int | None = None
+    witness_file: str | Path | None = None
 
 
 def check_growing_history_file(
@@ -93,6 +100,8 @@ def check_growing_history_file(
         OSError: The file cannot be opened.
         Interrupted: The user pressed Ctrl-C. The exception holds the verdict on the events so far.
     """
+    if options.format not in {None, "jsonl"}:
+        raise HistoryError(f"--follow reads only JSON lines, not {options.format}")
     feeder = _LineFeeder(options, budget)
     with options.path.open("rb") as file:
         growing_file = _GrowingFile(options, file)
@@ -101,41 +110,70 @@ def check_growing_history_file(
                 if not text:  # An empty string marks the end of the lines that are available so far.
                     if watch is not None and feeder.checker is not None:
                         watch(FollowProgress(feeder.checker.operations, feeder.checker.lag))
-                elif feeder.feed_line(line, text) is not None:
-                    if _should_restart_with_keys(options, line):
-                        return check_growing_history_file(options._replace(keyed=True), budget, watch)
-                    return feeder.finish()
+                elif feeder.feed_line(line, text) and (verdict := _confirm_alarm(options, budget, feeder)):
+                    return verdict
         except KeyboardInterrupt:
-            # Ctrl-C may have come while the writer was in the middle of a line, so only warn if the last line is
-            # incomplete.
-            feeder.feed_partial_line(growing_file, is_writer_done=False)
-            verdict = feeder.finish_after_interrupt()
-            if verdict.verdict == INVALID and _should_restart_with_keys(options, growing_file.line_count):
-                verdict = check_growing_history_file(options._replace(keyed=True, idle_seconds=0.0), budget)
+            feeder.feed_partial_line(growing_file)
+            verdict = Verdict(verdict=UNKNOWN, reason=INTERRUPTED_REASON)
+            if feeder.has_events:
+                # Ctrl-C may have come while the writer was in the middle of a line.
+                verdict = _conclude(options._replace(allow_torn_tail=True), budget, feeder)
             raise Interrupted(verdict) from None
         if growing_file.was_replaced:
             return _conclude_after_file_replaced(feeder, growing_file.line_count)
-        # An incomplete last line is normally an error. But if following stopped because the parent process exited, the
-        # writer may have been in the middle of that line. The line then causes only a warning.
-        feeder.feed_partial_line(growing_file, is_writer_done=not growing_file.has_parent_exited)
-    verdict = feeder.finish()
-    if verdict.verdict == INVALID and _should_restart_with_keys(options, growing_file.line_count):
-        return check_growing_history_file(options._replace(keyed=True), budget, watch)
-    return verdict
+        feeder.feed_partial_line(growing_file)
+    return _conclude(options, budget, feeder)
 
 
-def _should_restart_with_keys(options: FollowOptions, line_count: int) -> bool:
-    """Checks whether the file's values look like Jepsen's [key, value] pairs, but were treated as plain values.
+def _confirm_alarm(options: FollowOptions, budget: Budget | None, feeder: _LineFeeder) -> Verdict | None:
+    """Checks the file so far, after the feeder found a violation or an error. Returns None to keep following."""
+    if options.parent_pid is not None:
+        return feeder.finish()
+    try:
+        verdict = _conclude(options._replace(allow_torn_tail=True), budget, feeder)
+    except InputError as error:
+        is_malformed = isinstance(error, HistoryError) and (error.line is not None or error.answers)
+        if is_malformed or (error.answers and feeder.error is None):
+            raise
+    else:
+        # Another model than the feeder's may accept the history once it is complete.
+        if verdict.verdict == INVALID and feeder.error is None and not _is_other_model(verdict, feeder):
+            return verdict
+    feeder.error = feeder.error or HistoryError("the history cannot be checked event by event")
+    return None
 
-    That mistake can cause a false violation, so the caller then checks the file again, key by key. Only the first lines
-    of the file are examined.
-    """
-    if options.keyed:
-        return False
-    with options.path.open("rb") as file:
-        numbered_lines = enumerate(islice(file, min(line_count, _MAX_SAMPLE_EVENTS)), 1)
-        events = [_parse_event(line, text, options.model) for line, text in numbered_lines if text.strip()]
-    return has_jepsen_independent_tuples(History.from_events(events).columns)
+
+def _is_other_model(verdict: Verdict, feeder: _LineFeeder) -> bool:
+    return feeder.checker is None or verdict.model not in {"", feeder.checker.model.name}
+
+
+def _conclude(options: FollowOptions, budget: Budget | None, feeder: _LineFeeder) -> Verdict:
+    if options.parent_pid is not None:
+        return feeder.finish()
+    verdict = Verdict(verdict=UNKNOWN, reason="the file was deleted")
+    if options.path.exists():
+        verdict = check_file(
+            options.path,
+            options.model,
+            options.init,
+            "jsonl",
+            budget,
+            allow_torn_tail=options.allow_torn_tail,
+            workload=options.workload,
+            options=options.model_options,
+            workers=options.workers,
+            witness_file=options.witness_file,
+            order=options.order,
+            fields=options.fields,
+        )
+    is_undecided = verdict.verdict == UNKNOWN and not verdict.reason.endswith(NOTHING_TESTED)
+    if not is_undecided or feeder.error is not None or _is_other_model(verdict, feeder):
+        return verdict
+    streamed = feeder.finish()
+    if streamed.verdict == UNKNOWN or any(is_http_status_field_name(ignored.name) for ignored in streamed.ignored):
+        return verdict
+    streamed.warnings.append(f"the file was checked only event by event, not as a whole: {verdict.reason}")
+    return streamed
 
 
 def _conclude_after_file_replaced(feeder: _LineFeeder, line_count: int) -> Verdict:
@@ -164,6 +202,14 @@ class _LineFeeder:
         self._workloads: set[str] = set()
         self._warnings: list[str] = []
         self._result_fields = ResultFields()
+        self._fields = FieldRoles(options.fields)
+        self._has_keys_in_values = False
+        # The events before the first read, which shows whether the values are Jepsen's [key, value] pairs.
+        self._events_before_read: list[tuple[int, dict[str, Any]]] | None = []
+        self.has_events = False
+        self.error: InputError | None = None  # Why no more events are fed.
+        if options.order == TIME:
+            self.error = HistoryError("a later line may have an earlier time")
         # If the user named no model, the next four attributes collect the information that is needed to guess one.
         self._buffered_events: list[tuple[int, dict[str, Any]]] = []
         self._open_arguments: dict[str, Any] = {}  # Maps each process to the argument of its open operation.
@@ -179,13 +225,39 @@ class _LineFeeder:
         if options.model is not None:
             self.checker = Checker(options.model, budget)
 
-    def feed_line(self, line: int, text: bytes) -> Verdict | None:
-        """Processes one line. Returns a verdict once a violation has been proved."""
+    def feed_line(self, line: int, text: bytes) -> bool:
+        """Processes one line. Returns True if it shows a violation, or sets `error`."""
         if self._encoded_workload and _WORKLOAD_FIELD in text and self._encoded_workload not in text:
-            return None
-        event = self._result_fields.apply(_parse_event(line, text, self._options.model))
-        if self._options.keyed:
+            return False
+        event = self._result_fields.apply(_parse_event(line, text, self._options.model, self._fields))
+        self.has_events = True
+        if self.error is not None:
+            return False
+        try:
+            return any(self._feed_event(*numbered) for numbered in self._release_events(line, event))
+        except InputError as error:
+            self.error = error
+            return True
+
+    def _release_events(self, line: int, event: dict[str, Any]) -> list[tuple[int, dict[str, Any]]]:
+        """Holds events back for as long as all their values may be [key, value] pairs, and returns those to feed."""
+        held = self._events_before_read
+        if held is None or get_event_process(event) == NEMESIS:
+            return [(line, event)]
+        held.append((line, event))
+        is_pair = is_two_element_list(event.get("value")) and event.get("key") is None and not event.get("workload")
+        may_be_keyed = is_pair or (len(held) > 1 and event.get("type") != INVOKE)
+        if is_pair and event.get("f") == "read":
+            self._has_keys_in_values = event["value"][1] is None
+        elif may_be_keyed and len(held) < _MAX_SAMPLE_EVENTS and not is_transaction(event.get("value")):
+            return []
+        self._events_before_read = None
+        return held
+
+    def _feed_event(self, line: int, event: dict[str, Any]) -> Verdict | None:
+        if self._has_keys_in_values:
             event = dict(split_key_from_value(event))
+        event = self._fields.resolve_event(event, line)
         workload = event.get("workload")
         if isinstance(workload, str) and workload:
             self._workloads.add(workload)
@@ -201,7 +273,7 @@ class _LineFeeder:
         model_name = self._guess_model(event)
         if model_name is None:
             return None
-        return self._start_checker(make_model(model_name))
+        return self._start_checker(model_name)
 
     def _guess_model(self, event: dict[str, Any]) -> str | None:
         """Tries to guess the model from the events so far, of which `event` is the newest.
@@ -210,14 +282,7 @@ class _LineFeeder:
         """
         if event.get("type") == INVOKE and isinstance(event.get("f"), str) and event["f"] not in self._functions:
             self._functions.add(event["f"])
-            previous_candidates = self._candidate_models
             self._candidate_models = find_models_supporting_functions(self._functions)
-            fits_no_model = not self._candidate_models and not self._functions <= Versioned.functions
-            if len(previous_candidates) == 1 and fits_no_model:
-                # Stop guessing: only one model fit the earlier operations, and no model fits once this operation is
-                # included. Return the model that fit until now. It will reject this operation with an error that names
-                # it.
-                return previous_candidates[0]
         has_enough_events = self._track_result(event) or len(self._buffered_events) == _MAX_SAMPLE_EVENTS
         candidates = self._candidate_models
         if has_enough_events and len(candidates) == 1 and candidates[0] not in _MODELS_GUESSED_AT_END:
@@ -241,7 +306,8 @@ class _LineFeeder:
     def _buffered_history(self) -> History:
         return History.paired(self._buffered_events)
 
-    def _start_checker(self, model: Model) -> Verdict | None:
+    def _start_checker(self, model_name: str) -> Verdict | None:
+        model = make_model(model_name, self._options.init, **(self._options.model_options or {}))
         self.checker = Checker(model, self._budget)
         verdict = None
         for line, event in self._buffered_events:
@@ -249,11 +315,8 @@ class _LineFeeder:
         self._buffered_events.clear()
         return verdict
 
-    def feed_partial_line(self, growing_file: _GrowingFile, *, is_writer_done: bool) -> None:
-        """Processes the text after the file's last newline.
-
-        An incomplete event in that text is an error only if `is_writer_done` is true.
-        """
+    def feed_partial_line(self, growing_file: _GrowingFile) -> None:
+        """Processes the text after the file's last newline."""
         text = growing_file.partial_line
         if not text.strip():
             return
@@ -262,38 +325,27 @@ class _LineFeeder:
             json.loads(text, parse_constant=convert_nan_or_infinity_to_string)
         except (ValueError, RecursionError) as error:
             problem = f"expected one JSON object per line, this is {text[:40]!r} ({error})"
-            if is_writer_done and not self._options.allow_torn_tail:
-                raise HistoryError(
-                    f"the file is truncated: {problem} (--allow-torn-tail ignores an incomplete end)", line
-                ) from None
             self._warnings.append(f"line {line}: the file is truncated, its last event is ignored: {problem}")
         else:
             self.feed_line(line, text)
 
     def finish(self) -> Verdict:
         """Returns the verdict on all lines that were fed."""
+        if self.error is not None:
+            raise self.error
+        held, self._events_before_read = self._events_before_read, None
+        for line, event in held or ():
+            self._feed_event(line, event)
         if self.checker is None and self._functions:
-            history = self._buffered_history()
-            model = make_model(infer_model_name(history))
-            verdict = check(history, model, self._budget)
-            nemesis_lines = [line for line, event in self._buffered_events if get_event_process(event) == NEMESIS]
-            if nemesis_lines:
-                verdict.ignored.append(Ignored(IgnoredKind.EVENT, NEMESIS_EVENTS, len(nemesis_lines), nemesis_lines[0]))
-        elif self.checker is None or not self.checker.operations:
+            self._start_checker(infer_model_name(self._buffered_history()))
+        if self.checker is None or not self.checker.operations:
             raise HistoryError("it has no operations: expected at least one invoke")
-        else:
-            verdict = self.checker.finish()
+        verdict = self.checker.finish()
         verdict.warnings = [*self._warnings, *verdict.warnings]
         return verdict
 
-    def finish_after_interrupt(self) -> Verdict:
-        """Like `finish`, but returns an unknown verdict instead of raising if no operation has arrived yet."""
-        if self._buffered_events or (self.checker is not None and self.checker.operations):
-            return self.finish()
-        return Verdict(verdict=UNKNOWN, reason=INTERRUPTED_REASON, warnings=self._warnings)
 
-
-def _parse_event(line: int, text: bytes, model: Model | None) -> dict[str, Any]:
+def _parse_event(line: int, text: bytes, model: Model | None, fields: FieldRoles) -> dict[str, Any]:
     try:
         event = json.loads(text, parse_constant=convert_nan_or_infinity_to_string)
         enforce_nesting_limit(event, depth=0)
@@ -306,10 +358,12 @@ def _parse_event(line: int, text: bytes, model: Model | None) -> dict[str, Any]:
         raise HistoryError(problem, line) from None
     if not isinstance(event, dict):
         raise HistoryError(f"expected one JSON object per line, this is {text[:40]!r}", line)
-    rename_aliased_fields(event)
+    event = fields.rename_event(event)
+    if not event.get("workload"):  # A run's events are in the standard form already.
+        event = normalize_event(event)
     if isinstance(event.get("f"), str):
         event["f"] = normalize_function_name(event["f"], model)
-    return event
+    return dict(event)
 
 
 class _GrowingFile:
@@ -318,7 +372,6 @@ class _GrowingFile:
     def __init__(self, options: FollowOptions, file: BinaryIO) -> None:
         self.line_count = 0
         self.partial_line = b""  # the text after the last newline
-        self.has_parent_exited = False
         self.was_replaced = False
         self._options = options
         self._file = file
@@ -339,8 +392,8 @@ class _GrowingFile:
                 continue
             yield _END_OF_BATCH
             parent_pid = self._options.parent_pid
-            self.has_parent_exited = parent_pid is not None and os.getppid() != parent_pid
-            if self.has_parent_exited or time.monotonic() - last_growth_time >= self._options.idle_seconds:
+            has_parent_exited = parent_pid is not None and os.getppid() != parent_pid
+            if has_parent_exited or time.monotonic() - last_growth_time >= self._options.idle_seconds:
                 return
             time.sleep(_POLL_SECONDS if parent_pid is None else _POLL_SECONDS_FOR_RUN)
 

@@ -33,6 +33,7 @@ from .history_columns import (
     ColumnsBuilder,
     decode_optional_int,
 )
+from .questions import InputError
 from .report_ignored_input import Ignored
 from .value_interning import NONE_CODE, TOO_DEEP, Integers, short_repr, thaw
 from .value_interning import freeze as freeze  # noqa: PLC0414 - most modules import it from here
@@ -59,7 +60,7 @@ _LOG_FUNCTIONS = ("send", ":send", "poll", ":poll")
 _OMITTED_FROM_JSON = frozenset({"invoked", "returned", "workload", "line", *EXTRA_FIELDS})
 
 
-class HistoryError(ValueError):
+class HistoryError(InputError):
     """Raised when a history is malformed.
 
     `problem` describes what is wrong and what was expected. `line` is the line number, starting at 1, if it is known.
@@ -362,6 +363,8 @@ class History:
         self.has_separate_results = False
         """True if results had a separate column or field. A result that equals the argument is then a real result,
         whereas Jepsen's completions just repeat the argument."""
+        self.declared_model: str | None = None
+        """The model that the file's header or the roles of its fields call for."""
 
     @staticmethod
     def of_columns(columns: Columns, kept: Mapping[int, Op] | None = None) -> History:
@@ -408,7 +411,7 @@ class History:
         return self._inexact_ops
 
     @staticmethod
-    def open(path: str | Path, format_name: str | None = None) -> History:
+    def open(path: str | Path, format_name: str | None = None, *, fields: Mapping[str, str] | None = None) -> History:
         """Reads a history from a file or a folder. The format is detected from the content unless it is given.
 
         Raises `HistoryError` if the history is malformed, and `OSError` if it cannot be read. See
@@ -416,7 +419,7 @@ class History:
         """
         from .formats import history_loader  # Imported late because the readers import this module.
 
-        return history_loader.load(path, format_name)
+        return history_loader.load(path, format_name, fields=fields)
 
     def to_frame(self) -> Any:
         """Returns a pandas `DataFrame` with one row per operation. See `formats.pandas_frames.to_frame`."""
@@ -425,14 +428,14 @@ class History:
         return pandas_frames.to_frame(self)
 
     @staticmethod
-    def from_frame(frame: Any) -> History:
+    def from_frame(frame: Any, *, fields: Mapping[str, str] | None = None) -> History:
         """Creates a history from a pandas `DataFrame`. See `pandas_frames.from_frame`.
 
         Raises `HistoryError` if the frame is not a valid history.
         """
-        from .formats import pandas_frames  # Imported late because the readers import this module.
+        from .formats import history_loader  # Imported late because the readers import this module.
 
-        return pandas_frames.from_frame(frame)
+        return history_loader.load_from_frame(frame, fields)
 
     def __len__(self) -> int:
         return len(self.operations)
@@ -476,20 +479,31 @@ class History:
         self.warnings = list(original.warnings)
         self.ignored = list(original.ignored)
         self.has_separate_results = original.has_separate_results
+        self.declared_model = original.declared_model
         return self
 
     @staticmethod
-    def from_events(events: Iterable[Mapping[str, Any]], lines: Iterable[int] | None = None) -> History:
+    def from_events(
+        events: Iterable[Mapping[str, Any]],
+        lines: Iterable[int] | None = None,
+        *,
+        fields: Mapping[str, str] | None = None,
+    ) -> History:
         """Creates a history from events, which must be in the order in which they happened.
 
         An event is a mapping such as `{"process": 0, "type": "invoke", "f": "write", "key": "x", "value": 1}`. The type
         of a completion is "ok", "fail" or "info". An invocation without a completion becomes an "info" operation.
         `lines` gives the line number of each event for error messages; by default, events are numbered from 1.
+        `fields` maps the names of fields to their roles, as `--field` does.
 
         Raises `HistoryError` if the history is malformed.
         """
         if lines is None:
             lines = range(1, NEVER)
+        if fields:
+            from .formats import history_loader  # Imported late because the readers import this module.
+
+            return history_loader.load_from_events(zip(lines, events, strict=False), fields)
         return History.paired(zip(lines, events, strict=False))
 
     @staticmethod

@@ -14,15 +14,23 @@ import msgspec
 
 from .budget import BudgetMeter
 from .check import check
+from .formats.field_roles import ENTRY_PREFIX, FieldRoles
 from .formats.outcomes_from_http_status_column import is_http_status_field_name
 from .formats.tabular.cell_parsing import is_failure_word, strip_and_lowercase_cell
 from .history import FAIL, INFO, OK, History, HistoryError, Op, freeze
 from .models.base import Model, ModelError
 from .models.catalog import list_other_models_fitting_history, make_model
+from .models.counters import is_marked_final
+from .models.extract_keys_from_values import split_keys_from_values
 from .models.infer_meaning_of_update_results import ECHOED_AMOUNTS
-from .models.version_field_parsing import is_error_field_set
+from .models.user_model_validation import is_builtin_model
+from .models.version_field_parsing import FIELDS, VersionLayout, is_error_field_set
+from .models.versioned_key_value import Versioned
+from .questions import Answer, make_failure_answers, make_field_answer, make_model_answer
 from .report_ignored_input import IgnoredKind
+from .untested_history import downgrade_if_untested
 from .verdict import INVALID, UNKNOWN, VALID, Verdict
+from .wrapped_values import is_version_name, suggest_entry_roles
 
 _OBJECT_WORDS = frozenset(
     [
@@ -135,14 +143,14 @@ def reject_if_ignored_field_changes_verdict(
 def _reject_possible_key_field(history: History, name: str, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
     if not _may_identify_objects(history, name, verdict):
         return
-    if not _has_opposite_verdict(_add_field_to_keys(history, name), model, meter, verdict):
+    if not _has_opposite_verdict(FieldRoles({name: "key"}).resolve_history(history), model, meter, verdict):
         return
-    remedy = "join it with 'key', such as t1/x,"
-    if history.operations[0].key is None:
-        remedy = "name it 'key'"
     raise HistoryError(
         f"the history is {_opposite_verdict(verdict)} if {name!r} tells objects apart, and {verdict.verdict} if it "
-        f"does not: {remedy} if it does, otherwise remove it{_format_explanation_suffix(verdict, 'Without it')}"
+        f"does not: choose with --field{_format_explanation_suffix(verdict, 'Without it')}"
+    ).with_answers(
+        make_field_answer(f"if each value of {name!r} has its own data, as a table does", "key", name),
+        make_field_answer("if all share the same data, as replicas do", "ignored", name),
     )
 
 
@@ -150,33 +158,83 @@ def _reject_possible_status_field(
     history: History, name: str, model: Model, meter: BudgetMeter, verdict: Verdict
 ) -> None:
     failures = _find_ops_with_failure_status(history, name)
-    if failures and _has_opposite_verdict(_mark_as_failed(history, failures), model, meter, verdict):
+    if not failures:
+        return
+    failed = _mark_as_failed(history, failures)
+    other = _try_check(failed, model, meter)
+    if other is None or other.verdict == UNKNOWN:
+        return
+    other = downgrade_if_untested(other, failed, model)
+    if other.verdict != verdict.verdict:
         first = failures[0]
         raise HistoryError(
             f"this {first.f} is recorded as ok, but its field {name!r} is {_get_field_value(first, name)!r}. The "
             "history "
-            f"is {_opposite_verdict(verdict)} if such operations failed, and {verdict.verdict} if they succeeded: "
-            "record them as fail (they certainly did nothing) or info (the outcome is unknown), or remove the field",
+            f"is {other.verdict} if such operations failed, and {verdict.verdict} if they succeeded: "
+            "choose with --field",
             first.line,
-        )
+        ).with_answers(*make_failure_answers(name, holds_errors=strip_and_lowercase_cell(name) in _ERROR_FIELDS))
 
 
-def reject_if_other_model_changes_verdict(
+def compare_with_unwrapped_values(
+    history: History, model: Model, meter: BudgetMeter, verdict: Verdict, fields: Mapping[str, str]
+) -> Verdict:
+    """Raises `HistoryError` if the history may be invalid only because its reads return metadata with the value.
+
+    If it is invalid without the metadata too, returns that verdict, which explains the real violation.
+    """
+    if verdict.verdict != INVALID or not is_builtin_model(model) or "data" in fields.values():
+        return verdict
+    history = split_keys_from_values(history)
+    roles = suggest_entry_roles(history)
+    if not roles:
+        return verdict
+    unwrapped = _try_check(FieldRoles(roles).resolve_history(history), model, meter)
+    entries = " and ".join(repr(name.removeprefix(ENTRY_PREFIX)) for name in roles)
+    (role,) = set(roles.values())
+    clause = f"reads return the value in {entries}" if role == "value" else f"the store adds {entries} to each value"
+    if unwrapped is not None and unwrapped.verdict == INVALID:
+        unwrapped.warnings.append(f"assuming that {clause}; the history is invalid without this assumption too")
+        return unwrapped
+    answers = [make_field_answer(f"if {clause}", role, *roles)]
+    for name in filter(is_version_name, roles):
+        others = make_field_answer("", role, *(other for other in roles if other != name)).arguments
+        condition = f"to check {name.removeprefix(ENTRY_PREFIX)!r} as the key's revision as well"
+        answers.append(Answer(condition, [*others, "--field", f"{name}=revision", "--model", Versioned.name]))
+    answers.append(make_field_answer("if reads must return exactly what was written", "data", *roles))
+    raise HistoryError(
+        f"no read returned exactly what was written, which is a violation unless {clause}: choose with --field"
+    ).with_answers(*answers)
+
+
+def compare_with_other_models(
     history: History, verdict: Verdict, meter: BudgetMeter, init: Any = None, options: Mapping[str, Any] | None = None
-) -> None:
-    """Raises `ModelError` if the verdict's model was guessed, and another likely model gives the opposite verdict."""
+) -> Verdict:
+    """Raises `ModelError` if the verdict's model was guessed, and another likely model gives the opposite verdict.
+
+    Reads that are marked as final suggest that the others may lag. A violation then counts only if the eventually
+    consistent model confirms it, and that model's verdict is returned.
+    """
     for name in _list_competing_models(history, verdict):
         try:
-            other = make_model(name, init, **(options or {}))
+            model = make_model(name, init, **(options or {}))
         # Skip a model that rejects the user's initial value or options. It cannot be the model that the user intended.
         except ModelError:
             continue
-        if _has_opposite_verdict(history, other, meter, verdict):
+        other = _try_check(history, model, meter)
+        if other is None:
+            continue
+        may_lag = model.waits and any(map(is_marked_final, history))
+        if may_lag and other.verdict == INVALID:
+            return other
+        if may_lag or other.verdict == _opposite_verdict(verdict):
+            invalid = verdict if verdict.verdict == INVALID else other
             raise ModelError(
-                f"the history is {verdict.verdict} for model {verdict.model} and {_opposite_verdict(verdict)} for "
+                f"the history is {verdict.verdict} for model {verdict.model} and {other.verdict} for "
                 f"model {name}, and nothing in it shows which one is meant: choose with --model"
-                f"{_format_explanation_suffix(verdict, f'For {verdict.model}')}"
-            )
+                f"{_format_explanation_suffix(invalid, f'For {invalid.model}')}"
+            ).with_answers(make_model_answer(verdict.model), make_model_answer(name))
+    return verdict
 
 
 def reject_if_counter_results_are_ambiguous(
@@ -199,12 +257,17 @@ def reject_if_counter_results_are_ambiguous(
         raise ModelError(
             "the history is invalid if add returns the new value, and valid if its results only repeat the amount: "
             "choose with --meaning add=new or --meaning add=ignored"
+        ).with_answers(
+            Answer("if add returns the new value", ["--meaning", "add=new"]),
+            Answer("if it repeats the amount", ["--meaning", "add=ignored"]),
         )
 
 
 def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return list_other_models_fitting_history(verdict.model, history)
+    if verdict.verdict == VALID and _may_have_ignored_conditions(history, verdict):
+        return [Versioned.name]
     stricter = _STRICTER_MODELS.get(verdict.model, ())
     # The checker guessed the model, and may have guessed too lenient a one. So check a valid history again with
     # stricter models. For example, check a mutex history again as a lock that only its holder may release.
@@ -216,11 +279,29 @@ def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     return stricter
 
 
-def _has_opposite_verdict(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> bool:
-    try:
-        return check(history, model, meter.make_sub_meter().budget).verdict == _opposite_verdict(verdict)
-    except (HistoryError, ModelError):  # This model cannot check the history, so it gives no verdict.
+def _may_have_ignored_conditions(history: History, verdict: Verdict) -> bool:
+    """Returns whether the check ignored a version that an update sent after the store had reported it."""
+    if verdict.model == Versioned.name or not Versioned.functions.issuperset(history.functions()):
         return False
+    if not any(ignored.kind == IgnoredKind.RESULT or ignored.name in FIELDS for ignored in verdict.ignored):
+        return False
+    operations = list(history)
+    layout = VersionLayout(operations)
+    sent = {layout.written_version(op) for op in operations} - {None}
+    reported = {layout.parse_call(op).version for op in operations} - {None}
+    return len(sent | reported) > 1 and not sent.isdisjoint(reported)
+
+
+def _try_check(history: History, model: Model, meter: BudgetMeter) -> Verdict | None:
+    try:
+        return check(history, model, meter.make_sub_meter().budget, require_success=False)
+    except (HistoryError, ModelError):  # This model cannot check the history, so it gives no verdict.
+        return None
+
+
+def _has_opposite_verdict(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> bool:
+    other = _try_check(history, model, meter)
+    return other is not None and other.verdict == _opposite_verdict(verdict)
 
 
 def _opposite_verdict(verdict: Verdict) -> str:
@@ -268,11 +349,6 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
     # its name does not suggest one. This is fairly safe, because a wrong key rarely hides a violation. The exception is
     # a field that differs in every operation: without a key-like name, it is probably a request ID.
     return len(values) > 1 and (has_key_like_name or len(values) < len(history))
-
-
-def _add_field_to_keys(history: History, name: str) -> History:
-    """Returns a copy of the history in which each key is replaced by (key, value of the extra field `name`)."""
-    return History(msgspec.structs.replace(op, key=(op.key, freeze((op.fields or {})[name]))) for op in history)
 
 
 def _find_ops_with_failure_status(history: History, name: str) -> list[Op]:

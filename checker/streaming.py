@@ -13,7 +13,8 @@ checking its whole history.
 from __future__ import annotations
 
 import sys
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from itertools import chain
 from typing import Any
@@ -24,16 +25,25 @@ from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget_instan
 from .check import check
 from .detect_unused_history_fields import add_unused_fields_to_tally
 from .fast.incremental_list_checker import DuplicateAppendError, OnlineListChecker
+from .formats.field_roles import FieldRoles
+from .formats.outcomes_from_http_status_column import set_outcomes_from_http_statuses
 from .history import EventPairer, History, Op, extract_nonstandard_event_fields, freeze, get_event_process
 from .models.base import Model, ModelError, format_frozen_value, needs_whole_history, validate_operations
+from .models.extract_keys_from_values import may_have_key_in_value
 from .models.infer_meaning_of_update_results import has_ambiguous_update_result
 from .models.lists import AppendList
 from .models.operation_name_aliases import resolve_function_alias
-from .models.user_model_validation import describe_exception, get_validated_partition_key, validate_model_instance
-from .report_ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
+from .models.user_model_validation import (
+    describe_exception,
+    get_validated_partition_key,
+    is_builtin_model,
+    validate_model_instance,
+)
+from .report_ignored_input import NEMESIS_EVENTS, IgnoredKind
 from .search.incremental_linearizability_search import CannotCheckOnlineError, OnlineSweep
 from .split_history import is_user_model_without_partition_method
 from .timestamp_order import TimestampMonitor
+from .untested_history import can_reveal_state, downgrade_if_untested
 from .verdict import INVALID, UNKNOWN, VALID, Verdict, worst_verdict
 
 _MAX_FRONTIER_SIZE = 1 << 9
@@ -53,6 +63,12 @@ After a check of n operations, the next one is due at `1.25 * n + _RECHECK_AFTER
 _EVICTION_DIVISOR = 8
 """When the stored operations exceed their memory limit, one eighth of that limit is freed."""
 _MAX_STATES_IN_MESSAGE = 3
+
+
+def _is_ambiguous(op: Op, model: Model) -> bool:
+    if op.workload and not model.meanings:
+        return False
+    return has_ambiguous_update_result(model, op) or (may_have_key_in_value(op) and is_builtin_model(model))
 
 
 class _StreamedObject:
@@ -82,6 +98,8 @@ class _StreamedObject:
         # True if the verdict must wait for the end of the history, because what looks like a violation may turn out to
         # be harmless. For example, a Kafka message that looks lost may still be polled later.
         self._must_wait_for_end = model.waits
+        # True if this key has an operation whose interpretation depends on all keys, and applies to all of them.
+        self.is_ambiguous = False
 
     @property
     def algorithm(self) -> str:
@@ -116,8 +134,8 @@ class _StreamedObject:
         if self.stored_ops is not None:
             self.stored_ops.append(op)
             self.stored_bytes += _OPERATION_BYTES + sys.getsizeof(op.value) + sys.getsizeof(op.result)
-        if not self._must_wait_for_end and not op.workload and has_ambiguous_update_result(self._model, op):
-            self._must_wait_for_end = True
+        if not self.is_ambiguous and _is_ambiguous(op, self._model):
+            self.is_ambiguous = self._must_wait_for_end = True
             self.stop_online_check(f"only the whole history shows what the results of {op.f} mean")
         if not self.offline_reason:
             self._check_online(op)
@@ -201,7 +219,8 @@ class Checker:
     number of elements is not yet known when the drain is invoked.
     """
 
-    def __init__(self, model: Model, budget: Budget | None = None) -> None:
+    def __init__(self, model: Model, budget: Budget | None = None, *, fields: Mapping[str, str] | None = None) -> None:
+        """`fields` maps the names of fields to their roles, as `--field` does."""
         validate_model_instance(model)
         require_budget_instance_or_none(budget)
         self.model = model
@@ -210,12 +229,16 @@ class Checker:
         """The invalid verdict once a violation has been proved, and None until then."""
         self.operations = 0
         """The number of operations that have been invoked so far."""
+        self._needs_whole_history = needs_whole_history(type(model))
         self._pairer = EventPairer()
         self._open_keys: dict[int | str, Hashable] = {}  # Maps each process to the key of its open operation.
         self._objects: dict[Hashable, _StreamedObject] = {}
         self._invalid_object: _StreamedObject | None = None
         self._timestamps = TimestampMonitor()
-        self._ignored = IgnoredTally()
+        self._fields = FieldRoles(fields)
+        self._ignored = self._fields.ignored
+        # One operation of each kind, which is enough to tell whether the history tested anything.
+        self._samples: dict[Hashable, Op] = {}
         self._objects_with_stored_ops: list[_StreamedObject] = []
         self._stored_bytes = 0
         self._max_stored_bytes = None
@@ -242,6 +265,7 @@ class Checker:
         if self.verdict is not None:
             return self.verdict
         position = self._pairer.position
+        event = self._fields.resolve_event(self._fields.rename_event(event), line)
         completed = self._pairer.add_event(event, line)
         # If the event counter did not advance, `add_event` skipped a nemesis event. Report that event as ignored.
         if self._pairer.position == position:
@@ -252,12 +276,14 @@ class Checker:
             self._add_invocation(get_event_process(event), event, position, line)
             return None
 
+        if "http-status" in self._fields.roles.values():
+            (completed,) = set_outcomes_from_http_statuses(History([completed]))
         add_unused_fields_to_tally(self._ignored, completed, self.model)
         completed = resolve_function_alias(completed, self.model)
         streamed = self._objects[self._open_keys.pop(completed.process)]
         validate_operations([completed], self.model)
         bytes_before = streamed.stored_bytes
-        streamed.add_completion(completed)
+        self._add_completion(streamed, completed)
         self._stored_bytes += streamed.stored_bytes - bytes_before
         if streamed.stored_bytes and not bytes_before:
             self._objects_with_stored_ops.append(streamed)
@@ -276,13 +302,16 @@ class Checker:
             add_unused_fields_to_tally(ignored, op, self.model)
             if self.verdict is None and op.process in self._open_keys:
                 streamed = self._objects[self._open_keys.pop(op.process)]
-                streamed.add_completion(resolve_function_alias(op, self.model))
+                self._add_completion(streamed, resolve_function_alias(op, self.model))
                 if streamed.impossible_op is not None:
                     self._record_violation(streamed)
         if self._invalid_object is not None:
             verdict = self._explain_violation(self._invalid_object)
         else:
-            verdict = _check_remaining_objects(self.model, self.budget, list(self._objects.values()))
+            verdict = _check_remaining_objects(
+                self.model, self.budget, list(self._objects.values()), self._samples.values()
+            )
+            verdict.warnings += self._fields.check_for_missing_fields()
         time_warnings = self._timestamps.warnings
         verdict.warnings = [*time_warnings, *(warning for warning in verdict.warnings if warning not in time_warnings)]
         # Tell the user which input was ignored, such as unknown fields. There are two lists to merge: one was collected
@@ -292,6 +321,12 @@ class Checker:
         listed = {(record.kind, record.name) for record in from_events}
         from_check = [record for record in verdict.ignored if (record.kind, record.name) not in listed]
         return msgspec.structs.replace(verdict, ignored=[*from_events, *from_check])
+
+    def _add_completion(self, streamed: _StreamedObject, op: Op) -> None:
+        if not self._needs_whole_history:
+            with suppress(Exception):  # The check itself reports a bug in a user-defined model.
+                self._samples.setdefault((op.f, op.type, can_reveal_state(op, self.model)), op)
+        streamed.add_completion(op)
 
     def _add_invocation(self, process: int | str, event: Mapping[str, Any], position: int, line: int | None) -> None:
         op = Op(
@@ -305,9 +340,8 @@ class Checker:
         )
         op = resolve_function_alias(op, self.model)
         validate_operations([op], self.model)
-        is_single_object = needs_whole_history(type(self.model))
         key = None
-        if not is_single_object:
+        if not self._needs_whole_history:
             key = get_validated_partition_key(self.model, op)
         self._open_keys[process] = key
         if (
@@ -322,7 +356,7 @@ class Checker:
             )
         if key not in self._objects:
             self._objects[key] = _StreamedObject(key, self.model, self._meter)
-            if is_single_object:
+            if self._needs_whole_history:
                 self._objects[key].stop_online_check("the model looks at whole histories")
         self._objects[key].add_invocation(op)
         self.operations += 1
@@ -385,11 +419,16 @@ class Checker:
         return explained
 
 
-def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_StreamedObject]) -> Verdict:
+def _check_remaining_objects(
+    model: Model, budget: Budget, objects: Sequence[_StreamedObject], samples: Iterable[Op]
+) -> Verdict:
     """Runs the offline checker on the keys that could not be checked incrementally, and returns the overall verdict.
 
     All other keys must already be known to be valid.
     """
+    is_one_check = needs_whole_history(type(model)) or any(streamed.is_ambiguous for streamed in objects)
+    if objects and is_one_check and all(streamed.stored_ops is not None for streamed in objects):
+        return check(History(op for streamed in objects for op in streamed.stored_ops or ()), model, budget)
     offline = [streamed for streamed in objects if streamed.offline_reason]
     rows = {streamed.key: streamed.summary_row(VALID) for streamed in objects if not streamed.offline_reason}
     for streamed in offline:
@@ -397,16 +436,13 @@ def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_St
     stored_histories = [streamed.stored_ops for streamed in offline if streamed.stored_ops is not None]
     verdict = Verdict(verdict=VALID)
     if stored_histories:
-        verdict = check(History(chain.from_iterable(stored_histories)), model, budget)
-        if needs_whole_history(type(model)):
-            # This model checks all keys together, so the verdict already covers the whole history.
-            return verdict
+        verdict = check(History(chain.from_iterable(stored_histories)), model, budget, require_success=False)
         rows |= {row["key"]: row for row in verdict.per_key}
     if verdict.verdict != INVALID:
         verdict = _merge_per_key_rows(model, verdict, list(rows.values()))
     verdict.operations = sum(streamed.op_count for streamed in objects)
     verdict.per_key = list(rows.values())
-    return verdict
+    return downgrade_if_untested(verdict, samples, model)
 
 
 def _merge_per_key_rows(model: Model, offline_verdict: Verdict, rows: Sequence[Mapping[str, Any]]) -> Verdict:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Mapping
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -46,6 +46,7 @@ def convert(
     target_format: str | None = None,
     *,
     allow_torn_tail: bool = False,
+    fields: Mapping[str, str] | None = None,
 ) -> Conversion:
     """Reads the history in `source` and writes it to `target`. If an error occurs, the target is left unchanged.
 
@@ -66,7 +67,7 @@ def convert(
             f"can't write the format {target_format!r}, expected one of {', '.join(list_writable_formats())}"
         )
     source_format, history = history_loader.load_format_name_and_history(
-        source, source_format, allow_torn_tail=allow_torn_tail
+        source, source_format, allow_torn_tail=allow_torn_tail, fields=fields
     )
 
     file_per_key = KEY_PLACEHOLDER in Path(target).name

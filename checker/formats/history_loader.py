@@ -18,10 +18,12 @@ import msgspec
 
 from ..budget import BudgetMeter
 from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, get_event_process
+from ..questions import TORN_TAIL_ANSWER
 from ..report_ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..value_interning import TOO_DEEP, freeze
-from . import etcd, find_history_files, jepsen, jsonl, limo_queue_and_stack_logs, parquet, porcupine
+from . import etcd, find_history_files, jepsen, jsonl, limo_queue_and_stack_logs, pandas_frames, parquet, porcupine
 from .fast_history_parser import FastPathError, has_jepsen_independent_tuples
+from .field_roles import FieldRoles
 from .input_limits import enforce_budget_while_reading, iter_with_budget_checks
 from .outcomes_from_http_status_column import set_outcomes_from_http_statuses
 from .read_file_pipe_or_gzip import Source
@@ -130,35 +132,45 @@ FORMATS: dict[str, Format] = {
 
 
 def load(
-    path: str | Path, format_name: str | None = None, *, allow_torn_tail: bool = False, meter: BudgetMeter | None = None
+    path: str | Path,
+    format_name: str | None = None,
+    *,
+    allow_torn_tail: bool = False,
+    meter: BudgetMeter | None = None,
+    fields: Mapping[str, str] | None = None,
 ) -> History:
     """Reads the history in a file or a folder. Raises `HistoryError` if it is malformed, `OSError` if it is missing.
 
     `format_name` is a key of `FORMATS`; None detects the format from the content. With `allow_torn_tail`, an incomplete
     last event is dropped with a warning. With a `meter`, reading raises `OutOfBudgetError` when the budget is used up.
+    `fields` maps the names of fields or columns to their roles, as `--field` does.
     """
     with enforce_budget_while_reading(meter):
-        _, history = load_format_name_and_history(path, format_name, allow_torn_tail=allow_torn_tail)
+        _, history = load_format_name_and_history(path, format_name, allow_torn_tail=allow_torn_tail, fields=fields)
     return history
 
 
 def load_format_name_and_history(
-    path: str | Path, format_name: str | None = None, *, allow_torn_tail: bool = False
+    path: str | Path,
+    format_name: str | None = None,
+    *,
+    allow_torn_tail: bool = False,
+    fields: Mapping[str, str] | None = None,
 ) -> tuple[str, History]:
     """Returns the name of the format and the history; see `load`."""
     history_files = find_history_files.list_history_files(Path(path))
     if len(history_files) > 1:  # Only etcd's tests spread a history over several files.
         format_name = "etcd"
-        history = etcd.load(*map(Source, history_files))
+        history = FieldRoles(fields).resolve_history(etcd.load(*map(Source, history_files)))
     else:
         try:
-            source = Source(history_files[0])
+            source = Source(history_files[0], fields)
             format_name = format_name or detect_format(source)
             history = read_history_from_source(source, format_name, allow_torn_tail=allow_torn_tail)
         except HistoryError as error:
             if history_files == [Path(path)]:
                 raise
-            raise HistoryError(f"{history_files[0].name}: {error}") from None
+            raise HistoryError(f"{history_files[0].name}: {error}").with_answers(*error.answers) from None
     history.ignored += find_history_files.list_unread_files(Path(path), history_files)
     return format_name, history
 
@@ -166,6 +178,23 @@ def load_format_name_and_history(
 def load_from_bytes(data: bytes, format_name: str | None = None, *, allow_torn_tail: bool = False) -> History:
     """Reads a history from bytes; see `load`."""
     return read_history_from_source(Source(data), format_name, allow_torn_tail=allow_torn_tail)
+
+
+def load_from_events(events: NumberedEvents, fields: Mapping[str, str]) -> History:
+    roles = FieldRoles(fields)
+    return _resolve_fields(History.paired((line, roles.rename_event(event)) for line, event in events), roles)
+
+
+def load_from_frame(frame: Any, fields: Mapping[str, str] | None) -> History:
+    roles = FieldRoles(fields)
+    return _resolve_fields(pandas_frames.from_frame(frame, roles), roles)
+
+
+def _resolve_fields(history: History, fields: FieldRoles) -> History:
+    history = set_outcomes_from_http_statuses(fields.resolve_history(history))
+    if fields.has_versions:
+        history.declared_model = "versioned"
+    return history
 
 
 def read_history_from_source(
@@ -179,7 +208,9 @@ def read_history_from_source(
             history = _split_keys_from_operations(file_format.read_history(source))
         else:
             history = _read_event_format(source, file_format, allow_torn_tail=allow_torn_tail)
-        return set_outcomes_from_http_statuses(history)
+        if file_format is FORMATS["limo"]:
+            history.declared_model = limo_queue_and_stack_logs.find_declared_model(source.head())
+        return _resolve_fields(history, source.fields)
     except RecursionError:
         raise HistoryError(TOO_DEEP) from None
 
@@ -202,11 +233,12 @@ def detect_format(source: Source) -> str:
         text = head.decode(errors="ignore")  # The first bytes may end in the middle of a character.
     if "\0" in text:
         text = source.text()  # Raises a helpful error if the file is binary.
-    return detect_text_format(text)
+    return detect_text_format(text, source.fields)
 
 
-def detect_text_format(text: str) -> str:
+def detect_text_format(text: str, fields: FieldRoles | None = None) -> str:
     """Returns the name of the text's format. Raises `HistoryError` if the text matches no format."""
+    fields = fields or FieldRoles()
     stripped_lines = map(str.strip, text.splitlines())
     first_line = next((line for line in stripped_lines if line and not line.startswith(";")), "")
     if _ETCD_START.match(text):
@@ -215,7 +247,7 @@ def detect_text_format(text: str) -> str:
         return "porcupine"
     if _JSON_LINES_START.match(first_line):
         return "jsonl"
-    if not first_line.startswith(("{", "[", "(")) and csv_and_workbook_loader.detect_separator(text):
+    if not first_line.startswith(("{", "[", "(")) and csv_and_workbook_loader.detect_separator(text, fields):
         return "csv"
     if limo_queue_and_stack_logs.LOG_START.match(first_line):
         return "limo"
@@ -229,13 +261,16 @@ def detect_text_format(text: str) -> str:
         return "edn"
     raise HistoryError(
         "not a history: expected JSON lines, EDN, JSON, Jepsen log lines or a table with column names; "
-        f"this begins with {first_line[:40]!r}; known formats are {', '.join(FORMATS)}",
+        f"this begins with {first_line[:40]!r}; known formats are {', '.join(FORMATS)}. "
+        "If a table has unusual column names, give their roles with --field NAME=ROLE",
         1,
     )
 
 
 def _read_event_format(source: Source, file_format: Format, *, allow_torn_tail: bool) -> History:
     """Tries the format's fast reader, if it has one, and falls back to the general reader."""
+    if source.fields.roles:
+        file_format = _with_renamed_fields(file_format, source.fields)
     uses_field_aliases = _detect_field_aliases(source, file_format)
     if file_format.read_fast is not None and not uses_field_aliases:
         # If the fast reader fails, use the general reader. Do so even for a RecursionError from a deeply nested value,
@@ -246,6 +281,14 @@ def _read_event_format(source: Source, file_format: Format, *, allow_torn_tail: 
         return read_history_with_general_parser(source, file_format, allow_torn_tail=allow_torn_tail)
     except timestamps.LateFractionError:
         return read_history_with_general_parser(source, file_format, allow_torn_tail=allow_torn_tail, lookahead=None)
+
+
+def _with_renamed_fields(file_format: Format, fields: FieldRoles) -> Format:
+    def read_events(text: str) -> NumberedEvents:
+        assert file_format.read_events is not None
+        return ((line, fields.rename_event(event)) for line, event in file_format.read_events(text))
+
+    return msgspec.structs.replace(file_format, read_events=read_events, read_fast=None)
 
 
 def _detect_field_aliases(source: Source, file_format: Format) -> bool:
@@ -357,7 +400,7 @@ def _parse_events(
     except TruncatedInputError as error:
         if not allow_torn_tail:
             message = f"the file is truncated: {error} (--allow-torn-tail ignores an incomplete end)"
-            raise HistoryError(message, error.line) from None
+            raise HistoryError(message, error.line).with_answers(TORN_TAIL_ANSWER) from None
         warnings.append(f"line {error.line}: the file is truncated, its last event is ignored: {error}")
     except HistoryError:
         raise
@@ -376,14 +419,14 @@ def _iter_client_events(raw_events: NumberedEvents, skipped: IgnoredTally) -> It
             continue
         if not isinstance(raw_event, dict):
             raise HistoryError(f"an event must be a map, this is {str(raw_event)[:40]!r}", line)
-        event = _normalize_event(raw_event)
+        event = normalize_event(raw_event)
         if get_event_process(event) == NEMESIS:
             skipped.add(IgnoredKind.EVENT, NEMESIS_EVENTS, line)
         else:
             yield line, result_fields.apply(event)
 
 
-def _normalize_event(raw_event: Mapping[Any, Any]) -> dict[str, Any]:
+def normalize_event(raw_event: Mapping[Any, Any]) -> dict[str, Any]:
     """Converts a raw event to Splitbrain's standard field names and event types."""
     event = strip_edn_keyword_colons(raw_event)
     if "type" in event and event["type"] not in TYPES:

@@ -17,6 +17,7 @@ _CALL = re.compile(r"\[(?P<process>\d+)\]\s+call\s+(?P<f>\w+)\s*(?:\((?P<value>.
 _RETURN = re.compile(r"\[(?P<process>\d+)\]\s+return(?:\s+(?P<result>\S+))?")
 _TEX_CALL = re.compile(r"\\call\{(?P<process>\d+)\}\{\\(?P<f>\w+)(?:\{(?P<value>[^{}]*)\})?(?P<bare_value>)\}")
 _TEX_RETURN = re.compile(r"\\ret(?:\[(?P<result>[^\]]*)\])?\{(?P<process>\d+)\}")
+_OBJECT_HEADER = re.compile(rb"^\s*[#%]\s*@object\s+(?:atomic-)?(stack|queue)\s*$", re.MULTILINE)
 _EMPTY = "empty"
 _REMOVE_FUNCTIONS = frozenset({"pop", "deq", "dequeue", "remove", "poll"})
 
@@ -57,6 +58,12 @@ def read_events_in_limo_format(text: str) -> NumberedEvents:
             )
 
 
+def find_declared_model(head: bytes) -> str | None:
+    """Returns the model that a line such as `# @object atomic-stack` names."""
+    match = _OBJECT_HEADER.search(head)
+    return match[1].decode() if match else None
+
+
 def _parse_value(text: str | None) -> Any:
     if not text:
         return None
@@ -73,8 +80,9 @@ def write_history_in_limo_format(history: History, file: BinaryIO) -> list[str]:
     columns = history.columns
     if columns.key.any():
         raise HistoryError("a log of LiMo holds one object, but this history has keys")
+    declared_model = history.declared_model
     history, losses = remove_fail_and_info_events(history, "limo")
-    if {"push", "pop"} & set(columns.names):
+    if declared_model == "stack" or (declared_model is None and {"push", "pop"} & set(columns.names)):
         file.write(b"# @object atomic-stack\n")
     else:
         file.write(b"# @object atomic-queue\n")

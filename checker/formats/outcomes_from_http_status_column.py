@@ -51,11 +51,6 @@ def are_http_statuses(values: Iterable[Any]) -> bool:
     return has_status
 
 
-def has_outcomes_from_http_statuses(history: History) -> bool:
-    """Returns whether the outcomes of the history's operations were derived from HTTP statuses."""
-    return any(_WARNING in warning for warning in history.warnings)
-
-
 def set_outcomes_from_http_statuses(history: History) -> History:
     """Returns the history with each operation's outcome (ok, fail or info) derived from its HTTP status.
 

@@ -15,6 +15,7 @@ import numpy as np
 from ..history import EVENT_FIELDS, INFO, OK, TYPES, History, HistoryError, Op, parse_completion_value_as_result
 from ..history_columns import EXTRA_FIELDS, NEVER, OPTIONAL_FIELDS
 from ..value_interning import freeze, thaw
+from .field_roles import FieldRoles
 from .input_limits import iter_with_budget_checks
 from .outcomes_from_http_status_column import set_outcomes_from_http_statuses
 from .tabular.cell_parsing import strip_and_lowercase_cell
@@ -58,7 +59,7 @@ def to_frame(history: History) -> Any:
     return pd.DataFrame(table)
 
 
-def from_frame(frame: Any) -> History:
+def from_frame(frame: Any, fields: FieldRoles | None = None) -> History:
     """Reads a history from a data frame. Raises `HistoryError`, whose line number is the faulty row, counted from 1.
 
     Three layouts are accepted:
@@ -74,6 +75,8 @@ def from_frame(frame: Any) -> History:
 
     An operation that has no return is indeterminate (`info`).
     """
+    if fields is not None and fields.roles:
+        frame = frame.set_axis(fields.rename_columns(frame.columns), axis="columns")
     names = set(map(str, frame.columns))
     if names >= _EVENT_TABLE_COLUMNS:
         return History.paired((line, _row_to_event(row, line)) for line, row in _iter_rows(frame))

@@ -105,7 +105,7 @@ def load(source: Source) -> History:
     except (pa.ArrowException, OSError) as error:
         raise HistoryError(f"not a Parquet file, or an incomplete one: {error}") from None
     if _METADATA_KEY not in (table.schema.metadata or {}):
-        return from_frame(table.to_pandas())
+        return from_frame(table.to_pandas(), source.fields)
 
     try:
         columns = _decode_columns(table)

@@ -6,7 +6,7 @@ import gzip
 import io
 import re
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
@@ -14,6 +14,7 @@ from pathlib import Path
 from ..budget import CLOCK
 from ..history import HistoryError
 from . import input_limits
+from .field_roles import FieldRoles
 
 BLOCK_BYTES = 1 << 20
 HEAD_BYTES = 1 << 16
@@ -32,13 +33,14 @@ class Source:
     The limit on line length applies to the decompressed bytes.
     """
 
-    def __init__(self, data: str | Path | bytes) -> None:
-        """Takes the path of a file, or the bytes themselves.
+    def __init__(self, data: str | Path | bytes, fields: Mapping[str, str] | None = None) -> None:
+        """Takes the path of a file, or the bytes themselves, and the roles that the user gave to its fields.
 
         UTF-16 and UTF-32, as PowerShell and Excel write them, are converted to UTF-8, which all readers expect.
 
         Raises `OSError` if the file cannot be read, and `HistoryError` if its content cannot be decoded.
         """
+        self.fields = FieldRoles(fields)
         self.name = ""
         if not isinstance(data, bytes):
             self.name = str(data)

@@ -24,6 +24,7 @@ import numpy as np
 from ..budget import BudgetMeter
 from ..history import FAIL, ColumnarOperations, History, HistoryError, Op, freeze
 from ..history_columns import Columns
+from ..questions import InputError
 from ..value_interning import Flags, Integers, Shape
 from ..verdict import Verdict
 
@@ -75,7 +76,7 @@ class Assignment(NamedTuple):
     states: int
 
 
-class ModelError(ValueError):
+class ModelError(InputError):
     """Raised for an unknown or faulty model, or for an initial value that does not fit the model."""
 
 
@@ -101,6 +102,8 @@ class Model:
     """The composite functions, which `unfolded` expands into several operations."""
     defaults: ClassVar[Mapping[str, Any]] = {}
     """Maps a function alias to its default argument. For example, `increment` without an argument adds 1."""
+    nil_results: Mapping[str, Any] = MappingProxyType({})
+    """Maps a function to the result that nil stands for. For example, a counter that does not exist yet is 0."""
     meanings: Mapping[str, str] = MappingProxyType({})
     """The choices made with `--meaning`; see `make_model`."""
     any_start: bool = False

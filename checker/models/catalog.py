@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Any
 
 from ..history import History, HistoryError
+from ..questions import make_model_answer
 from .bank import Bank
 from .base import Model, ModelError, Start, needs_whole_history, validate_operations
 from .cockroachdb_workloads import Comments, Monotonic, Sequential
@@ -28,6 +29,7 @@ from .string_key_value import KeyValueStrings
 from .transactions import ListAppend, RegisterTransactions, Transactions
 from .unique_ids_and_echo import Echo, UniqueIds
 from .unknown_initial_value import UnknownInitModel
+from .version_field_parsing import CREATES
 from .versioned_key_value import MEANING_NAMES, Versioned, may_version_field_be_unrelated_to_keys
 from .watch import Watch
 from .work_queues import UnorderedWorkQueue, WorkQueue
@@ -168,13 +170,30 @@ def find_models_supporting_functions(functions: Collection[str]) -> list[str]:
     return [name for name in names if name not in _SECONDARY_MODELS] or names
 
 
+def find_declared_model(history: History) -> str | None:
+    """Returns the model that the history's header or the roles of its fields call for, if it knows all functions."""
+    name = history.declared_model
+    if name is not None and _accepted_functions(name).issuperset(f.casefold() for f in history.functions()):
+        return name
+    return None
+
+
 def infer_model_name(history: History) -> str:
     """Returns the name of the model that fits the history. Raises `ModelError` unless exactly one model fits."""
+    if declared := find_declared_model(history):
+        return declared
     if Versioned().suits(history):
         return Versioned.name
     functions = history.functions()
     function_list = ", ".join(functions)
     candidates = find_models_supporting_functions(functions)
+    # `Versioned.suits` has rejected a history with creates only if they insert into a collection.
+    if not candidates and CREATES.isdisjoint(functions) and _accepts_history(Versioned.name, history):
+        raise ModelError(
+            f"only model versioned knows all functions of this history ({function_list}). It takes each update to "
+            "replace the whole value: if that is right, choose it with --model, "
+            f"otherwise {_advice_for_unknown_functions(functions)}"
+        ).with_answers(make_model_answer(Versioned.name))
     if not candidates:
         advice = _advice_for_unknown_functions(functions)
         raise ModelError(f"no model knows all functions of this history ({function_list}): {advice}")
@@ -188,7 +207,7 @@ def infer_model_name(history: History) -> str:
         raise ModelError(
             f"several models know the functions of this history ({function_list}): "
             f"expected --model with one of {', '.join(matches)}"
-        )
+        ).with_answers(*map(make_model_answer, matches))
     if matches:
         return matches[0]
     fallbacks = [
@@ -205,7 +224,7 @@ def infer_model_name(history: History) -> str:
         f"model {candidates[0]} knows the functions of this history ({function_list}), "
         "but the responses do not fit it: "
         f"expected --model with one of {', '.join([*candidates, *fallbacks])}"
-    )
+    ).with_answers(*(make_model_answer(name) for name in (*candidates, *fallbacks) if _accepts_history(name, history)))
 
 
 def _advice_for_unknown_functions(functions: Collection[str]) -> str:

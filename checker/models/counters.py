@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, ClassVar
 
 from ..budget import BudgetMeter
@@ -10,6 +11,13 @@ from ..explain import text_formatting
 from ..history import FAIL, INFO, OK, Op
 from .base import BuiltInModel, State, is_integer
 from .invariant_checker_base import InvariantModel, KeyAnalysis, make_invalid_read_anomaly
+
+FINAL_MARKS = frozenset({"final?", "final"})
+
+
+def is_marked_final(op: Op) -> bool:
+    """Returns whether the operation has the mark with which Jepsen and Maelstrom label the reads after recovery."""
+    return any(extra.get(name) is True for extra in (op.fields, op.result_fields) if extra for name in FINAL_MARKS)
 
 
 class Counter(BuiltInModel):
@@ -23,6 +31,7 @@ class Counter(BuiltInModel):
     functions = frozenset({"add", "read"})
     init = 0
     expected_init = "a whole number"
+    nil_results = MappingProxyType({"read": 0})
     defaults: ClassVar[Mapping[str, Any]] = dict.fromkeys(("increment", "inc", "incr"), 1)
     aliases: ClassVar[Mapping[str, str]] = {**dict.fromkeys((*defaults, "incrby"), "add"), "get": "read"}
 
@@ -57,14 +66,15 @@ class EventualCounter(InvariantModel, Counter):
     """An eventually consistent counter: each client's final read must return the sum (Maelstrom's g-counter and \
 pn-counter).
 
-    Only final reads are checked. A final read is the last operation of its process, and was invoked after all
-    acknowledged adds had completed.
+    Only final reads are checked. A final read was invoked after all acknowledged adds had completed. It is marked as
+    final or, if none is, it is the last operation of its process.
     """
 
     name = "g-counter"
     algorithm = "last reads"
     fixed_init_reason = "the sum is 0 at the start"
     waits = True
+    fields = FINAL_MARKS
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Compares the final reads with the possible sums. Each indeterminate add may or may not be included."""
@@ -75,7 +85,7 @@ pn-counter).
                 possible_sums |= {total + op.value for total in possible_sums}
                 meter.spend(1 + len(possible_sums))
         last_add_end = max((op.returned or 0 for op in adds), default=0)
-        last_ops = {op.process: op for op in operations}.values()
+        last_ops = list(filter(is_marked_final, operations)) or list({op.process: op for op in operations}.values())
         final_reads = [op for op in last_ops if op.f == "read" and op.type == OK and op.invoked >= last_add_end]
         if not final_reads:
             return KeyAnalysis(unknown_reason="no client read the sum after all amounts had been added")

@@ -36,13 +36,21 @@ def split_keys_from_values(history: History) -> History:
     operations = list(history)
     lookups = [op for op in operations if op.f in functions]
     updates = [op for op in operations if op.f not in functions]
-    if not all(map(_is_lookup_by_key, lookups)) or not any(map(_has_argument_distinct_from_result, lookups)):
+    if not all(map(_is_lookup_by_key, lookups)) or not any(map(may_have_key_in_value, lookups)):
         return history
     if not updates or not all(map(_has_embedded_key, updates)) or _are_pairs_plain_values(lookups, updates):
         return history
     keyed_history = History(map(_split_key, operations))
     keyed_history.warnings = history.warnings
     return keyed_history
+
+
+def may_have_key_in_value(op: Op) -> bool:
+    """Returns whether this is a lookup that could make `split_keys_from_values` split its history."""
+    if op.f not in _LOOKUPS or not _is_lookup_by_key(op):
+        return False
+    is_jepsen_read = op.f == "read" and isinstance(op.value, list | tuple) and len(op.value) == 2
+    return is_jepsen_read or _has_argument_distinct_from_result(op)
 
 
 def _are_pairs_plain_values(lookups: Sequence[Op], updates: Sequence[Op]) -> bool:
@@ -127,8 +135,8 @@ def _is_lookup_by_key(op: Op) -> bool:
 
 
 def _lookup_key(op: Op) -> Any:
-    """Returns the key from a read's argument, which is either the key itself or [key, nil]."""
-    if isinstance(op.value, list | tuple) and len(op.value) == 2 and op.value[1] is None:
+    """Returns the key from a read's argument, which is the key itself, [key] or [key, nil]."""
+    if isinstance(op.value, list | tuple) and op.value and list(op.value[1:]) in ([], [None]):
         return op.value[0]
     return op.value
 

@@ -203,8 +203,10 @@ def _is_conditional_update(options: Sequence[Meaning]) -> bool:
 def has_ambiguous_update_result(model: Model, op: Op) -> bool:
     """Returns whether this update returned something whose meaning must be inferred from the whole history.
 
-    A null result or a copy of the argument needs no inference.
+    A null result or a copy of the argument needs no inference, unless the user has given it a meaning.
     """
+    if op.type == OK and model.meanings.get(op.f, _IGNORED.name) != _IGNORED.name:
+        return True
     if op.type != OK or op.result is None or is_result_equal_to_argument(op):
         return False
     options = get_possible_return_value_meanings(model).get(op.f)

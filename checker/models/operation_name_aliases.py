@@ -7,7 +7,9 @@ from itertools import pairwise
 
 import msgspec
 
-from ..history import History, Op
+from ..history import OK, ColumnarOperations, History, Op
+from ..history_columns import OK_CODE
+from ..value_interning import NONE_CODE
 from .base import Model
 from .etcd_watches import WATCH_STREAM
 
@@ -22,7 +24,7 @@ def translate_operation_names_for_model(history: History, model: Model) -> Histo
 
     Returns the same history object if there is nothing to change.
     """
-    if model.functions.issuperset(history.functions()):
+    if model.functions.issuperset(history.functions()) and not _has_nil_results(history, model):
         return history
     operations = [resolve_function_alias(op, model) for op in history]
     expansions = [_expand_composite_operation(op, operations, model) for op in operations]
@@ -32,6 +34,16 @@ def translate_operation_names_for_model(history: History, model: Model) -> Histo
     if WATCH_STREAM in history.functions():
         expanded.warnings.append(f"the watches were not checked: that needs the model etcd, not {model.name}")
     return expanded
+
+
+def _has_nil_results(history: History, model: Model) -> bool:
+    if not model.nil_results:
+        return False
+    if isinstance(history.operations, ColumnarOperations):
+        columns = history.columns
+        codes = columns.f[(columns.type == OK_CODE) & (columns.result == NONE_CODE)]
+        return any(columns.function_code(f) in codes for f in model.nil_results)
+    return any(op.f in model.nil_results and op.type == OK and op.result is None for op in history)
 
 
 def normalize_function_name(function_name: str, model: Model | None) -> str:
@@ -56,7 +68,10 @@ def resolve_function_alias(op: Op, model: Model) -> Op:
     """Renames an operation's function to the name that the model uses.
 
     A missing argument gets its default. For example, a counter's `increment` without an argument becomes `add` 1.
+    A result of nil is replaced as `Model.nil_results` says.
     """
+    if op.result is None and op.type == OK and (f := model.aliases.get(op.f, op.f)) in model.nil_results:
+        op = msgspec.structs.replace(op, result=model.nil_results[f])
     if op.f in model.functions or op.f not in model.aliases:
         return op
     value = op.value

@@ -98,6 +98,7 @@ class UnknownInitModel(Model):
         self.name = model.name
         self.functions = model.functions
         self.unfolds = model.unfolds
+        self.nil_results = model.nil_results
         self.aliases = model.aliases  # type: ignore[misc]
         self.defaults = model.defaults  # type: ignore[misc]
         self.init: State = _UnrevealedState(None)

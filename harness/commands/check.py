@@ -20,13 +20,15 @@ from splitbrain.checker.check_history_file import (
     check_file,
     parse_memory_size,
     read_history,
-    recheck_whole_file,
     report_data_lost_in_format_conversion,
     resolve_model,
 )
 from splitbrain.checker.follow_growing_file import FollowOptions, check_growing_history_file
 from splitbrain.checker.formats.convert import rename_fields_reserved_by_harness
+from splitbrain.checker.formats.field_roles import parse_field_options
 from splitbrain.checker.formats.find_history_files import list_unread_files
+from splitbrain.checker.models.catalog import find_declared_model
+from splitbrain.checker.questions import InputError
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
 from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
@@ -34,6 +36,7 @@ from splitbrain.harness.commands.history_checker_options import (
     AllowTornTailOption,
     CheckBudgetOption,
     CheckSettings,
+    FieldOption,
     FollowOption,
     FormatOption,
     IdleOption,
@@ -51,6 +54,7 @@ from splitbrain.harness.commands.history_checker_options import (
     TransactionConsistencyOption,
     WitnessOption,
     WorkersOption,
+    list_given_options,
     require_positive_options,
     validate_check_settings,
 )
@@ -60,8 +64,8 @@ from splitbrain.harness.commands.recheck_saved_run import (
     describe_violation_not_visible_in_history,
     find_run_consistency_model,
     list_histories_to_check,
-    load_user_workloads_of_saved_run,
     recheck_history_with_run_settings,
+    require_known_workload,
 )
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
@@ -98,6 +102,7 @@ Examples:
   splitbrain check results/latest --workload append
   splitbrain check history.edn --model register --init 0 --json
   splitbrain check history.jsonl --model my_models.py:Registers
+  splitbrain check requests.csv --field bucket=key --field endpoint=ignored
   splitbrain check nightly/*.jsonl --budget 600 --memory 4GiB
   splitbrain check history.jsonl --follow --idle 60
   splitbrain check history.edn --report
@@ -118,6 +123,7 @@ class _FileCheckResult(NamedTuple):
 
 
 def check_recorded_histories(
+    context: typer.Context,
     files: Annotated[list[Path], typer.Argument(metavar="FILE", help="Histories, or folders of runs.")],
     model: ModelOption = None,
     workload: Annotated[str | None, typer.Option(help="Check only this workload.")] = None,
@@ -129,6 +135,7 @@ def check_recorded_histories(
     negative_balances: NegativeBalancesOption = False,
     order: OrderOption = None,
     format_: FormatOption = None,
+    field: FieldOption = None,
     allow_torn_tail: AllowTornTailOption = False,
     follow_: FollowOption = False,
     idle: IdleOption = 5.0,
@@ -143,10 +150,9 @@ def check_recorded_histories(
 ) -> None:
     require_positive_options(budget=seconds, idle=idle, steps=steps, workers=workers)
     if workload is not None and workload not in WORKLOADS:
-        for file in files:
-            load_user_workloads_of_saved_run(file)
+        require_known_workload(workload, files)
     model_options = {
-        "meaning": meaning,
+        "meaning": ",".join(meaning or ()),
         "consistency": consistency,
         "linearizable_keys": linearizable_keys,
         "linearizable": linearizable,
@@ -169,6 +175,8 @@ def check_recorded_histories(
             order=order,
             report_folder=Path(out) if report else None,
             folder_arguments=frozenset(file for file in files if file.is_dir()),
+            fields=parse_field_options(field or ()),
+            given_options=list_given_options(context),
         )
         validate_check_settings(settings, files)
     except ModelError as error:
@@ -261,7 +269,9 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
         # pipe is not parsed here, because it can be read only once and is needed to make the copy.
         original: History | Verdict = History(())
         if file.is_file() or file.is_dir():
-            original = read_history(file, settings.format, settings.budget, allow_torn_tail=settings.allow_torn_tail)
+            original = read_history(
+                file, settings.format, settings.budget, allow_torn_tail=settings.allow_torn_tail, fields=settings.fields
+            )
         if isinstance(original, Verdict):
             return _FileCheckResult(original)
         folder, copy = import_history(file, out, settings.format, allow_torn_tail=settings.allow_torn_tail)
@@ -293,7 +303,13 @@ def _check_converted_copy(copy: Path, file: Path, original: History, settings: C
 
     The returned verdict also mentions any warnings and skipped input from the user's file.
     """
-    result = _check_and_print_warnings(copy, replace(settings, format=copy.suffix[1:]), original_file=file)
+    # The conversion has applied all roles but `data`, which changes nothing and only answers a question.
+    fields = {name: role for name, role in settings.fields.items() if role == "data"}
+    if settings.model_name is None:
+        settings = replace(settings, model=find_declared_model(original))
+    result = _check_and_print_warnings(
+        copy, replace(settings, format=copy.suffix[1:], fields=fields), original_file=file
+    )
     with _add_file_name_to_errors(file, settings):
         report_data_lost_in_format_conversion(
             result.verdict, original, settings.budget, settings.initial_value, settings.model_options
@@ -358,7 +374,17 @@ def _add_file_name_to_errors(file: Path, settings: CheckSettings) -> Iterator[No
         message = f"{escape_single_line(file)}: {error}"
         if note := describe_violation_not_visible_in_history(file):
             message += f"; {note}"
+        if isinstance(error, InputError):
+            message += error.format_answers(_make_check_command(file, settings))
         raise UsageError(message) from error
+
+
+def _make_check_command(file: Path, settings: CheckSettings) -> list[str]:
+    path = f"./{file}" if str(file).startswith("-") else str(file)
+    command = [PROGRAM, "check", path, *settings.given_options]
+    if settings.workload is not None and "--workload" not in command:
+        command += ["--workload", settings.workload]
+    return command
 
 
 def _check_complete_file(file: Path, settings: CheckSettings, display: CheckProgressDisplay) -> Verdict:
@@ -377,6 +403,7 @@ def _check_complete_file(file: Path, settings: CheckSettings, display: CheckProg
         witness_file=settings.witness,
         options=settings.model_options,
         order=settings.order,
+        fields=settings.fields,
     )
 
 
@@ -385,9 +412,21 @@ def _check_growing_file(file: Path, settings: CheckSettings, display: CheckProgr
     if settings.model_name is not None:
         model = resolve_model(settings.model_name, settings.initial_value, settings.model_options)
     idle_seconds = settings.follow_idle_seconds or 0.0
-    options = FollowOptions(file, model, settings.workload, idle_seconds, allow_torn_tail=settings.allow_torn_tail)
-    verdict = check_growing_history_file(options, settings.budget, display.show_follow_progress)
-    return recheck_whole_file(file, verdict, model, settings.workload, settings.budget)
+    options = FollowOptions(
+        file,
+        model,
+        settings.workload,
+        idle_seconds,
+        allow_torn_tail=settings.allow_torn_tail,
+        init=settings.initial_value,
+        model_options=settings.model_options,
+        fields=settings.fields,
+        order=settings.order,
+        format=settings.format,
+        workers=settings.workers,
+        witness_file=settings.witness,
+    )
+    return check_growing_history_file(options, settings.budget, display.show_follow_progress)
 
 
 def _print_checker_verdict(verdict: Verdict) -> None:

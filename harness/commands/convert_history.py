@@ -10,12 +10,15 @@ import typer
 
 from splitbrain.checker import HistoryError
 from splitbrain.checker.formats.convert import convert, list_writable_formats
+from splitbrain.checker.formats.field_roles import parse_field_options
 from splitbrain.checker.formats.history_loader import FORMATS
 from splitbrain.checker.terminal_escaping import escape_single_line
+from splitbrain.harness.commands.history_checker_options import FieldOption, list_given_options
 from splitbrain.harness.commands.terminal_output import JsonOption, print_json, print_notice, print_plain
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import format_path_as_valid_unicode
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import format_count
 
 
@@ -47,6 +50,7 @@ Examples:
 
 
 def convert_history_format(
+    context: typer.Context,
     source: Annotated[Path, typer.Argument(metavar="SOURCE", help="The history to convert.")],
     target: Annotated[
         Path,
@@ -63,6 +67,7 @@ def convert_history_format(
     allow_torn_tail: Annotated[
         bool, typer.Option("--allow-torn-tail", help="Ignore an incomplete last line instead of rejecting the file.")
     ] = False,
+    field: FieldOption = None,
     json: JsonOption = False,
 ) -> None:
     if from_ is not None:
@@ -71,13 +76,16 @@ def convert_history_format(
         require_known_name("format", to, list_writable_formats())
     source_name, target_name = escape_single_line(source), escape_single_line(target)
     try:
-        conversion = convert(source, target, from_, to, allow_torn_tail=allow_torn_tail)
+        conversion = convert(
+            source, target, from_, to, allow_torn_tail=allow_torn_tail, fields=parse_field_options(field or ())
+        )
     except OSError as error:
         error_type = ResultsWriteError if error.errno in DISK_FULL_ERRNOS else UsageError
         failed_file = escape_single_line(error.filename or target)
         raise error_type(f"cannot convert {source_name} to {target_name}: {failed_file}: {error.strerror}") from error
     except HistoryError as error:
-        raise UsageError(f"{source_name}: {error}") from error
+        command = [PROGRAM, "convert", str(source), str(target), *list_given_options(context)]
+        raise UsageError(f"{source_name}: {error}{error.format_answers(command)}") from error
     for warning in (*conversion.warnings, *conversion.lost):
         print_notice(f"{source_name}: {warning}")
     if json:

@@ -29,8 +29,15 @@ InitOption = Annotated[
     str | None, typer.Option(help="The initial value as JSON, nil, or unknown (any value). Default: the model's.")
 ]
 MeaningOption = Annotated[
-    str | None,
-    typer.Option(help="How to interpret results or fields that are ambiguous, such as add=old or cas=strict."),
+    list[str] | None,
+    typer.Option(help="How to interpret results or versions that are ambiguous, such as add=old or cas=strict."),
+]
+FieldOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME=ROLE",
+        help="What a field or column means, such as bucket=key, body=result or ttl=ignored. May be repeated.",
+    ),
 ]
 TransactionConsistencyOption = Annotated[
     str | None,
@@ -119,13 +126,15 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
     order: str | None
     report_folder: Path | None  # The folder for the HTML report, or None without --report.
     folder_arguments: frozenset[Path]
+    fields: dict[str, str]
+    given_options: list[str]  # The user's options, which a command that answers a question repeats.
 
     @property
     def model_name(self) -> str | None:
         """Returns the model from --model or --workload, or None if the checker has to choose a model."""
         if self.model:
             return self.model
-        return WORKLOADS[self.workload].model if self.workload else None
+        return WORKLOADS[self.workload].model if self.workload in WORKLOADS else None
 
     @property
     def initial_value(self) -> object:
@@ -159,11 +168,28 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
         By default, a history that `splitbrain run` recorded is checked with the same settings that the run used.
         """
         options = (self.model, self.init, self.explicit_model_options, self.format, self.witness, self.order)
-        return any(options) or bool(self.follow_idle_seconds)
+        return any(options) or bool(self.fields or self.follow_idle_seconds)
 
     @property
     def _workload_options(self) -> Mapping[str, Any]:
-        return WORKLOADS[self.workload].options if self.workload and not self.model else {}
+        return WORKLOADS[self.workload].options if self.workload in WORKLOADS and not self.model else {}
+
+
+def list_given_options(context: typer.Context) -> list[str]:
+    """Returns the options of the command line as words, without the files."""
+    words = []
+    for parameter in context.command.params:
+        name, option = parameter.name or "", parameter.opts[0]
+        source = context.get_parameter_source(name)
+        if not option.startswith("--") or source is None or source.name != "COMMANDLINE":
+            continue
+        value = context.params[name]
+        if value is True:
+            words.append(option)
+        else:
+            for item in value if isinstance(value, list | tuple) else [value]:
+                words += [option, str(item)]
+    return words
 
 
 def require_positive_options(**numbers: float | None) -> None:
@@ -182,8 +208,6 @@ def validate_check_settings(settings: CheckSettings, files: list[Path]) -> None:
     """
     if settings.model is not None and not is_model_file_path(settings.model):
         require_known_name("model", settings.model, MODELS)
-    if settings.workload is not None:
-        require_known_name("workload", settings.workload, WORKLOADS)
     if settings.format is not None:
         require_known_name("format", settings.format, FORMATS)
     if settings.order is not None:
@@ -191,11 +215,11 @@ def validate_check_settings(settings: CheckSettings, files: list[Path]) -> None:
     if settings.report_folder is not None and settings.follow_idle_seconds is not None:
         raise UsageError("--report needs a complete history: omit --follow, or check again when the file is complete")
     initial_value = settings.initial_value
-    if settings.workload is not None and settings.model is None and WORKLOADS[settings.workload].invariants:
+    if settings.workload in WORKLOADS and settings.model is None and WORKLOADS[settings.workload].invariants:
         if settings.overrides_check_of_run:
             raise UsageError(
                 f"the workload {settings.workload} is checked by its invariants, which take no options: omit --init,"
-                " --format, --witness, --follow, --order and the options of models"
+                " --format, --witness, --follow, --order, --field and the options of models"
             )
     elif settings.model_name is not None:
         resolve_model(settings.model_name, initial_value, settings.model_options)

@@ -14,6 +14,7 @@ import msgspec
 from splitbrain.checker import History, HistoryError, Model, Verdict, check
 from splitbrain.checker.check_history_file import read_history
 from splitbrain.checker.terminal_escaping import escape_single_line
+from splitbrain.checker.untested_history import downgrade_if_untested
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_workload_history
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
@@ -22,7 +23,7 @@ from splitbrain.harness.commands.history_checker_options import CheckSettings
 from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_finding_as_line
-from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.workloads.catalog import WORKLOADS
 
 HISTORY_FILE = "history.jsonl"
@@ -106,6 +107,17 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
     return [HistoryToCheck(history, workload) for workload in workloads] or [HistoryToCheck(history, None)]
 
 
+def require_known_workload(name: str, files: list[Path]) -> None:
+    """Raises `UsageError` unless the workload is built in, belongs to one of the runs, or occurs in a file."""
+    names: set[str] = set()
+    for file in files:
+        load_user_workloads_of_saved_run(file)
+        if name not in WORKLOADS and file.is_file():
+            with suppress(OSError):
+                names |= _read_workload_names(file) - {""}
+    require_known_name("workload", name, [*WORKLOADS, *names])
+
+
 def load_user_workloads_of_saved_run(path: Path) -> UserWorkloadError | None:
     """Loads the user-defined workloads that a run used. `path` is the run's folder or its history file.
 
@@ -156,7 +168,7 @@ def find_run_consistency_model(history: Path, settings: CheckSettings) -> str | 
     Returns None if `splitbrain run` did not record the history, or if the user's options request a different check.
     """
     run = _read_run_of_history(history)
-    if run is None or run.imported_from or settings.workload is None or settings.overrides_check_of_run:
+    if run is None or run.imported_from or settings.workload not in WORKLOADS or settings.overrides_check_of_run:
         return None
     return run.plan.consistency_model
 
@@ -194,8 +206,15 @@ def recheck_history_with_run_settings(
         event.setdefault("value", None)
 
     def check_with_user_budget(operations: History, model: Model) -> Verdict:
-        return check(operations, model, settings.budget, workers=settings.workers, progress=display.show_check_progress)
+        return check(
+            operations,
+            model,
+            settings.budget,
+            workers=settings.workers,
+            progress=display.show_check_progress,
+            require_success=False,
+        )
 
     verdict = check_workload_history(settings.workload, events, consistency_model, check_with_user_budget)
     verdict.warnings = [*parsed.warnings, *verdict.warnings]
-    return verdict
+    return downgrade_if_untested(verdict, parsed.of_workload(settings.workload), Model())

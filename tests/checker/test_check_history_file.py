@@ -305,7 +305,7 @@ def test_model_is_inferred_if_only_one_knows_all_functions(
         (GOOD.replace("write", "put"), "kv"),
     ):
         path.write_text(text.replace('"value":1', '"value":"a"'))
-        assert run_check([str(path), "--json"]) in {0, 1}
+        assert run_check([str(path), "--json"]) != 2
         assert json.loads(capsys.readouterr().out)["model"] == model
     for f, message in (
         ("read", "several models know the functions of this history (read)"),

@@ -139,7 +139,7 @@ def verify_core_if_invalid(name: str, seed: int) -> bool:
         # The random tokens include 0. The checker would ask whether that result means a refusal.
         model = make_model(name, meaning="acquire=zero-granted")
     operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model)]
-    verdict = check(History(operations), model, Budget(seconds=None), workers=1)
+    verdict = check(History(operations), model, Budget(seconds=None), workers=1, require_success=False)
     if verdict.verdict != "invalid":
         return False
     assert verdict.warnings == [], seed
@@ -178,7 +178,7 @@ def verify_reported_return(name: str, seed: int) -> tuple[int, int] | None:
     """
     model = make_model(name)
     operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model, most=6)]
-    verdict = check(History(operations), model, Budget(seconds=None), workers=1)
+    verdict = check(History(operations), model, Budget(seconds=None), workers=1, require_success=False)
     if verdict.first_impossible is None:
         return None
     reported = next(op for op in operations if op.invoke_index == verdict.first_impossible["invoke_index"])

@@ -287,7 +287,9 @@ def test_random_histories_agree_with_brute_force() -> None:
         operations = atomic.corrupt_responses(rng, atomic.generate_history(rng, machine, size), rng.choice([0, 1, 3]))
         expected = referee.is_linearizable(machine.model, operations)
         assert referee.is_linearizable(machine.model.narrowed(operations), operations) == expected, seed
-        verdict = check(History(operations), machine.model, Budget(seconds=None, steps=1 << 18), workers=1).verdict
+        verdict = check(
+            History(operations), machine.model, Budget(seconds=None, steps=1 << 18), workers=1, require_success=False
+        ).verdict
         assert verdict in {"valid" if expected else "invalid", "unknown"}, seed
         verdicts.add(verdict)
     assert {"valid", "invalid"} <= verdicts

@@ -92,7 +92,7 @@ def test_following_stops_at_the_first_violation(model: str | None, start_writer:
 
 def test_following_stops_when_the_file_is_idle(start_writer: StartWriter) -> None:
     reports: list[FollowProgress] = []
-    writer = start_writer(WRITE, event_line(1, "invoke", "read"))
+    writer = start_writer(WRITE, event_line(1, "invoke", "write", 2))
     verdict = check_growing_history_file(
         FollowOptions(writer.path, make_model("register"), idle_seconds=60), watch=reports.append
     )
@@ -102,7 +102,7 @@ def test_following_stops_when_the_file_is_idle(start_writer: StartWriter) -> Non
 
 
 def test_ctrl_c_gives_the_verdict_on_the_events_so_far(start_writer: StartWriter) -> None:
-    for text in (WRITE, WRITE + event_line(2, "invoke", "read")):
+    for text in (WRITE, WRITE + event_line(2, "invoke", "write", 2)):
         writer = start_writer(text, CTRL_C)
         with pytest.raises(Interrupted) as caught:
             check_growing_history_file(FollowOptions(writer.path, make_model("register")))
@@ -196,7 +196,7 @@ def test_decreasing_timestamps_cause_one_warning(start_writer: StartWriter) -> N
         (WRITE + event_line(0, "ok", "write"), "line 3: ok of process 0 completes nothing"),
         (event_line(0, "invoke", "fly"), "no model knows all functions of this history (fly)"),
         (event_line(0, "invoke", "read"), "several models know the functions of this history (read)"),
-        (WRITE + event_line(0, "invoke", "fly"), "does not know the function 'fly'"),
+        (WRITE + event_line(0, "invoke", "fly"), "no model knows all functions of this history (fly, write)"),
         (
             event_line(0, "invoke", "write", 1, workload="a") + event_line(1, "invoke", "write", 1, workload="b"),
             "it has several workloads (a, b)",
@@ -310,3 +310,18 @@ def test_queue_model_is_not_guessed_before_the_final_drain(tmp_path: Path) -> No
             file.write(json.dumps({"process": 0, "type": "ok", "f": f, "value": result}) + "\n")
     verdict = check_growing_history_file(FollowOptions(path, None, idle_seconds=0.1))
     assert (verdict.verdict, verdict.model) == ("valid", "total-queue")
+
+
+def test_following_goes_on_after_a_false_alarm(start_writer: StartWriter) -> None:
+    """Only the whole file shows that `status` holds HTTP statuses, and so that the first write failed."""
+    refused = event_line(0, "invoke", "write", 1) + event_line(0, "ok", "write", status=403)
+    writer = start_writer(refused + STALE_READ, WRITE + STALE_READ)
+    assert main([str(writer.path), "--follow"]) == 1
+
+
+def test_following_stops_early_if_values_hold_the_keys(start_writer: StartWriter) -> None:
+    calls = [("write", ["x", 1]), ("read", ["y", None]), ("read", ["x", None])]
+    pieces = ["".join(event_line(0, kind, *call, key=None) for kind in ("invoke", "ok")) for call in calls]
+    writer = start_writer(*pieces, "never written")
+    assert check_growing_history_file(FollowOptions(writer.path, None)).key == "x"
+    assert writer.pieces == ["never written"]

@@ -97,7 +97,7 @@ def test_a_status_in_the_result_decides_the_outcome(
 
 
 def test_statuses_are_not_taken_for_written_values(tmp_path: Path) -> None:
-    with pytest.raises(HistoryError, match="if 'body' holds it"):
+    with pytest.raises(HistoryError, match="whether 'body' holds it"):
         check_file(save_lines(tmp_path, "op,body,result", ["put,a,200", "put,b,412", "get,a,200"]))
 
 

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import typer
 
 from splitbrain.checker import History, HistoryError, ModelError, Verdict, check
 from splitbrain.checker.__main__ import main
@@ -19,7 +18,7 @@ from splitbrain.checker.formats.history_loader import load, load_from_bytes
 from splitbrain.checker.history import OPS_PER_BLOCK
 from splitbrain.checker.models.catalog import make_model
 from splitbrain.checker.report_ignored_input import Ignored, IgnoredKind
-from splitbrain.harness.commands import check as check_command
+from splitbrain.harness.__main__ import run_command_line
 from tests.support.source_tree import ROOT
 
 EVENTS: list[dict[str, Any]] = [
@@ -70,8 +69,7 @@ def test_both_commands_print_the_list_and_include_it_in_json(
     )
     assert main([str(tmp_path), "--json"]) == 0
     assert {"kind": "field", "name": "ttl", "count": 2, "line": 1} in json.loads(capsys.readouterr().out)["ignored"]
-    with pytest.raises(typer.Exit):
-        check_command.check_recorded_histories([tmp_path])
+    assert run_command_line(["check", str(tmp_path)]) == 0
     assert {f"ignored  {line}" for line in [*EXPECTED_IGNORED, "file watch.json"]} < set(
         capsys.readouterr().out.splitlines()
     )

@@ -37,7 +37,7 @@ def test_random_histories_agree_with_the_reference_checker(name: str) -> None:
     for seed in seeds(1500):
         operations = REFERENCE_CHECKERS[name].generate_operations(Random(seed))
         expected = REFERENCE_CHECKERS[name].expected_verdict(operations)
-        assert check(History(operations), model).verdict == expected, seed
+        assert check(History(operations), model, require_success=False).verdict == expected, seed
         verdict_counts[expected] += 1
     assert {"valid", "invalid"} <= verdict_counts.keys(), verdict_counts
 
@@ -208,9 +208,13 @@ def test_model_inference_uses_both_functions_and_results() -> None:
 
 def test_untested_histories_and_type_mismatches_cause_warnings() -> None:
     no_success = event_history((0, "invoke", "write", 1), (0, "info", "write", 1), (1, "invoke", "read", None))
-    assert check(no_success, make_model("register")).warnings == ["no operation succeeded, so nothing was tested"]
+    assert check(no_success, make_model("register"), require_success=False).warnings == [
+        "no operation succeeded, so nothing was tested"
+    ]
     unread = event_history((0, "invoke", "write", 1), (0, "ok", "write", 1), (1, "invoke", "read", None))
-    assert check(unread, make_model("register")).warnings == ["no read succeeded, so nothing was tested"]
+    assert check(unread, make_model("register"), require_success=False).warnings == [
+        "no read succeeded, so nothing was tested"
+    ]
     keyed = [
         {"process": n, "type": kind, "f": f, "key": key, "value": 1}
         for n, f, key in ((0, "write", 1), (1, "read", "1"))

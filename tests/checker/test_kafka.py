@@ -190,7 +190,9 @@ def test_the_cycle_check_agrees_with_brute_force() -> None:
             )
         polls = [{int(next(iter(step[1]))[1:]) for step in op.result[1:]} for op in operations]
         expected = any(is_valid_order(order, operations, polls) for order in permutations(range(count)))
-        assert check(History(operations), make_model("kafka")).verdict == ("valid" if expected else "invalid"), seed
+        assert check(History(operations), make_model("kafka"), require_success=False).verdict == (
+            "valid" if expected else "invalid"
+        ), seed
         verdicts.add(expected)
     assert verdicts == {True, False}
 

@@ -55,7 +55,7 @@ SIZES = st.builds(
 
 
 def verdict_of(machine: Machine, operations: list[Op]) -> str:
-    return check(History(operations), machine.checked_model, BUDGET, workers=1).verdict
+    return check(History(operations), machine.checked_model, BUDGET, workers=1, require_success=False).verdict
 
 
 def draw_history(seed: int, machine: Machine, size: HistorySize, corruptions: int) -> tuple[Random, list[Op]]:

@@ -93,7 +93,7 @@ def test_core_is_invalid_and_1_minimal(model: Model) -> None:
     invalid_count = 0
     for seed in seeds(500):
         operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model)]
-        verdict = check(History(operations), model)
+        verdict = check(History(operations), model, require_success=False)
         if verdict.verdict == "invalid":
             assert_minimal(model, operations, verdict)
             invalid_count += 1
@@ -104,7 +104,7 @@ def test_core_is_invalid_and_1_minimal(model: Model) -> None:
 @given(st.randoms(use_true_random=False), st.sampled_from(MODELS))
 def test_cores_of_hypothesis_histories_are_minimal(rng: Random, model: Model) -> None:
     operations = [simulate.with_timestamps(op) for op in simulate.small_history(rng, model, most=8)]
-    verdict = check(History(operations), model)
+    verdict = check(History(operations), model, require_success=False)
     if verdict.verdict == "invalid":
         assert_minimal(model, operations, verdict)
 
@@ -233,7 +233,7 @@ EDGE_CASES: dict[str, list[Op]] = {
 def test_edge_case_histories_are_explained_without_a_warning(name: str) -> None:
     """Such histories must not crash the explanation; see Knossos issue 36 and Maelstrom issue 92."""
     operations = EDGE_CASES[name]
-    verdict = check(History(operations), Register(), Budget())
+    verdict = check(History(operations), Register(), Budget(), require_success=False)
     if referee.is_linearizable(Register(), operations):
         assert verdict.verdict == "valid"
     else:
@@ -263,6 +263,6 @@ def test_violations_of_every_model_are_explained_without_a_warning(name: str) ->
         operations = random_operations(Random(seed), sorted(model.functions))
         # A ModelError means that the user has to specify what the results mean.
         with contextlib.suppress(HistoryError, ModelError):
-            verdict = check(History(operations), model)
+            verdict = check(History(operations), model, require_success=False)
             assert not [text for text in verdict.warnings if "explaining" in text]
             assert bool(verdict.explanation) == (verdict.verdict == "invalid")

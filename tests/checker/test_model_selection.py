@@ -377,8 +377,8 @@ def test_value_in_an_unknown_field_is_not_treated_as_nil(form: str, tmp_path: Pa
     """Treating it as nil would fail a correct store. If the writes had no values either, any store would pass."""
     path = tmp_path / "history"
     for value_field, result_field, message in (
-        ("value", "seen", "no read has a result: if 'seen' holds it, name it 'result'"),
-        ("number", "number", "no write has a value: if 'number' holds it, name it 'value'"),
+        ("value", "seen", "no read has a result: say with --field whether 'seen' holds it"),
+        ("number", "number", "no write has a value: say with --field whether 'number' holds it"),
         ("value", "result", None),
         ("value", "ret", None),
     ):

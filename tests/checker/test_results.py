@@ -139,7 +139,7 @@ def test_two_try_locks_that_both_lose_a_race_require_a_meaning() -> None:
     history = History.from_events([first, second, first_refused, second_refused])
     with pytest.raises(ModelError, match="--meaning acquire=strict or --meaning acquire=contended"):
         check(history, make_model("mutex"))
-    assert check(history, make_model("mutex", meaning="lock=contended")).verdict == "valid"
+    assert check(history, make_model("mutex", meaning="lock=contended"), require_success=False).verdict == "valid"
 
 
 def test_a_semaphore_of_any_size_refuses_only_while_a_permit_is_held() -> None:
@@ -286,7 +286,7 @@ def test_correct_simulated_stores_are_valid(name: str) -> None:
         swaps = [op for op in history if op.f == "cas" and op.type == "ok"]
         if swaps and all(op.result in (None, op.value[1]) for op in swaps):
             continue  # These results look like those of a recorder that logs refusals as failures.
-        verdict = check(history, make_model(name))
+        verdict = check(history, make_model(name), require_success=False)
         assert verdict.verdict == "valid", (seed, verdict.explanation)
 
 

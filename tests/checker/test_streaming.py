@@ -91,12 +91,12 @@ def impossible_op(verdict: Verdict) -> tuple[Any, ...] | None:
     ids=lambda model: model.name or type(model).__name__,
 )
 def test_stream_agrees_with_check_on_the_verdict_and_the_first_impossible_operation(model: Model) -> None:
-    counts = {"valid": 0, "invalid": 0, "early": 0}
+    counts = {"valid": 0, "invalid": 0, "unknown": 0, "early": 0}
     for seed in seeds(250):
         final, early = compare_stream_with_check(model, seed)
         counts[final.verdict] += 1
         counts["early"] += early is not None
-    assert min(counts.values()) >= scaled_count(20)
+    assert min(counts["valid"], counts["invalid"], counts["early"]) >= scaled_count(20)
 
 
 def compare_stream_with_check(model: Model, seed: int) -> tuple[Verdict, Verdict | None]:

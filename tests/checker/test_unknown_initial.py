@@ -58,7 +58,9 @@ def test_random_histories_are_valid_if_and_only_if_some_initial_value_explains_t
         starts = candidate_initial_values(name, operations)
         expected = any(referee.is_linearizable(make_model(name, start), operations) for start in starts)
         assert referee.is_linearizable(unknown, operations) == expected, seed
-        verdict = check(History(operations), unknown, Budget(seconds=None, steps=1 << 18), workers=1)
+        verdict = check(
+            History(operations), unknown, Budget(seconds=None, steps=1 << 18), workers=1, require_success=False
+        )
         assert verdict.verdict == ("valid" if expected else "invalid"), seed
         verdicts.add(expected)
     assert verdicts == {True, False}

@@ -24,7 +24,9 @@ def check_example(path: Path) -> tuple[dict[str, Any], Verdict]:
     """Returns the expectation in the first line of a file, and the actual verdict on the remaining lines."""
     header, *lines = path.read_text().splitlines()
     expected = json.loads(header)
-    return expected, check(History.from_events(json.loads(line) for line in lines), make_model(expected["model"]))
+    return expected, check(
+        History.from_events(json.loads(line) for line in lines), make_model(expected["model"]), require_success=False
+    )
 
 
 @pytest.mark.parametrize("path", HISTORIES, ids=lambda path: path.stem)

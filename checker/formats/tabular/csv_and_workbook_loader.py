@@ -10,25 +10,27 @@ from itertools import islice
 from ...history import History, HistoryError
 from ...report_ignored_input import Ignored, IgnoredKind
 from .. import input_limits
+from ..field_roles import FieldRoles
 from ..read_file_pipe_or_gzip import HEAD_BYTES, Source
 from . import workbooks
 from .cell_parsing import strip_and_lowercase_cell
+from .infer_column_roles import is_header_row
 from .rows_to_history import (
     MAX_HEADER_SEARCH_ROWS,
     TableRow,
     count_header_columns,
-    find_header_row,
     read_history_from_table,
 )
 
 _SEPARATORS = ",;\t|"
 _MARKDOWN_RULE = re.compile(r":?-+:?")
 _NO_HEADER_MESSAGE = (
-    "no row names the columns: expected names such as process, function, key, value, result, start and end"
+    "no row names the columns: expected names such as process, function, key, value, result, start and end, "
+    "or --field NAME=ROLE for other names"
 )
 
 
-def detect_separator(text: str) -> str | None:
+def detect_separator(text: str, fields: FieldRoles) -> str | None:
     """Guesses the CSV separator by trying each one and picking the one that yields the most header columns.
 
     Returns None if no separator yields a recognizable header row.
@@ -36,10 +38,20 @@ def detect_separator(text: str) -> str | None:
     column_counts = {}
     for separator in _SEPARATORS:
         rows = _parse_rows(text[:HEAD_BYTES], separator, MAX_HEADER_SEARCH_ROWS)
-        header_index = find_header_row(rows)
+        header_index = _find_and_rename_header(rows, FieldRoles(fields.roles))
         if header_index is not None:
             column_counts[separator] = len(rows[header_index].cells)
     return max(column_counts, key=column_counts.__getitem__, default=None)
+
+
+def _find_and_rename_header(rows: list[TableRow], fields: FieldRoles) -> int | None:
+    """Applies `fields` to the row that names the columns. Returns its index, or None if there is no such row."""
+    for index, row in enumerate(rows[:MAX_HEADER_SEARCH_ROWS]):
+        names = fields.rename_columns(row.cells)
+        if is_header_row(names):
+            rows[index] = TableRow(row.number, names)
+            return index
+    return None
 
 
 def _parse_rows(text: str, separator: str, max_rows: int | None = None) -> list[TableRow]:
@@ -67,13 +79,13 @@ def _parse_rows(text: str, separator: str, max_rows: int | None = None) -> list[
 def load_csv(source: Source) -> History:
     """Reads a history from CSV or a Markdown table. Raises `HistoryError` if the table is not a valid history."""
     text = source.text()
-    separator = detect_separator(text)
+    separator = detect_separator(text, source.fields)
     if separator is None:
         raise HistoryError(_NO_HEADER_MESSAGE, 1)
     # The csv module's field size limit is global, and its default is too small for a read of a large set.
     csv.field_size_limit(max(csv.field_size_limit(), input_limits.MAX_LINE_BYTES))
     rows = _parse_rows(text, separator)
-    header_index = find_header_row(rows)
+    header_index = _find_and_rename_header(rows, source.fields)
     assert header_index is not None
     return read_history_from_table(rows, header_index, decimal_comma=separator == ";")
 
@@ -83,7 +95,7 @@ def load_workbook(source: Source) -> History:
     sheets = workbooks.read_sheets(source.read_bytes())
     header_indices = {}
     for name, rows in sheets.items():
-        header_index = find_header_row(rows)
+        header_index = _find_and_rename_header(rows, source.fields)
         if header_index is not None:
             header_indices[name] = header_index
     if not header_indices:

@@ -12,11 +12,15 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from ...history import HistoryError
+from ...questions import make_field_answer
 from ..input_limits import iter_with_budget_checks
 from ..outcomes_from_http_status_column import are_http_statuses, is_http_status_field_name
 from .cell_parsing import is_status_word, strip_and_lowercase_cell
 from .timestamps import UNITS
 
+PLACEHOLDER_PREFIX = "(declared) "
+"""Marks a column whose role the user has declared, and that `field_roles` handles after reading."""
+OUTCOME_PLACEHOLDER_PREFIX = f"{PLACEHOLDER_PREFIX}(outcome) "
 _ALIASES_BY_ROLE: Mapping[str, str] = {
     "process": (
         "process processid pid client clientid thread threadid worker workerid session sessionid user actor connection"
@@ -108,6 +112,7 @@ def is_known_column_name(name: str) -> bool:
     role, _ = parse_column_name(name)
     return (
         role not in {None, "object"}
+        or name.startswith(PLACEHOLDER_PREFIX)
         or strip_and_lowercase_cell(name) in _METADATA_NAMES
         or is_http_status_field_name(name)
     )
@@ -116,7 +121,8 @@ def is_known_column_name(name: str) -> bool:
 def is_header_row(cells: Sequence[Any]) -> bool:
     """Returns whether a row looks like a header: it has several known column names, such as process, key and value."""
     roles = {parse_column_name(str(cell))[0] for cell in cells if strip_and_lowercase_cell(cell)}
-    return len(roles - {None}) >= _MIN_HEADER_ROLES
+    declared = sum(str(cell).startswith(PLACEHOLDER_PREFIX) for cell in cells)
+    return len(roles - {None}) + declared >= _MIN_HEADER_ROLES
 
 
 def map_event_fields_to_columns(
@@ -197,7 +203,15 @@ def _choose_column(role: str, columns: list[Column]) -> Column:
     if len(canonical_columns) == 1:
         return canonical_columns[0]
     names = " and ".join(repr(column.name) for column in columns)
-    raise HistoryError(
-        f"the columns {names} may both be the {_ROLE_LABELS.get(role, role)} of an operation: "
-        "rename or remove those that are not"
-    )
+    label = _ROLE_LABELS.get(role, role)
+    problem = f"the columns {names} may both be the {label} of an operation"
+    distinct_names = list(dict.fromkeys(column.name for column in columns))
+    if len(distinct_names) < len(columns):
+        raise HistoryError(f"{problem}: rename or remove those that are not")
+    answers = [
+        make_field_answer(f"if it is {name!r}", "ignored", *(other for other in distinct_names if other != name))
+        for name in distinct_names
+    ]
+    if role == "key":
+        answers.append(make_field_answer("if they form the key together", "key", *distinct_names))
+    raise HistoryError(f"{problem}: choose with --field").with_answers(*answers)

@@ -23,6 +23,7 @@ from ...history import (
     rename_columns_clashing_with_event_fields,
 )
 from ...models.http_status_outcomes import USUAL_STATUSES, parse_http_status_code
+from ...questions import Answer, make_failure_answers, make_field_answer
 from ...report_ignored_input import Ignored, IgnoredKind
 from ...value_interning import freeze
 from ..input_limits import iter_with_budget_checks
@@ -33,12 +34,15 @@ from .cell_parsing import (
     CellError,
     is_failure_word,
     is_status_word,
+    normalize_event_type,
     parse_cell_of_unknown_column,
     parse_cell_value,
     parse_event_type,
     strip_and_lowercase_cell,
 )
 from .infer_column_roles import (
+    OUTCOME_PLACEHOLDER_PREFIX,
+    PLACEHOLDER_PREFIX,
     Column,
     is_header_row,
     is_known_column_name,
@@ -190,9 +194,10 @@ def reject_unrecognized_value_field(events: Sequence[Mapping[str, Any]]) -> None
         for name in chain.from_iterable(candidates):
             if name in unrelated_names or is_known_column_name(name):
                 continue
-            if event_type == OK:
-                raise HistoryError(f"no {f} has a result: if {name!r} holds it, name it 'result', otherwise remove it")
-            raise HistoryError(f"no {f} has a value: if {name!r} holds it, name it 'value', otherwise remove it")
+            role = "result" if event_type == OK else "value"
+            raise HistoryError(f"no {f} has a {role}: say with --field whether {name!r} holds it").with_answers(
+                make_field_answer("if it does", role, name), make_field_answer("if it does not", "ignored", name)
+            )
 
 
 # ---- Reading the rows of a table
@@ -206,14 +211,6 @@ class TableRow(NamedTuple):
 
     def is_blank(self) -> bool:
         return not any(map(strip_and_lowercase_cell, self.cells))
-
-
-def find_header_row(rows: Sequence[TableRow]) -> int | None:
-    """Returns the index of the row that names the columns, or None if there is no such row."""
-    for index, row in enumerate(rows[:MAX_HEADER_SEARCH_ROWS]):
-        if is_header_row(row.cells):
-            return index
-    return None
 
 
 def count_header_columns(header: Sequence[Any]) -> int:
@@ -282,6 +279,7 @@ class _TableReader:
         self._columns, self._extra_columns = map_event_fields_to_columns(header, [row.cells for row in rows])
         self._header_text = ", ".join(str(cell) for cell in header if strip_and_lowercase_cell(cell))
         self._warnings: list[str] = []
+        self._has_declared_outcome = any(str(name).startswith(OUTCOME_PLACEHOLDER_PREFIX) for name in header)
         # Find out whether the table has a result column, even an empty one (all results may be nil). `self._columns`
         # omits empty columns, so search the header.
         result_positions = {position for position, name in enumerate(header) if is_result_column_name(str(name))}
@@ -304,10 +302,10 @@ class _TableReader:
             return History(())
         if "f" not in self._columns:
             raise HistoryError(
-                "no column has the function, such as read or write: name it 'function'. "
+                "no column has the function, such as read or write: name it with --field NAME=function. "
                 f"The columns are {self._header_text}"
-            )
-        event_types = self._parse_column("type", parse_event_type)
+            ).with_answers(*self._offer_columns("function"))
+        event_types = self._parse_event_types()
         if INVOKE in event_types:
             self._treat_columns_as_extra("start", "end")
             history = pair_invocations_with_completions(self._read_events(event_types))
@@ -319,6 +317,43 @@ class _TableReader:
         if self._extra_columns:
             reject_unrecognized_value_field(list(self._iter_filled_cells(event_types)))
         return history
+
+    def _offer_columns(self, role: str) -> list[Answer]:
+        """Returns an answer for each unused column that could have the missing role: function, start or end."""
+        answers = []
+        for column in self._extra_columns:
+            cell = next(filter(strip_and_lowercase_cell, (row.cells[column.position] for row in self._rows)))
+            if _is_time(cell) != (role == "function") and not column.name.startswith(PLACEHOLDER_PREFIX):
+                answers.append(make_field_answer(f"if {column.name!r} is the {role}", role, column.name))
+        return answers
+
+    def _parse_event_types(self) -> Sequence[str | None]:
+        if INVOKE in self._parse_column("type", lambda cell: normalize_event_type(str(cell).removeprefix(":"))):
+            return self._parse_column("type", parse_event_type)
+        # A row of totals also spoils its columns, so it must be reported before any cell is.
+        for role, label in (("f", "function"), ("start", "start")):
+            cells = self._parse_column(role, str)
+            if role in self._columns and None in cells:
+                raise HistoryError(
+                    f"an operation without a {label}: remove rows that are not operations, such as totals",
+                    self._rows[cells.index(None)].number,
+                )
+        try:
+            return self._parse_column("type", parse_event_type)
+        except HistoryError as error:
+            column = self._columns["type"]
+            raise self._find_odd_status(column, error).with_answers(
+                *make_failure_answers(column.name, holds_errors=False)
+            ) from None
+
+    def _find_odd_status(self, column: Column, first_error: HistoryError) -> HistoryError:
+        """Blames the cell that keeps a column from being read as HTTP statuses, rather than the first status."""
+        rows = [row for row in self._rows if strip_and_lowercase_cell(row.cells[column.position])]
+        odd_rows = [row for row in rows if not are_http_statuses([200, row.cells[column.position]])]
+        if not odd_rows or parse_http_status_code(rows[0].cells[column.position]) is None:
+            return first_error
+        number, cells = odd_rows[0]
+        return HistoryError(f"column {column.name!r}: {cells[column.position]!r} is not an HTTP status", number)
 
     def _has_http_statuses(self, column: Column) -> bool:
         cells = (row.cells[column.position] for row in self._rows)
@@ -413,17 +448,14 @@ class _TableReader:
                 f"no column has the time of each operation's {' and '.join(missing)}, and both times are needed to "
                 f"know what ran concurrently: add a column {' and a column '.join(map(repr, missing))}. "
                 f"The columns are {self._header_text}"
-            )
+            ).with_answers(*self._offer_columns(missing[0]))
         processes, keys, values, results, errors = map(self._parse_value_column, _VALUE_ROLES)
         functions = self._parse_column("f", strip_and_lowercase_cell)
         starts, ends = self._parse_time_columns("start", "end")
         functions_with_results = _functions_with_results(functions, results)
         operations = []
         for index, (row, f) in enumerate(iter_with_budget_checks(zip(self._rows, functions, strict=True))):
-            if f is None:
-                raise HistoryError(
-                    "an operation without a function: remove rows that are not operations, such as totals", row.number
-                )
+            assert f is not None
             value = unwrap_jepsen_independent_transaction(values[index])
             result = unwrap_jepsen_independent_transaction(results[index])
             if f not in functions_with_results and self._is_result_in_value_column(f):
@@ -466,19 +498,21 @@ class _TableReader:
             return INFO
         if any(strip_and_lowercase_cell(row.cells[column.position]) for column in self._http_columns):
             return OK  # `set_outcomes_from_http_statuses` sets the real outcome later.
-        if "type" in self._columns:
+        if "type" in self._columns or self._has_declared_outcome:
             return OK
         if error:
             evidence = f"the error {error!r}"
+            answers = make_failure_answers(self._columns["error"].name, holds_errors=True)
         elif is_failure_word(result):
             evidence = f"the result {result!r}"
+            answers = []
         else:
             return OK
         raise HistoryError(
             f"{evidence} may say that the operation failed: add a column 'status' with ok, fail (it certainly did "
             "nothing) or info (the outcome is unknown)",
             row.number,
-        )
+        ).with_answers(*answers)
 
     def _is_result_in_value_column(self, f: str) -> bool:
         """Returns whether the table's `value` column holds results rather than arguments for the operations named `f`.
@@ -575,6 +609,14 @@ class _TableReader:
 
 def _functions_with_results(functions: Sequence[str | None], results: Sequence[Any]) -> set[str | None]:
     return {f for f, result in zip(functions, results, strict=True) if result is not None}
+
+
+def _is_time(cell: Any) -> bool:
+    try:
+        _parse_end_time(cell)
+    except CellError:
+        return False
+    return True
 
 
 def _parse_end_time(cell: Any) -> Timestamp | None:

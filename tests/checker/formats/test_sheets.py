@@ -94,7 +94,7 @@ def test_table_variants_give_the_same_history(text: str) -> None:
     [
         (
             TABLE.replace("key", "thread"),
-            "the columns 'client' and 'thread' may both be the process of an operation: rename",
+            "the columns 'client' and 'thread' may both be the process of an operation: choose with --field",
         ),
         (TABLE.replace("result", "arg"), "the columns 'value' and 'arg' may both be the value of an operation"),
         (
@@ -343,14 +343,12 @@ def test_check_is_rejected_if_the_verdict_depends_on_an_unknown_column(tmp_path:
     path = tmp_path / "history.csv"
     path.write_text(REGISTERS.format("name"))
     with pytest.raises(
-        HistoryError, match="valid if 'name' tells objects apart, and invalid if it does not: name it 'key'"
+        HistoryError, match="valid if 'name' tells objects apart, and invalid if it does not: choose with --field"
     ):
         check_file(path, "register")
     keyed = REGISTERS.format("table").replace("client", "key,client").replace("\na", "\nx,a").replace("\nb", "\nx,b")
     path.write_text(keyed)
-    with pytest.raises(
-        HistoryError, match=r"valid if 'table' tells objects apart, .* join it with 'key', such as t1/x"
-    ):
+    with pytest.raises(HistoryError, match=r"valid if 'table' tells objects apart, .* choose with --field"):
         check_file(path, "register")
     path.write_text(keyed.replace("table", "key"))
     with pytest.raises(HistoryError, match="the columns 'key' and 'key' may both be the key"):

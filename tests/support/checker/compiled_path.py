@@ -57,7 +57,9 @@ def find_contradictions(model: Model, operations: Sequence[Op], *, expected: boo
     problems = []
     with force_compiled_algorithms():
         for representation, history in (("objects", History(operations)), ("columns", builder.finish())):
-            verdict = check(history, model, Budget(seconds=None, steps=1 << 20), workers=1, witness=witness)
+            verdict = check(
+                history, model, Budget(seconds=None, steps=1 << 20), workers=1, witness=witness, require_success=False
+            )
             if not verdict_matches(verdict, expected=expected):
                 problems.append(f"check of {representation}: {verdict.verdict} by {verdict.way} {verdict.reason}")
             if witness and operations and expected and not verdict.witness:

@@ -102,7 +102,7 @@ def check_seed(seed: int, model_name: str | None, one_in: int) -> tuple[str, str
     name, model, checked_model, operations = generate_case(seed, model_name)
     if name in INVARIANT_MODELS:
         expected = INVARIANT_MODELS[name].expected_verdict(operations)
-        verdict = check(History(operations), checked_model, workers=1)
+        verdict = check(History(operations), checked_model, workers=1, require_success=False)
         if verdict.verdict == expected:
             return name, expected, []
         return name, expected, [f"check: {verdict.verdict} {verdict.explanation}"]
@@ -130,7 +130,9 @@ def check_seed(seed: int, model_name: str | None, one_in: int) -> tuple[str, str
             disagreements += forced.find_contradictions(
                 checked_model, operations, expected=is_valid, witness=has_witness
             )
-        verdict = check(History(operations), checked_model, Budget(seconds=None, steps=1 << 20), workers=1)
+        verdict = check(
+            History(operations), checked_model, Budget(seconds=None, steps=1 << 20), workers=1, require_success=False
+        )
     if not forced.verdict_matches(verdict, expected=is_valid):
         disagreements.append(f"check: {verdict.verdict} by {verdict.way}")
     if is_valid:

@@ -107,7 +107,7 @@ def check_seed(seed: int) -> tuple[Counter[tuple[str, str]], list[str]]:
         wrongly_excluded = [model for model in verdict.consistency["all_not"] if holds.get(model)]
         disagreements += [f"{name}: not {model}, by {verdict.explanation}" for model in wrongly_excluded]
     if rng.random() < 0.1:
-        search_verdict = check(history, make_model("txn"), meter.budget, workers=1).verdict
+        search_verdict = check(history, make_model("txn"), meter.budget, workers=1, require_success=False).verdict
         if search_verdict != _VERDICTS[holds[STRICT]]:
             disagreements.append(f"{search_verdict} by the search of txn, but not by brute force")
     return counts, disagreements

@@ -77,7 +77,7 @@ def check_history(path: Path, name: str, model: str, label: str | None, budget: 
         if len(history):
             verdict = check_file(path, model, budget=budget)
         else:  # `check_file` rejects an empty history, but such a history is valid.
-            verdict = check(history, make_model(model))
+            verdict = check(history, make_model(model), require_success=False)
     except (HistoryError, ModelError) as error:
         return PublishedResult(name, model, label, REFUSED, "", 0, time.process_time() - start, 0.0, str(error))
     elapsed_seconds = time.process_time() - start
