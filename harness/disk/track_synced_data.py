@@ -210,7 +210,6 @@ class DurableState:
                 self._commit_for_sync()
             if file.inode not in self._journaled_inodes:
                 self.record_outside_sync(effect.path)
-                return
         file.begin_sync_write(thread_id, start, end, uses_position=effect.uses_position)
         if thread_id is not None:
             self._sync_writes_by_thread[thread_id] = file.inode

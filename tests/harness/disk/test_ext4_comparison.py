@@ -128,7 +128,7 @@ class Model:
         self._run_calls(sequence.calls)
         self._disks.cut_power("n1", seed, **options)
         files = read_files(self._data)
-        assert not sequence.find_illegal_paths(files), (seed, sequence.calls)
+        assert not sequence.find_illegal_paths(files), f"seed {seed}: {sequence.calls}"
         return files
 
 

@@ -301,6 +301,16 @@ def test_synchronous_write_survives_if_a_sync_overtakes_it(data: Path, thread_id
     assert log.read_bytes() == b"new"
 
 
+def test_removed_file_comes_back_with_its_synchronous_writes(data: Path) -> None:
+    state = start_tracking_folder(data)
+    with (data / "log").open("ab") as log:
+        (data / "log").unlink()
+        begin_sync_write(state, Path(f"/proc/self/fd/{log.fileno()}"), 3, 5)
+        log.write(b"er")
+    state.cut_power(None, strict_names=True)
+    assert (data / "log").read_bytes() == b"older"
+
+
 def test_synced_file_survives_in_a_directory_whose_mtime_was_set_back(data: Path) -> None:
     """Rsync and tar do that."""
     for directory in (data, data / "deep"):

@@ -17,6 +17,7 @@ MAX_CELLS = 24
 PATHS = ("a", "b", "c", "sub/d", "sub/e")
 INITIAL_CELLS = {"a": [1] * 12, "b": [2] * 2, "sub/d": [3] * 7}
 FIRST_VALUE = 10
+NEEDLESS_COMMIT = "sync that needs no commit"
 
 
 class FileState(NamedTuple):
@@ -105,7 +106,7 @@ class CallSequence:
 
     def _note_sync(self, file: File) -> None:
         if file not in self._written_since_sync or file.is_preallocated or file not in self._names.values():
-            self.differences.add("sync that needs no commit")
+            self.differences.add(NEEDLESS_COMMIT)
         self._written_since_sync.clear()
 
     def _open(self) -> None:
@@ -174,6 +175,7 @@ class CallSequence:
             if str(PurePosixPath(path).parent) == directory:
                 self._allowed_names[path] = {self._names.get(path)}
         self._written_since_sync.clear()
+        self.differences.discard(NEEDLESS_COMMIT)  # ext4 has caught up.
         self.calls.append(("sync_directory", directory))
 
     def _resize(self, handle: int, file: File) -> None:
