@@ -90,7 +90,12 @@ class Patroni(System):
         timing = {name: int(self.settings[name]) for name in ("ttl", "loop_wait", "retry_timeout")}
         mode, user = self.settings["synchronous"], {"username": SUPERUSER}
         durability = {"synchronous_mode": mode != "off", "synchronous_mode_strict": mode == "strict"}
-        postgresql_settings = {"use_pg_rewind": True, "parameters": CONNECTION_LIMITS}
+        limits = dict(CONNECTION_LIMITS)
+        if self.database_user == SUPERUSER:
+            # The reserve would not keep these clients out, and PostgreSQL does not start if a subclass lowers
+            # `max_connections` below it.
+            del limits["superuser_reserved_connections"]
+        postgresql_settings = {"use_pg_rewind": True, "parameters": limits}
         rest_address = f"{node.host}:{REST_PORT}"
         settings = {
             "scope": "store",

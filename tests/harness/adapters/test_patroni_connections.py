@@ -44,10 +44,19 @@ OLD_SUBCLASS = """
 # /// script
 # dependencies = ["psycopg[binary]>=3.1"]
 # ///
+import json
+
 from splitbrain.harness.systems.patroni import Patroni
 
 
 class Checkpointing(Patroni):
+    def command(self, node, nodes):
+        command = super().command(node, nodes)
+        settings = json.loads((node.data / "patroni.yml").read_text())
+        settings["bootstrap"]["dcs"]["postgresql"]["parameters"]["max_connections"] = 50
+        (node.data / "patroni.yml").write_text(json.dumps(settings))
+        return command
+
     def begin(self, nodes):
         with self.connect(nodes[0], nodes) as client:
             client.execute("create table if not exists registers (key text primary key, value text)")
