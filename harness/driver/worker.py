@@ -145,7 +145,10 @@ def _error_detail(code: str, attempt: OperationAttempt) -> Any:
         return attempt.body["actual"]
     if not attempt.has_response:
         return f"{attempt.node}: {attempt.error}"
-    detail = f"{attempt.node} responded {attempt.status} {attempt.error}"
-    if isinstance(attempt.body, dict) and (message := attempt.body.get("message")):
-        detail += f": {message}"
-    return detail
+    body = attempt.body if isinstance(attempt.body, dict) else {}
+    if message := body.get("message"):  # Only the built-in store's own errors have a message.
+        return f"{attempt.node} responded {attempt.status} {attempt.error}: {message}"
+    # Otherwise `attempt.status` may merely encode the outcome, for a store that need not speak HTTP at all.
+    if http_status := body.get("answered"):
+        return f"{attempt.node} responded {http_status} {attempt.error}"
+    return f"{attempt.node} responded {attempt.error}"

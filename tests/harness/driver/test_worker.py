@@ -159,3 +159,17 @@ def test_operation_that_its_workload_does_not_list_raises_value_error() -> None:
         ValueError, match="workload 'append' generated 'add', which is not among its `kinds`: append, read"
     ):
         build_request(worker, "", 1, 1)
+
+
+@pytest.mark.parametrize(
+    "body,detail",
+    [
+        ({}, "n1 responded conflict"),
+        ({"answered": 0}, "n1 responded conflict"),
+        ({"answered": 412}, "n1 responded 412 conflict"),
+        ({"message": "try again"}, "n1 responded 409 conflict: try again"),
+    ],
+)
+def test_history_names_only_an_http_status_that_the_store_sent(body: dict[str, Any], detail: str) -> None:
+    attempt = OperationAttempt("n1", 409, "conflict", definite=True, body=body)
+    assert classify_completion(WRITE, Completion(2, "c2-1", (attempt,)))[1] == ["conflict", detail]
