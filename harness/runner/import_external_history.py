@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import shutil
 from collections import Counter
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -34,7 +35,12 @@ MAX_RELATIVE_START_NS = 10 * 86_400 * SECOND
 
 
 def import_history(
-    file: Path, results_dir: Path, format_: str | None, *, allow_torn_tail: bool
+    file: Path,
+    results_dir: Path,
+    format_: str | None,
+    *,
+    allow_torn_tail: bool,
+    fields: Mapping[str, str] | None = None,
 ) -> tuple[RunFolder, Path]:
     """Copies a history into a new run folder, and returns the folder and the copy that is to be checked.
 
@@ -52,11 +58,11 @@ def import_history(
     copy = folder.path / HISTORY_FILE
     try:
         try:
-            convert(file, copy, format_, "jsonl", allow_torn_tail=allow_torn_tail)
+            convert(file, copy, format_, "jsonl", allow_torn_tail=allow_torn_tail, fields=fields)
             events = read_json_lines(copy)
         except HistoryError:
             copy = copy.with_suffix(".edn")
-            convert(file, copy, format_, "edn", allow_torn_tail=allow_torn_tail)
+            convert(file, copy, format_, "edn", allow_torn_tail=allow_torn_tail, fields=fields)
             events = load_json_serializable_events(copy)
     except (OSError, HistoryError):
         shutil.rmtree(folder.path)
