@@ -37,7 +37,12 @@ def judge_failed_first_start(
         log.add_infrastructure_error(f"{symptom}, after {crash}")
         log.add_infrastructure_error(f"the cluster in {CONTROL_FOLDER}/ failed without that crash, too: {error}")
     else:
-        lines = [f"{crash}, and the cluster did not come up", symptom, "it came up in a second try without that crash"]
+        lines = [
+            "the cluster did not come up after a crash",
+            str(crash),
+            symptom,
+            "it came up in a second try without that crash",
+        ]
         evidence = "\n".join([*lines, *FIRST_START_FACTS])
         log.findings.append(Finding(Outcome.VIOLATION, Check.LIVENESS, FIRST_START_RULE, evidence=evidence))
 
