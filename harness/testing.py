@@ -32,7 +32,7 @@ from splitbrain.harness.config.parse_nodes_option import (
 from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.plan_validation import validate_node_count
 from splitbrain.harness.config.validate_custom_fault_names import validate_custom_fault_names
-from splitbrain.harness.driver.loop import FIRST_LEADER_TIMEOUT_SECONDS
+from splitbrain.harness.driver.first_leader import FIRST_LEADER_TIMEOUT_SECONDS
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -382,7 +382,9 @@ class ClusterUnderTest:
         probe = next((op for op in final_ops if workload.is_read(op.f, op.value)), None)
         if probe is None:
             return
-        timeout_seconds = RECOVERY_TIMEOUT_SECONDS * max(1.0, self._cluster.adapter.capabilities.time_scale)
+        capabilities = self._cluster.adapter.capabilities
+        default_seconds = RECOVERY_TIMEOUT_SECONDS * max(1.0, capabilities.time_scale)
+        timeout_seconds = capabilities.recovery_timeout_seconds or default_seconds
         deadline = time.monotonic() + timeout_seconds
         while True:
             try:

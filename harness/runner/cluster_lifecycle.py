@@ -117,8 +117,7 @@ def run_scenario_on_cluster(
     try:
         first_start = _plan_first_start_crash(adapter, log, search_history)
         first_start.crash_coverage.resume_from(crash_points)
-        inputs = SessionInputs(scenario, adapter, folder.path, log, progress, first_start)
-        session = open_session(inputs)
+        session = open_session(SessionInputs(scenario, adapter, folder.path, log, progress, first_start))
         log.crash_visits = first_start.crash_coverage.attempts
         cluster = session.cluster
         if CHAOS in plan.faults:
@@ -152,6 +151,7 @@ def run_scenario_on_cluster(
         if session is not None:
             session.record_state_after_shutdown()
     if failed_start and not log.interrupted:
+        inputs = SessionInputs(scenario, adapter, folder.path, log, progress, first_start)
         judge_failed_first_start(inputs, open_session, failed_start)
     return crash_points
 
