@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Self
 
 from .terminal_escaping import escape_single_line
@@ -36,8 +36,12 @@ class InputError(ValueError):
 TORN_TAIL_ANSWER = Answer("to check the complete events", ["--allow-torn-tail"])
 
 
+def format_field_options(roles: Mapping[str, str]) -> list[str]:
+    return [word for name, role in roles.items() for word in ("--field", f"{name}={role}")]
+
+
 def make_field_answer(condition: str, role: str, *names: str) -> Answer:
-    return Answer(condition, [word for name in names for word in ("--field", f"{name}={role}")])
+    return Answer(condition, format_field_options(dict.fromkeys(names, role)))
 
 
 def make_model_answer(name: str) -> Answer:

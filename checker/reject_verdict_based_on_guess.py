@@ -23,10 +23,12 @@ from .models.catalog import list_other_models_fitting_history, make_model
 from .models.counters import is_marked_final
 from .models.extract_keys_from_values import split_keys_from_values
 from .models.infer_meaning_of_update_results import ECHOED_AMOUNTS
-from .models.user_model_validation import is_builtin_model
+from .models.key_value import KeyValue
+from .models.registers import Register
+from .models.unknown_initial_value import UnknownInitModel
 from .models.version_field_parsing import FIELDS, VersionLayout, is_error_field_set
 from .models.versioned_key_value import Versioned
-from .questions import Answer, make_failure_answers, make_field_answer, make_model_answer
+from .questions import Answer, format_field_options, make_failure_answers, make_field_answer, make_model_answer
 from .report_ignored_input import IgnoredKind
 from .untested_history import downgrade_if_untested
 from .verdict import INVALID, UNKNOWN, VALID, Verdict
@@ -121,6 +123,7 @@ _DETAIL_WORDS = frozenset(
 """Words that show that a field is not the operation's key, but only a detail of the request or the response."""
 _STATUS_FIELDS = frozenset({"ok", "success", "succeeded", "successful", "code"})
 _ERROR_FIELDS = frozenset({"err", "error", "exception"})
+_ENTRY_CLAUSES = {"key": "is the key", "value": "is the stored value", "ignored": "is set by the store"}
 _STRICTER_MODELS = {"mutex": ("owner-lock",)}
 """Maps a model that the checker may guess to common models that have the same operations but stricter rules."""
 
@@ -183,27 +186,27 @@ def compare_with_unwrapped_values(
 
     If it is invalid without the metadata too, returns that verdict, which explains the real violation.
     """
-    if verdict.verdict != INVALID or not is_builtin_model(model) or "data" in fields.values():
+    inner = model.model if isinstance(model, UnknownInitModel) else model
+    if verdict.verdict != INVALID or type(inner) not in {Register, KeyValue, Versioned} or "data" in fields.values():
         return verdict
     history = split_keys_from_values(history)
     roles = suggest_entry_roles(history)
     if not roles:
         return verdict
     unwrapped = _try_check(FieldRoles(roles).resolve_history(history), model, meter)
-    entries = " and ".join(repr(name.removeprefix(ENTRY_PREFIX)) for name in roles)
-    (role,) = set(roles.values())
-    clause = f"reads return the value in {entries}" if role == "value" else f"the store adds {entries} to each value"
+    clause = " and ".join(
+        f"the entry {name.removeprefix(ENTRY_PREFIX)!r} {_ENTRY_CLAUSES[role]}" for name, role in roles.items()
+    )
     if unwrapped is not None and unwrapped.verdict == INVALID:
         unwrapped.warnings.append(f"assuming that {clause}; the history is invalid without this assumption too")
         return unwrapped
-    answers = [make_field_answer(f"if {clause}", role, *roles)]
+    answers = [Answer(f"if {clause}", format_field_options(roles))]
     for name in filter(is_version_name, roles):
-        others = make_field_answer("", role, *(other for other in roles if other != name)).arguments
-        condition = f"to check {name.removeprefix(ENTRY_PREFIX)!r} as the key's revision as well"
-        answers.append(Answer(condition, [*others, "--field", f"{name}=revision", "--model", Versioned.name]))
+        arguments = [*format_field_options(roles | {name: "revision"}), "--model", Versioned.name]
+        answers.append(Answer(f"to check {name.removeprefix(ENTRY_PREFIX)!r} as the key's revision as well", arguments))
     answers.append(make_field_answer("if reads must return exactly what was written", "data", *roles))
     raise HistoryError(
-        f"no read returned exactly what was written, which is a violation unless {clause}: choose with --field"
+        f"the history is invalid if values are compared as a whole, but may be valid if {clause}: choose with --field"
     ).with_answers(*answers)
 
 

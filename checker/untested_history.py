@@ -12,8 +12,8 @@ from .models.user_model_validation import is_builtin_model
 from .verdict import UNKNOWN, VALID, Verdict
 
 NOTHING_TESTED = "so nothing was tested"
-_READS = frozenset({"read", "get"})
-_UNCONDITIONAL_UPDATES = frozenset({"write", "put", "append", "add", "delete"})
+_READS = frozenset({"read", "get", "dequeue", "pop"})
+_UNCONDITIONAL_UPDATES = frozenset({"write", "put", "append", "add", "delete", "enqueue", "push", "transfer"})
 
 
 def can_reveal_state(op: Op, model: Model) -> bool:

@@ -13,12 +13,25 @@ from typing import Any
 
 import msgspec
 
-from ..history import FAIL, INFO, INVOKE, OK, History, HistoryError, Op, freeze, parse_completion_value_as_result
+from ..history import (
+    FAIL,
+    INFO,
+    INVOKE,
+    OK,
+    History,
+    HistoryError,
+    Op,
+    freeze,
+    get_event_process,
+    parse_completion_value_as_result,
+)
 from ..models.extract_keys_from_values import split_keys_from_values
 from ..models.http_status_outcomes import NOT_FOUND, http_status_to_outcome, parse_http_status_code
-from ..models.version_field_parsing import is_error_field_set
+from ..models.version_field_parsing import READS, is_error_field_set
 from ..report_ignored_input import IgnoredKind, IgnoredTally
+from ..value_interning import thaw
 from .input_limits import iter_with_budget_checks
+from .reader_helpers import unwrap_jepsen_independent_transaction
 from .tabular.cell_parsing import normalize_event_type, strip_and_lowercase_cell
 from .tabular.infer_column_roles import (
     OUTCOME_PLACEHOLDER_PREFIX,
@@ -63,6 +76,7 @@ class FieldRoles:
         self.roles = {normalize_field_name(name): role for name, role in (roles or {}).items()}
         self.ignored = IgnoredTally()
         self._seen_names: set[str] = set()
+        self._requests: dict[str, dict[str, Any]] = {}  # Each process's latest invocation in a stream.
         self._new_names: dict[tuple[Any, ...], list[Any]] = {}
         for name, role in self.roles.items():
             allowed = _ENTRY_ROLES if name.startswith(ENTRY_PREFIX) else _FIELD_ROLES
@@ -126,12 +140,16 @@ class FieldRoles:
         if not self.roles or not isinstance(event, Mapping):
             return event
         record = dict(event)
-        contents = self._extract_declared_fields(record)
-        self._count_ignored(contents, line)
+        process = str(get_event_process(record))
         if record.get("type") == INVOKE:
-            record["key"] = self._extend_key(record.get("key"), contents)
-        elif "key" in self.roles.values():
-            record.pop("key", None)  # A completion need not repeat every part of its key.
+            self._requests[process] = record
+        request = self._requests.get(process, {})
+        contents = self._extract_declared_fields(record, str(request.get("f")))
+        self._count_ignored(contents, line)
+        if "key" in self.roles.values():
+            # A completion need not repeat every part of its key.
+            record["key"] = self._extend_key(record.get("key"), contents) if record is request else request.get("key")
+            record["value"] = self._qualify_transaction(record.get("value"), record["key"])
         self._apply_outcome(record, contents)
         return record
 
@@ -159,19 +177,20 @@ class FieldRoles:
     def _resolve_operation(self, op: Op) -> Op:
         request = {**(op.fields or {}), "value": op.value, "node": op.node, "op": op.op}
         response = {"value": op.result, **(op.result_fields or {}), "error": op.error, "type": op.type}
-        requested = self._extract_declared_fields(request)
-        contents = requested | self._extract_declared_fields(response)
+        requested = self._extract_declared_fields(request, op.f)
+        contents = requested | self._extract_declared_fields(response, op.f)
         self._count_ignored(contents, op.line)
         self._apply_outcome(response, contents)
         value, outcome, error = request.pop("value"), response.pop("type"), response.pop("error", None)
         node, operation_id = request.pop("node", None), request.pop("op", None)
         result, failed_result = parse_completion_value_as_result(outcome, value, response.pop("value"))
+        key = self._extend_key(op.key, contents | requested)
         return msgspec.structs.replace(
             op,
-            key=self._extend_key(op.key, contents | requested),
-            value=value,
+            key=key,
+            value=self._qualify_transaction(value, key),
             type=outcome,
-            result=result,
+            result=self._qualify_transaction(result, key),
             error=error,
             node=node,
             op=operation_id,
@@ -180,16 +199,17 @@ class FieldRoles:
             result_fields=response | (failed_result or {}) or None,
         )
 
-    def _extract_declared_fields(self, record: dict[str, Any]) -> dict[str, Any]:
+    def _extract_declared_fields(self, record: dict[str, Any], f: str) -> dict[str, Any]:
         """Moves the declared fields and entries out of a request or response, and returns their contents by name."""
         contents = {}
+        extract = _extract_read_entry if record.get("type") == OK and f.casefold() in READS else _extract_entry
         # Entries with the role `value` come last, because they replace the map that holds the other entries.
         for name, role in sorted(self.roles.items(), key=lambda item: item[1] == "value"):
             found: list[Any] = []
             if _make_placeholder(name, role) in record:
                 found.append(record.pop(_make_placeholder(name, role)))
             elif name.startswith(ENTRY_PREFIX) and "value" in record:
-                record["value"] = _extract_entry(record["value"], name.removeprefix(ENTRY_PREFIX), role, found)
+                record["value"] = extract(record["value"], name.removeprefix(ENTRY_PREFIX), role, found)
             elif role not in _STANDARD_NAMES and name not in {"value", "type"} and record.get(name) is not None:
                 found.append(record.pop(name))
             if found:
@@ -211,6 +231,14 @@ class FieldRoles:
         if key is not None or not parts:
             parts.append(key)
         return parts[0] if len(parts) == 1 else tuple(parts)
+
+    def _qualify_transaction(self, value: Any, key: Any) -> Any:
+        """Adds a declared key to each step of a transaction, whose models look only at the keys of the steps."""
+        if key is None or "key" not in self.roles.values():
+            return value
+        pair = [thaw(key), value]
+        qualified = unwrap_jepsen_independent_transaction(pair)
+        return value if qualified is pair else qualified
 
     def _apply_outcome(self, response: dict[str, Any], contents: Mapping[str, Any]) -> None:
         for name, content in contents.items():
@@ -241,6 +269,17 @@ def _is_success(name: str, content: Any) -> bool:
     is_return_code = "code" in name.casefold() or "status" in name.casefold()
     words = {"true", "yes", "0" if is_return_code else "1"}
     return strip_and_lowercase_cell(content) in words or _parse_status(content) == OK
+
+
+def _extract_read_entry(result: Any, path: str, role: str, found: list[Any]) -> Any:
+    """Like `_extract_entry`, but a list's items are numbered from 0, and a record without its value is nil."""
+    if isinstance(result, list) and path.isdecimal() and int(path) < len(result):
+        found.append(result[int(path)])
+        return found[0] if role == "value" else result
+    rest = _extract_entry(result, path, role, found)
+    if role == "value" and not found and isinstance(result, Mapping):
+        return None
+    return rest
 
 
 def _extract_entry(value: Any, path: str, role: str, found: list[Any]) -> Any:

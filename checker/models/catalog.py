@@ -220,11 +220,17 @@ def infer_model_name(history: History) -> str:
         # Only one model matches the history's responses, but it rejects some operation as malformed. Choose it anyway,
         # so that the user gets an error that names the malformed operation.
         return suitable[0]
+    # Whole-history models validate operations only during the check, so they would all seem to accept this history.
+    usable = [
+        name
+        for name in (*candidates, *fallbacks)
+        if _accepts_history(name, history) and (name in candidates or not needs_whole_history(MODELS[name]))
+    ]
     raise ModelError(
         f"model {candidates[0]} knows the functions of this history ({function_list}), "
         "but the responses do not fit it: "
         f"expected --model with one of {', '.join([*candidates, *fallbacks])}"
-    ).with_answers(*(make_model_answer(name) for name in (*candidates, *fallbacks) if _accepts_history(name, history)))
+    ).with_answers(*map(make_model_answer, usable))
 
 
 def _advice_for_unknown_functions(functions: Collection[str]) -> str:

@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 
 from ..budget import BudgetMeter
 from ..explain import text_formatting
-from ..history import FAIL, INFO, OK, Op
+from ..history import FAIL, INFO, OK, History, Op
 from .base import BuiltInModel, State, is_integer
 from .invariant_checker_base import InvariantModel, KeyAnalysis, make_invalid_read_anomaly
 
@@ -46,6 +46,12 @@ class Counter(BuiltInModel):
         if op.type == OK and op.result != state:
             return None
         return state
+
+    def suits(self, history: History) -> bool:
+        """Returns False if reads only ever return nil and adds return no sum, which is more likely an empty set."""
+        if history.functions() != ["add", "read"] or not any(op.f == "read" and op.type == OK for op in history):
+            return True
+        return any(op.result is not None and (op.f == "read" or op.result != op.value) for op in history)
 
     def readonly(self, op: Op) -> bool:
         return op.f == "read" or op.value == 0

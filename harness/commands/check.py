@@ -274,7 +274,9 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
             )
         if isinstance(original, Verdict):
             return _FileCheckResult(original)
-        folder, copy = import_history(file, out, settings.format, allow_torn_tail=settings.allow_torn_tail)
+        folder, copy = import_history(
+            file, out, settings.format, allow_torn_tail=settings.allow_torn_tail, fields=settings.fields
+        )
     run_consistency_model = find_run_consistency_model(file, settings)
     checked_consistency = LINEARIZABLE
     try:

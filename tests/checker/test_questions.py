@@ -76,6 +76,32 @@ CASES: dict[str, tuple[str, str, Any]] = {
     "value in a record": (events(call("put", 1), call("get", None, {"v": 1, "ttl": 9})), "--model key-value", [0, 1]),
     "revision in a document": (events(*DOCUMENTS), "", [0, 0, 1]),
     "nested metadata": (events(call("put", {"m": {"a": 1}}), call("get", None, {"m": {"a": 1, "b": 2}})), "", [0, 1]),
+    "written back": (
+        events(*DOCUMENTS, call("put", {"n": 1, "_rev": "1-a"}), call("get", None, {"n": 1, "_rev": "2-a"})),
+        "",
+        [0, 0, 1],
+    ),
+    "empty record": (
+        events(call("get", None, {}), call("put", 1), call("get", None, {"v": 1})),
+        "--model key-value",
+        [0, 1],
+    ),
+    "value in a list": (events(call("write", "a"), call("read", None, ["a", 830])), "--model register", [0, 1]),
+    "key in a record": (
+        events(*(call("put", {"id": n, "v": n}) for n in (1, 2)), call("get", {"id": 1}, 1)),
+        "",
+        [0, 1],
+    ),
+    "two databases": (
+        events(
+            call("txn", [["append", 1, 1]], [["append", 1, 1]], db=1),
+            call("txn", [["r", 1, None]], [["r", 1, []]], db=2),
+        ),
+        "--follow",
+        [0, 1],
+    ),
+    "always nil": (events(call("add", 1), call("read")), "", 1),
+    "no dequeue succeeded": (events(call("enqueue", 1), call("dequeue", response={"type": "info"})), "", 3),
     "nothing succeeded": (events(call("write", 1, type="invoke", response={"type": "info"})), "--model register", 3),
     "no read succeeded": (events(call("write", 1), call("read", response={"type": "fail"})), "", 3),
     "only HTTP errors": (events(call("put", 1, None, {"status": 503})), "--follow", 3),
@@ -101,6 +127,14 @@ def test_printed_commands_lead_to_verdicts(name: str, tmp_path: Path, capsys: py
     path = tmp_path / "my history"
     path.write_text(text)
     assert run_with_all_answers(["check", str(path), "--idle", "0.001", *options.split()], capsys) == expected
+
+
+@pytest.mark.parametrize("name", ["key or replica", "value in a record", "header"])
+def test_a_report_changes_no_answer(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    text, options, expected = CASES[name]
+    (tmp_path / "history").write_text(text)
+    arguments = ["check", str(tmp_path / "history"), "--report", "--out", str(tmp_path / "out"), *options.split()]
+    assert run_with_all_answers(arguments, capsys) == expected
 
 
 def test_answers_name_only_the_file_in_question(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
