@@ -267,6 +267,10 @@ class StartupError(ClusterError):
         self.symptom = symptom
 
 
+class IoUringRefusedError(ClusterError):
+    """The cluster did not come up, and the interception of disk calls had refused io_uring to a node."""
+
+
 class ClusterTiming(msgspec.Struct, frozen=True):
     """Tells the run loop how to adapt the load and the fault schedule to the speed of a cluster."""
 

@@ -10,7 +10,7 @@ saved run, also calls `check_workload_history`. So a history gets the same verdi
 | `node_exits.py`, `scan_node_logs.py` | nodes that exit by themselves, and errors in their logs |
 | `liveness.py` | a healed cluster that does not serve |
 | `replica_comparison.py` | replicas that stay different |
-| `pass_criteria.py`, `resource_growth.py` | runs that have tested too little to pass |
+| `pass_criteria.py`, `durability.py`, `resource_growth.py` | runs that have tested too little to pass |
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import (
 )
 from splitbrain.harness.analysis.caveats import list_caveats
 from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, describe_checked_guarantee
+from splitbrain.harness.analysis.durability import evaluate_durability_criteria, make_notes_about_disk_model
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first, worst_outcome
 from splitbrain.harness.analysis.liveness import check_liveness
 from splitbrain.harness.analysis.node_exits import check_for_unexpected_node_exits
@@ -129,6 +130,9 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
         resources = check_resource_growth(log.resource_samples, log.plan)
         criteria += resources.criteria
     findings = _collect_findings(log, raft, criteria, verdicts)
+    if not any(finding.is_violation for finding in findings) and (unmet := evaluate_durability_criteria(log)):
+        criteria += unmet
+        findings = _collect_findings(log, raft, criteria, verdicts)
     outcome = worst_outcome(finding.outcome for finding in findings)
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
     caveats = list_caveats(log, verdicts) if outcome == Outcome.PASS else list(log.caveats)
@@ -208,6 +212,7 @@ def _collect_findings(
     findings += exits
     findings += log.findings_of_checks(Check.REPLICAS, Check.LOG)
     findings += infrastructure_errors
+    findings += log.findings_of_checks(Check.PASS_CRITERION)
     findings += _early_end_findings(log)
     findings += _failed_heal_findings(log)
     # Blame the store for not recovering only if nothing else can explain it: neither an infrastructure error, nor the
@@ -218,7 +223,9 @@ def _collect_findings(
 
     # If a failure ended the run early, report only that failure. Do not also complain that the run tested too little.
     was_cut_short = (
-        log.findings_of_checks(Check.INVARIANT) or liveness_failures or (infrastructure_errors and not log.completed)
+        log.findings_of_checks(Check.INVARIANT, Check.PASS_CRITERION)
+        or liveness_failures
+        or (infrastructure_errors and not log.completed)
     )
     if not was_cut_short:
         findings += _unmet_criteria_findings(criteria, with_advice=not findings)
@@ -248,7 +255,7 @@ def _early_end_findings(log: RunLog) -> list[Finding]:
         return [Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)]
     if log.stopped_at_violation:
         return [Finding(Outcome.INCONCLUSIVE, Check.STOPPED)]
-    if not log.completed:
+    if not log.completed and not log.findings_of_checks(Check.PASS_CRITERION):
         return [Finding(Outcome.INCONCLUSIVE, Check.ENDED)]
     return []
 
@@ -293,11 +300,12 @@ def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool
 def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding]:
     """Returns the findings, plus a note for each kind of fault in this run that can break even a correct store.
 
-    The notes warn the reader that a violation need not be a bug. There are three such faults:
+    The notes warn the reader that a violation need not be a bug. These are:
 
     - A disk acknowledges an fsync without storing the data.
     - A power cut undoes unsynced changes to a directory.
     - A node's files are corrupted.
+    - A power cut discards data that ext4 would have kept, or the interception refuses io_uring.
     """
     if any(fault.family == LYING_FSYNC_FAULT_TYPE for fault in log.schedule):
         findings = [Finding(Outcome.VIOLATION, Check.CONTROL), *findings]
@@ -305,7 +313,7 @@ def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding
         findings = [*findings, Finding(Outcome.VIOLATION, Check.CONTROL, subject=UNSYNCED_NAMES)]
     if file_damage := list_file_damage_events(log):
         findings = [*findings, make_note_about_file_damage(file_damage)]
-    return findings
+    return [*findings, *make_notes_about_disk_model(log)]
 
 
 def _has_lost_unsynced_names(log: RunLog) -> bool:

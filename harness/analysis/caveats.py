@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from splitbrain.checker import Verdict
+from splitbrain.harness.analysis.durability import describe_untested_durability
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -14,6 +15,7 @@ from splitbrain.harness.util.text import format_count, join_with_and
 
 def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:
     caveats = [*log.caveats, *_describe_unread_roles(log), *_describe_missing_faults(log)]
+    caveats += describe_untested_durability(log)
     for workload, verdict in verdicts.items():
         caveats += [f"{workload}: {warning}" for warning in verdict.warnings]
     return list(dict.fromkeys(caveats))

@@ -21,6 +21,7 @@ from splitbrain.harness.analysis.raft.read_event_logs import EventSource
 from splitbrain.harness.cluster import ClusterCapabilities, Fault, FaultProgress, Trigger, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSummary
+from splitbrain.harness.disk.disk_fault_interface import DiskObservations
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, describe_fault, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
@@ -104,6 +105,7 @@ class RunLog(msgspec.Struct):
     # The following fields record the faults.
     fault_steps: list[FaultProgress] = []
     faults_delayed: bool = False  # Whether any fault was delayed to let the cluster recover.
+    disks: DiskObservations = msgspec.field(default_factory=DiskObservations)
     crash_visits: list[CrashAttempt] = []
     # The store's file system calls at which a `crash` fault can kill a node. The list may include calls that were
     # discovered in earlier runs.

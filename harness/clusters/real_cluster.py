@@ -26,6 +26,7 @@ from splitbrain.harness.cluster import (
     Completion,
     Fault,
     FaultProgress,
+    IoUringRefusedError,
     NodeEvent,
     OperationRequest,
     StartupError,
@@ -130,12 +131,18 @@ class RealCluster:
         # The functions that stop the harness's background threads and processes. At shutdown they are called in reverse
         # order. The store's nodes are stopped separately.
         self._cleanup_stack: list[CleanupStep] = []
+        first_start = first_start or FirstStart()
         try:
             backend.set_up_infrastructure(len(node_ids))
-            self._start_cluster(workers, first_start or FirstStart())
+            self._start_cluster(workers, first_start)
         except BaseException as error:
             with defer_interrupts():
+                was_io_uring_refused = backend.disks and backend.disks.collect_observations().io_uring_nodes
                 self.close()
+            is_failed_start = isinstance(error, ClusterError | AdapterError) and not first_start.describe_crash()
+            if is_failed_start and was_io_uring_refused:
+                hint = "the store asked for io_uring, which Splitbrain blocks in runs with disk faults"
+                raise IoUringRefusedError(f"{hint}, and did not start: {error}") from error
             if isinstance(error, AdapterError):
                 raise ClusterError(f"the adapter {adapter.name} failed: {error}") from error
             if isinstance(error, OSError | HostError):

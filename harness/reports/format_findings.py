@@ -15,7 +15,7 @@ from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE, SLOW_RULE
 from splitbrain.harness.faults.bitrot import BIT_ROT
-from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
+from splitbrain.harness.faults.power_cut import POWER, UNSYNCED_NAMES
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.sentence_splitting import (
     SENTENCE_GAP,
@@ -187,7 +187,7 @@ def _prefix_with_check(finding: Finding, evidence: str) -> str:
             fields["promise"] = "right answers"
         case Check.CONTROL if finding.subject == UNSYNCED_NAMES:
             return UNSYNCED_NAMES_NOTE
-        case Check.CONTROL if finding.subject == BIT_ROT.name:
+        case Check.CONTROL if finding.subject in {BIT_ROT.name, POWER.name}:
             return f"note: {evidence}"
         case Check.LIVENESS if finding.rule == "reads":
             return f"liveness: {evidence}"

@@ -15,6 +15,7 @@ from typing import Any
 from splitbrain.harness.adapter_check.result_cache import check_adapter_unless_cached
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
+from splitbrain.harness.analysis.durability import list_faults_ruled_out_by_io_uring, make_untested_fault_finding
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Cluster, ClusterError, StartupError, UnsupportedFault
 from splitbrain.harness.clusters.crash_during_first_boot import FirstStart, plan_crash_during_first_boot
@@ -26,6 +27,7 @@ from splitbrain.harness.driver.loop import create_run_loop_state
 from splitbrain.harness.driver.recorder import FolderRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.driver.streaming_check import StreamingChecks
+from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
 from splitbrain.harness.runner.control_start import judge_failed_first_start
@@ -194,6 +196,9 @@ def _find_unsupported_faults(cluster: Cluster, fault_types: Iterable[str]) -> li
 
 def _check_requested_faults_are_supported(cluster: Cluster, log: RunLog) -> bool:
     """Returns whether the cluster can inject all requested fault types. If not, records the reasons in `log`."""
+    if ruled_out := list_faults_ruled_out_by_io_uring(log, log.fault_types):
+        log.findings += map(make_untested_fault_finding, ruled_out)
+        return False
     unsupported_faults = _find_unsupported_faults(cluster, log.fault_types)
     for unsupported in unsupported_faults:
         log.add_infrastructure_error(
@@ -214,7 +219,10 @@ def _drop_unsupported_chaos_faults(
     # in the current schedule. With `search_history`, the schedule may be planned again below and gain new types, so
     # check all allowed types.
     fault_types = log.fault_types if search_history is None else allowed_variants_by_fault_type(log.plan)
-    unsupported_faults = _find_unsupported_faults(cluster, fault_types)
+    unsupported_faults = list_faults_ruled_out_by_io_uring(log, fault_types)
+    named_types = set(map(parse_fault_type_from_name, log.plan.faults))
+    log.findings += [make_untested_fault_finding(fault) for fault in unsupported_faults if fault.fault in named_types]
+    unsupported_faults += _find_unsupported_faults(cluster, fault_types)
     if not unsupported_faults:
         return
     for unsupported in unsupported_faults:

@@ -8,6 +8,7 @@ from functools import partial
 from splitbrain.harness.adapter_check.run_conformance_checks import ClusterOpener
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.analysis.scan_node_logs import record_node_log_positions
+from splitbrain.harness.cluster import IoUringRefusedError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
 from splitbrain.harness.clusters.detect_vm_shared_folders import format_shared_folder_warning
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
@@ -20,6 +21,7 @@ from splitbrain.harness.runner.cluster_session import SessionInputs
 
 CLUSTER_OPENERS: dict[str, ClusterOpener] = {"local": open_local_cluster, "docker": open_docker_cluster}
 """Maps each kind of cluster for which Splitbrain starts real nodes to the function that starts the nodes."""
+FAILED_NODES_FOLDER = "nodes-without-io-uring"
 
 
 def choose_cluster_start_function(cluster: str, adapter: PreparedAdapter) -> ClusterOpener:
@@ -34,15 +36,24 @@ class RealClusterSession:
         self._log = inputs.log
         self._adapter = inputs.adapter
         plan = inputs.scenario.plan
-        self.cluster = open_cluster(
+        open_cluster = partial(
+            open_cluster,
             node_ids=plan.node_ids,
             adapter=inputs.adapter,
             folder=inputs.folder,
             workers=plan.concurrency,
             say=inputs.progress.print_message,
-            families=inputs.log.fault_types,
-            first_start=inputs.first_start,
         )
+        try:
+            self.cluster = open_cluster(families=inputs.log.fault_types, first_start=inputs.first_start)
+        except IoUringRefusedError:
+            inputs.progress.print_message(
+                "the store asked for io_uring, which Splitbrain blocks in runs with disk faults, and did not start"
+                f" (see {FAILED_NODES_FOLDER}/); starting it again without disk faults"
+            )
+            (inputs.folder / "nodes").rename(inputs.folder / FAILED_NODES_FOLDER)
+            self.cluster = open_cluster()
+            self._log.disks.needs_io_uring = True
 
     def prepare_faults(self) -> None:
         self.cluster.prepare_faults({*self._log.fault_types, *(fault.family for fault in self._log.schedule)})
@@ -62,6 +73,8 @@ class RealClusterSession:
         """Records where each node's log ends, so that errors logged during the shutdown do not count as violations."""
         outputs = {name: node.output for name, node in self.cluster.nodes.items()}
         record_node_log_positions(self._log, outputs, self._adapter.capabilities, self.cluster.now())
+        if disks := self.cluster.backend.disks:
+            self._log.disks = disks.collect_observations()
 
     def record_state_after_shutdown(self) -> None:
         """Records how often the nodes were restarted, for the search history, and the cluster's caveats."""

@@ -1,0 +1,145 @@
+"""Says what a run's power cuts have not tested, and where they were harsher than ext4.
+
+A power cut tests nothing if the store's writes are out of its reach: outside the data folder, in a mixed file whose
+writes are not intercepted yet (`harness/disk/file_changes.py`), or submitted through io_uring.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.pass_criteria import ADVICE_LONGER_RUN, PassCriterion
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.cluster import UnsupportedFault
+from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard, PowerCutLosses
+from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
+from splitbrain.harness.faults.power_cut import POWER
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.util.text import join_with_and
+
+MAX_NAMED_PATHS = 3
+CRITERION_NAME = "power cuts that reached the store's data"
+ADVICE_MOVE_DATA = "keep the store's data in `node.data`, or in a volume of its container"
+NEEDS_IO_URING = "the store started only with io_uring, whose writes Splitbrain cannot see"
+SAFEGUARD_DESCRIPTIONS = {
+    Ext4Safeguard.REPLACED: "replaced without a sync; ext4 starts to flush such a file at once (auto_da_alloc)",
+    Ext4Safeguard.DIRECT_IO: "opened with O_DIRECT and not synced; only a disk's volatile cache loses such overwrites",
+    Ext4Safeguard.WRITEBACK: "not synced, but old enough for Linux to have written it back",
+    Ext4Safeguard.SINGLE_BLOCK: "cut short within its only block; ext4 keeps all or nothing of such a write",
+}
+
+
+def evaluate_durability_criteria(log: RunLog) -> list[PassCriterion]:
+    """Requires a run that names `power` to have tested durability. This presumes that the run has no violation."""
+    is_named = POWER.name in map(parse_fault_type_from_name, log.plan.faults)
+    cuts = _list_cuts_of_durable_nodes(log)
+    if not is_named or not cuts or _find_tested_nodes(log):
+        return []
+    observed = f"none, so durability was not tested: {_explain_untested_cuts(cuts)}"
+    advice = ADVICE_LONGER_RUN if any(losses.mixed_paths for _, losses in cuts) else ADVICE_MOVE_DATA
+    return [PassCriterion(CRITERION_NAME, "at least 1", observed, met=False, advice=advice)]
+
+
+def list_faults_ruled_out_by_io_uring(log: RunLog, fault_types: Iterable[str]) -> list[UnsupportedFault]:
+    return [
+        UnsupportedFault(name, NEEDS_IO_URING)
+        for name in fault_types
+        if log.disks.needs_io_uring and (real := FAULT_TYPES[name].real) and real.needs_sync_tracking
+    ]
+
+
+def make_untested_fault_finding(unsupported: UnsupportedFault) -> Finding:
+    evidence = f"durability was not tested, since {unsupported.reason}; turn io_uring off in the store's settings"
+    return Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=f"{unsupported.fault} faults", evidence=evidence)
+
+
+def describe_untested_durability(log: RunLog) -> Iterator[str]:
+    """Yields the caveats of a pass."""
+    tested_nodes = _find_tested_nodes(log)
+    for role in log.plan.topology.roles:
+        cuts = [(node, losses) for node, losses in _list_cuts_of_durable_nodes(log) if node in role.nodes]
+        subject = f"the durability of {role.name}" if role.name else "durability"
+        if cuts and tested_nodes.isdisjoint(role.nodes):
+            yield f"not tested: {subject}, since {_explain_untested_cuts(cuts)}"
+            continue
+        if paths := _format_paths(path for _, losses in cuts for path in losses.outside_paths):
+            yield f"not tested: the durability of {paths}, which the store syncs outside its data folder or volumes"
+        if paths := _format_paths(path for _, losses in cuts for path in losses.mixed_paths):
+            yield f"some power cuts kept all writes to {paths}, which the store opens both with and without O_DSYNC"
+    if log.disks.needs_io_uring:
+        yield f"not tested: durability, since {NEEDS_IO_URING}"
+    elif log.disks.io_uring_nodes:
+        yield f"not tested: the use of io_uring; {_describe_io_uring_refusal(log)}"
+
+
+def make_notes_about_disk_model(log: RunLog) -> list[Finding]:
+    """Returns the notes for a violation that may not occur on ext4, or without the interception."""
+    lines = []
+    for safeguard, description in SAFEGUARD_DESCRIPTIONS.items():
+        damaged = (item for _, losses in log.disks.power_cuts for item in losses.safeguards.items())
+        if paths := _format_paths(path for path, reason in damaged if reason is safeguard):
+            lines.append(f"{paths}: {description}")
+    notes = []
+    if lines:
+        headline = "a power cut was harsher than ext4 usually is, as POSIX allows; that may have caused the violation"
+        notes.append("\n".join([headline, *lines]))
+    if {*log.crashes, *log.failed_starts}.intersection(log.disks.io_uring_nodes):
+        notes.append(f"{_describe_io_uring_refusal(log)}; that may have caused the exit")
+    return [Finding(Outcome.VIOLATION, Check.CONTROL, subject=POWER.name, evidence=note) for note in notes]
+
+
+def _describe_io_uring_refusal(log: RunLog) -> str:
+    return f"Splitbrain refused io_uring to {join_with_and(log.disks.io_uring_nodes)}, as in every run with disk faults"
+
+
+def _list_cuts_of_durable_nodes(log: RunLog) -> list[tuple[str, PowerCutLosses]]:
+    topology = log.plan.topology
+    return [(node, losses) for node, losses in log.disks.power_cuts if topology.role_of(node).durable]
+
+
+def _find_tested_nodes(log: RunLog) -> set[str]:
+    """Returns the nodes that were using their data folder when they lost power."""
+    durable_nodes = {node for role in log.plan.topology.roles if role.durable for node in role.nodes}
+    power_faults = _list_losses_of_power_faults(log)
+    # If all nodes lose what they have just written and no client notices, those files were only logs or the like.
+    must_have_synced = any(
+        lost.keys() >= durable_nodes and not any(losses.has_recent_syncs for losses in lost.values())
+        for lost in power_faults
+    )
+    tested_nodes = set()
+    for node, other_losses in _list_cuts_of_durable_nodes(log):
+        # `power` faults are the best evidence. The cuts of other faults may see only the syncs of the node's start.
+        for losses in [lost[node] for lost in power_faults if node in lost] or [other_losses]:
+            has_lost_data = losses.damaged_file_count and not losses.outside_paths and not must_have_synced
+            if (losses.has_recent_syncs or has_lost_data) and not losses.mixed_paths:
+                tested_nodes.add(node)
+    return tested_nodes
+
+
+def _list_losses_of_power_faults(log: RunLog) -> list[dict[str, PowerCutLosses]]:
+    if not log.disks.power_cuts:  # The simulator records other evidence.
+        return []
+    fault_ids = {fault.id for fault in log.schedule if fault.family == POWER.name}
+    steps = [step for step in log.fault_steps if step.fault in fault_ids and "lost" in step.evidence]
+    return [msgspec.convert(step.evidence["lost"], dict[str, PowerCutLosses]) for step in steps]
+
+
+def _explain_untested_cuts(cuts: list[tuple[str, PowerCutLosses]]) -> str:
+    if paths := _format_paths(path for _, losses in cuts for path in losses.mixed_paths):
+        return f"the store opens {paths} with and without O_DSYNC, which Splitbrain tells apart only after a restart"
+    if paths := _format_paths(path for _, losses in cuts for path in losses.outside_paths):
+        return f"the store syncs {paths} outside its data folder or volumes"
+    nodes = join_with_and(sorted({node for node, _ in cuts}))
+    if paths := _format_paths(path for _, losses in cuts for path in losses.damaged_paths):
+        return f"{nodes} synced nothing in the data folder or volumes before the power cuts, which reached only {paths}"
+    return f"the power cuts found no recent write in the data folder or volumes of {nodes}"
+
+
+def _format_paths(paths: Iterable[str]) -> str:
+    names = sorted(set(paths))
+    if len(names) > MAX_NAMED_PATHS:
+        names[MAX_NAMED_PATHS:] = ["other files"]
+    return join_with_and(names) if names else ""

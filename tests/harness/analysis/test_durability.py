@@ -1,0 +1,109 @@
+"""Runs power cuts against stores whose writes are hard to see. None of them may get a pass that it has not earned."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+from pathlib import Path
+
+import pytest
+
+from splitbrain.harness.analysis.caveats import list_caveats
+from splitbrain.harness.analysis.durability import CRITERION_NAME, evaluate_durability_criteria
+from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.disk_fault_interface import PowerCutLosses
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import SECOND
+from tests.harness.faults.test_power_cut import REGISTER_STORE_SOURCE
+
+pytestmark = pytest.mark.slow
+
+IO_URING_SETUP = 425
+POWER_CUT = Fault("power-1", "power", "power", ("all",), {"order": ("n1",)}, 2 * SECOND, 3 * SECOND)
+NEVER_SYNC = "os.fdatasync = lambda _: None"
+MOVE_OUTSIDE = "data += '/..'"
+WRITE_TRACE = "os.fdatasync = lambda _: open('trace', 'a').write('.')"
+OPEN_WITH_DSYNC = "os.open('log', os.O_RDWR | os.O_CREAT | os.O_DSYNC)"
+REQUIRE_IO_URING = (
+    f"import ctypes; ctypes.CDLL(None, use_errno=True).syscall({IO_URING_SETUP}, 0, 0);"
+    f" assert ctypes.get_errno() != {errno.ENOSYS}"
+)
+
+
+def run_store(folder: Path, *statements: str, faults: tuple[str, ...] = ("power",)) -> RunResult:
+    """Runs a correct store, which first executes the statements."""
+    header = "def main(host, port, data, sync_policy):\n"
+    (folder / "store.py").write_text(REGISTER_STORE_SOURCE.replace(header, f"{header}    {'; '.join(statements)}\n"))
+    plan = Plan(
+        system=str(folder / "store.py"),
+        build="first",
+        workloads=("register",),
+        nodes=1,
+        faults=faults,
+        scheduled_faults=() if "chaos" in faults else (POWER_CUT,),
+        skip_adapter_check=True,
+        seconds=10.0,
+        rate=60.0,
+        concurrency=3,
+        out=str(folder),
+    )
+    return run_plan(plan, SilentProgress(), report=False)
+
+
+@pytest.mark.parametrize(
+    "statement, explanation",
+    [
+        (WRITE_TRACE, "which reached only trace"),
+        pytest.param(NEVER_SYNC, "found no recent write", marks=pytest.mark.thorough),
+        pytest.param("pass", "n1/log outside its data folder", marks=pytest.mark.thorough),
+    ],
+)
+def test_data_outside_the_data_folder_is_inconclusive(tmp_path: Path, statement: str, explanation: str) -> None:
+    result = run_store(tmp_path, MOVE_OUTSIDE, statement)
+    assert result.outcome == Outcome.INCONCLUSIVE
+    assert any(CRITERION_NAME in reason and explanation in reason for reason in result.reasons), result.reasons
+
+
+def test_chaos_may_pass_with_a_caveat_until_a_cut_reaches_the_data() -> None:
+    log = create_empty_run_log(Plan(nodes=1, faults=("chaos",)), ())
+    log.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 0, 0, [])))
+    assert not evaluate_durability_criteria(log)
+    assert list_caveats(log, {})[0].startswith("not tested: durability")
+    log.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 1, 0, [], has_recent_syncs=True)))
+    assert not list_caveats(log, {})
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("statement, outcome", [(NEVER_SYNC, Outcome.VIOLATION), ("pass", Outcome.PASS)])
+def test_first_cut_tests_a_file_that_is_also_open_with_dsync(tmp_path: Path, statement: str, outcome: Outcome) -> None:
+    result = run_store(tmp_path, OPEN_WITH_DSYNC, statement)
+    assert result.outcome == outcome, result.reasons
+    assert not any("durability" in line or "ext4" in line for line in (*result.reasons, *result.caveats))
+
+
+@pytest.mark.thorough
+def test_violation_says_that_the_cut_was_harsher_than_ext4(tmp_path: Path) -> None:
+    result = run_store(
+        tmp_path,
+        "assert not Path('meta').exists() or Path('meta').read_text()",
+        "os.fdatasync = lambda fd: (Path('new').write_text('1'), os.rename('new', 'meta'), os.fsync(fd))",
+    )
+    assert result.outcome == Outcome.VIOLATION
+    assert any("harsher than ext4" in reason and "meta: replaced" in reason for reason in result.reasons)
+
+
+@pytest.mark.parametrize(
+    "fault, outcome", [("power", Outcome.INCONCLUSIVE), pytest.param("chaos", Outcome.PASS, marks=pytest.mark.thorough)]
+)
+def test_store_that_needs_io_uring_runs_without_disk_faults(tmp_path: Path, fault: str, outcome: Outcome) -> None:
+    ctypes.CDLL(None, use_errno=True).syscall(IO_URING_SETUP, 0, 0)
+    if ctypes.get_errno() in {errno.ENOSYS, errno.EPERM}:
+        pytest.skip("this machine has no io_uring")
+    result = run_store(tmp_path, REQUIRE_IO_URING, faults=(fault,))
+    assert result.outcome == outcome, result.reasons
+    assert any("not tested" in line and "io_uring" in line for line in (*result.reasons, *result.caveats))
