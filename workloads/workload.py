@@ -35,7 +35,7 @@ class Workload(msgspec.Struct, frozen=True):
     asked_as: Mapping[str, str] = {}
     """Maps an operation's name in the history to the name of the request that the client sends, if they differ."""
     eventual: bool = False
-    """Whether nodes may lag behind until all faults are healed. If so, only the final reads are checked."""
+    """Whether nodes may lag behind until all faults are healed. If so, only the final reads must be fresh."""
     promise: str = ""
     """The consistency model for this workload, if it is weaker than the one that the store guarantees in general."""
     final: str = "read"

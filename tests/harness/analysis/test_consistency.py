@@ -8,7 +8,7 @@ import pytest
 
 from splitbrain.checker import Verdict, check
 from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
-from splitbrain.harness.analysis.consistency import check_workload_history
+from splitbrain.harness.analysis.consistency import check_workload_history, describe_checked_guarantee
 
 WEAKER_MODELS = ("sequential", "sessions", "stale reads")
 
@@ -211,3 +211,35 @@ def test_bank_with_a_changed_total_is_invalid_under_snapshot_isolation() -> None
         read = {**balances, "account-0": 100 + change}
         events = [{**common, "type": "invoke", "value": None, "t": 0}, {**common, "type": "ok", "value": read, "t": 1}]
         assert check_workload_history("bank", events, "snapshot-isolation", check).verdict == expected
+
+
+@pytest.mark.parametrize(
+    "workload, declared, checked",
+    [
+        *((name, "linearizable", "linearizable") for name in ("set", "long-fork", "bank", "queue")),
+        *((name, "linearizable", f"valid for the model {name}") for name in ("unique-ids", "echo", "work-queue")),
+        ("work-queue", "sequential", "valid for the model work-queue"),
+        ("g-set", "linearizable", "eventually consistent"),
+        ("register", "serializable", "stale reads"),
+    ],
+)
+def test_pass_names_what_was_checked(workload: str, declared: str, checked: str) -> None:
+    assert describe_checked_guarantee(workload, declared) == checked
+
+
+def test_stale_transaction_must_not_be_fractured() -> None:
+    verdict = check_workload_history("txn-list-append", make_transactions(FRACTURED), "stale reads", check)
+    assert verdict.verdict == "invalid"
+
+
+@pytest.mark.parametrize(
+    "events, level, warning",
+    [
+        (make_history("1w5 1w6 2r5 2R6"), "sequential", "not across keys"),
+        (make_transactions(LOST), "totally-available-read-committed", "durable was not checked"),
+    ],
+)
+def test_partly_checked_model_gets_a_warning(events: list[dict[str, Any]], level: str, warning: str) -> None:
+    verdict = check_workload_history(events[0]["workload"], events, level, check)
+    assert verdict.verdict == "valid"
+    assert warning in " ".join(verdict.warnings)
