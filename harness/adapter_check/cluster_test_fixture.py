@@ -130,6 +130,9 @@ class CheckFixture:
         """Lengthens a timeout for a slow store, by the factor that its adapter declares as `time_scale`."""
         return seconds * max(1.0, self.capabilities.time_scale)
 
+    def scale_recovery_timeout(self, seconds: float) -> float:
+        return max(self.scale_timeout(seconds), self.capabilities.recovery_timeout_seconds or 0.0)
+
     @property
     def read_update_pairs(self) -> list[tuple[str, str]]:
         """The (read method, update method) pairs that the adapter implements.

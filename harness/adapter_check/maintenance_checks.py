@@ -75,7 +75,7 @@ def _read_after_recovery(fixture: CheckFixture, read: str, key: str, expected: o
 
     Failed reads are retried while the store recovers. Raises `NoResponseError` if they still fail at the deadline.
     """
-    deadline = fixture.now_seconds() + fixture.scale_timeout(RECOVERY_TIMEOUT_SECONDS)
+    deadline = fixture.now_seconds() + fixture.scale_recovery_timeout(RECOVERY_TIMEOUT_SECONDS)
     while True:
         try:
             return fixture.read_until_equal(read, key, expected, home=fixture.home)

@@ -108,6 +108,9 @@ def _measure_failover(fixture: CheckFixture, collector: FindingCollector, leader
 def _await_restart(fixture: CheckFixture, collector: FindingCollector) -> bool:
     """Waits until the restarted nodes are serving again. If one is not, records a warning and returns False."""
     try:
+        if declared_seconds := fixture.capabilities.recovery_timeout_seconds:
+            nodes = fixture.cluster.nodes.values()
+            fixture.poll_cluster(declared_seconds, until=lambda: all(node.is_serving for node in nodes))
         fixture.cluster.await_all_serving()
     except NodeNotServingError as error:
         problem = f"cannot start a node again after a kill: {error}"
@@ -135,7 +138,7 @@ def check_failed_updates_are_not_applied(fixture: CheckFixture, collector: Findi
     provoke such errors, the updates are sent while the nodes are partitioned from each other.
     """
     refused = [(update, result) for update, result in _send_during_partition(fixture, collector) if result.is_not_done]
-    deadline = fixture.now_seconds() + fixture.scale_timeout(RECOVERY_TIMEOUT_SECONDS)
+    deadline = fixture.now_seconds() + fixture.scale_recovery_timeout(RECOVERY_TIMEOUT_SECONDS)
     has_recovered = False
     while refused and fixture.now_seconds() < deadline:
         try:
@@ -232,7 +235,7 @@ def _check_updates_survived(fixture: CheckFixture, collector: FindingCollector, 
 
     The reads are repeated for a while, because a restarted store may serve reads before it has replayed its whole log.
     """
-    deadline = fixture.now_seconds() + fixture.scale_timeout(RECOVERY_TIMEOUT_SECONDS)
+    deadline = fixture.now_seconds() + fixture.scale_recovery_timeout(RECOVERY_TIMEOUT_SECONDS)
     missing = updates
     last_error: NoResponseError | None = None
     while missing and fixture.now_seconds() < deadline:

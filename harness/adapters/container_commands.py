@@ -21,7 +21,7 @@ def run_in_container(node: Node, command: Sequence[object], *, stdin: str = "") 
 
     Raises `OSError` if the command fails, and `subprocess.TimeoutExpired` if it takes longer than `node.seconds`.
     """
-    if not isinstance(node, Node) or isinstance(command, str | bytes) or not command:
+    if not hasattr(node, "name") or isinstance(command, str | bytes) or not command:
         raise TypeError('expected one node and a list of words, as in run_in_container(nodes["db"][0], ["ls", "/"])')
     prefix = os.environ.get(CONTAINER_PREFIX_VARIABLE)
     if not prefix:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
-from splitbrain.harness.adapter_check import operation_result_checks
+from splitbrain.harness.adapter_check import operation_result_checks, outage_checks
 from splitbrain.harness.adapter_check.run_checks_on_cluster import _find_misspelled_methods
 from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
 from splitbrain.harness.adapter_check.step_catalog import STEPS, CheckStep
@@ -254,6 +254,12 @@ def test_receive_must_not_acknowledge_by_itself(monkeypatch: pytest.MonkeyPatch)
     (warning,) = check_adapter(f"{ADAPTERS}/queues.py:AcknowledgesAtOnce", steps).warnings
     assert warning.method == "receive"
     assert warning.problem == "returns None after enqueue(), receive() without acknowledgement"
+
+
+@pytest.mark.thorough
+def test_the_check_waits_for_the_declared_recovery_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(outage_checks, "RECOVERY_TIMEOUT_SECONDS", 0.0)
+    assert check_adapter(f"{ADAPTERS}/lost_data.py:DeclaresSlowRecovery", select_steps("killing")).has_passed
 
 
 def test_a_method_that_resembles_a_missing_operation_gets_a_note() -> None:

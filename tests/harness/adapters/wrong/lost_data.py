@@ -29,3 +29,9 @@ class DeclaresNotDurable(NewFolderOnRestart):
     """This adapter is correct, because it declares that nodes lose their data."""
 
     durable = False
+
+
+class DeclaresSlowRecovery(Right):
+    """This adapter is correct, and gives its nodes more time to get their data back."""
+
+    recovery_timeout_seconds = 600
