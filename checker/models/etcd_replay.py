@@ -146,7 +146,7 @@ class _Watches:
         before, after = dict(transition.before), dict(transition.after)
         changes = [KeyChange(revision, key, new.value) for key, new in after.items() if new.mod_revision == revision]
         changes += [KeyChange(revision, key, None) for key in before if key not in after]
-        found = []
+        found: list[WatchAnomaly] = []
         for watched in self._ranges:
             if revision in watched.revisions:
                 found += _compare_changes(watched, revision, changes, transition.author)
