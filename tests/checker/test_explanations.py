@@ -43,7 +43,7 @@ def invalid_histories(model: Model, seeds: Sequence[int]) -> list[tuple[list[Op]
     for seed in seeds:
         operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model)]
         # With a time limit, an explanation would be cut short on a busy machine.
-        verdict = check(History(operations), model, Budget(seconds=None))
+        verdict = check(History(operations), model, Budget(seconds=None), require_success=False)
         assert (verdict.verdict == "valid") == referee.is_linearizable(model, operations), seed
         if verdict.verdict == "invalid":
             cases.append((operations, verdict))

@@ -278,7 +278,7 @@ def test_correct_simulated_stores_are_valid(style: str) -> None:
         store = SimulatedStore(rng, style)
         history = History.from_events(record_history(rng, store.request, store.execute, 25))
         for init in (None, Start.UNKNOWN):
-            verdict = check(history, make_model("versioned", init))
+            verdict = check(history, make_model("versioned", init), require_success=False)
             assert verdict.verdict == "valid", (seed, init, verdict.explanation)
 
 
@@ -308,7 +308,9 @@ def test_verdicts_on_corrupted_histories_agree_with_brute_force() -> None:
         for name in corrupted_event.keys() & {"version", "if_version"}:
             corrupted_event[name] = rng.randint(1, 3)
         history = History.from_events(events)
-        verdict = check(history, make_model("versioned", meaning="version=counter,refusal=strict")).verdict
+        verdict = check(
+            history, make_model("versioned", meaning="version=counter,refusal=strict"), require_success=False
+        ).verdict
         assert (verdict == "valid") == _is_linearizable(history), seed
         verdicts.add(verdict)
     assert verdicts == {"valid", "invalid"}
@@ -321,7 +323,9 @@ def test_the_relaxed_register_check_accepts_correct_stores(style: str, monkeypat
         rng = Random(seed)
         store = SimulatedStore(rng, style, deletes=seed % 2 == 0)
         verdict = check(
-            History.from_events(record_history(rng, store.request, store.execute, 25)), make_model("versioned")
+            History.from_events(record_history(rng, store.request, store.execute, 25)),
+            make_model("versioned"),
+            require_success=False,
         )
         assert verdict.verdict == "valid", (seed, verdict.explanation)
 

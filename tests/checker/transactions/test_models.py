@@ -24,7 +24,7 @@ from tests.support.sampling import seeds
 
 
 def _verdict_of(history: History, name: str, init: Any = None, **options: Any) -> str:
-    return check(history, make_model(name, init, **options)).verdict
+    return check(history, make_model(name, init, **options), require_success=False).verdict
 
 
 @pytest.mark.parametrize("level", ["strict", "stale", "snapshot", "committed"])

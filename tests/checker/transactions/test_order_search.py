@@ -22,7 +22,7 @@ LISTS = "list-append"
 
 
 def _check_consistency(history: History, consistency: str, name: str = REGISTERS, **options: bool) -> Verdict:
-    return check(history, make_model(name, consistency=consistency, **options))
+    return check(history, make_model(name, consistency=consistency, **options), require_success=False)
 
 
 def _single_process_history(*texts: str) -> History:

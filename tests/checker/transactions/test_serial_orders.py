@@ -46,7 +46,7 @@ def find_disagreements(history: History) -> list[str]:
     disagreements = []
     for strict, model in ((True, "strict-serializable"), (False, "serializable")):
         expected = "valid" if has_serial_order(history.operations, strict=strict) else "invalid"
-        verdict = check(history, make_model("list-append", consistency=model))
+        verdict = check(history, make_model("list-append", consistency=model), require_success=False)
         if verdict.verdict != expected:
             disagreements.append(
                 f"{model}: {verdict.verdict}, not {expected}: {history.operations} {verdict.explanation}"

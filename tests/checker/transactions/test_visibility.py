@@ -110,7 +110,9 @@ def test_verdicts_on_registers_agree_with_the_definitions(level: str) -> None:
             operations.append(
                 Op(process=number, f="txn", value=mops, result=mops, type="ok", invoked=number, returned=9 + number)
             )
-        verdict = check(History(operations), make_model("rw-register", consistency=level)).verdict
+        verdict = check(
+            History(operations), make_model("rw-register", consistency=level), require_success=False
+        ).verdict
         if _has_commit_order(transactions, level):
             assert verdict != "invalid", transactions
         else:
