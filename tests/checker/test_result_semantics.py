@@ -119,7 +119,7 @@ def test_indeterminate_final_drain_does_not_prevent_a_witness() -> None:
         {"process": 0, "type": "invoke", "f": "drain", "value": None},
         {"process": 0, "type": "info", "f": "drain", "value": None},
     ]
-    result = check(History.from_events(events), make_model("queue"), witness=True)
+    result = check(History.from_events(events), make_model("queue"), witness=True, require_success=False)
     assert result.verdict == "valid"
     assert result.witness
 
