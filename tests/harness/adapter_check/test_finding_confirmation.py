@@ -39,7 +39,7 @@ class IdleCluster:
     def __init__(self, adapter: PreparedAdapter, folder: Path, reports: list[Any]) -> None:
         self.adapter = adapter
         self.topology = adapter.capabilities.describe_topology(("n1", "n2", "n3"))
-        self.backend = SimpleNamespace(network=None, no_network_reason="this cluster has no network")
+        self.backend = SimpleNamespace(network=None, list_caveats=list, no_network_reason="this cluster has no network")
         self.client_processes = SimpleNamespace(call_adapter=lambda *_, **__: ["my-store"])
         self._reports = reports
         self._seconds = itertools.count()
