@@ -19,7 +19,7 @@ The whole store is one object, because all keys share one revision. Requests and
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -29,6 +29,7 @@ from ..verdict import INVALID, UNKNOWN, Verdict
 from ..watches.anomalies import ALLOWED, build_watch_verdict
 from .base import BuiltInModel, Model, State, format_frozen_value
 from .etcd_replay import find_replay_anomalies
+from .etcd_state import Entries, EtcdEntry, EtcdState
 from .etcd_watches import WATCH_STREAM, find_watch_anomalies, parse_watch
 from .hash_long_etcd_values import hash_value_if_long
 
@@ -45,29 +46,6 @@ _BRANCHES = ("OperationsOnSuccess", "OperationsOnFailure")
 _COMPACTED_ERROR = "mvcc: required revision has been compacted"
 _FUTURE_REVISION_ERROR = "mvcc: required revision is a future revision"
 _FIRST_WRITE_REVISION = 2
-
-
-class EtcdEntry(NamedTuple):
-    """The state of one key."""
-
-    value: Any
-    mod_revision: int
-    version: int  # the number of puts since the key was created
-    lease: int  # 0 if the key has no lease
-
-
-Entries = tuple[tuple[str, EtcdEntry], ...]
-"""Keys with their entries, sorted by key."""
-
-
-class EtcdState(NamedTuple):
-    """The state of the whole store."""
-
-    revision: int = 1
-    compacted: int = -1  # The revision of the last compaction. Earlier revisions can no longer be read.
-    keys: Entries = ()
-    leases: frozenset[int] = frozenset()
-    past: tuple[tuple[int, Entries], ...] = ()  # the contents of the store at earlier revisions, by revision
 
 
 class EtcdModel(BuiltInModel):

@@ -14,7 +14,7 @@ import math
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -24,11 +24,9 @@ from ..watches import anomalies
 from ..watches.anomalies import WatchAnomaly, describe_key_change, describe_process_and_time
 from ..watches.watch_event_types import KeyChange
 from .base import Model, format_frozen_value
+from .etcd_state import Entries, EtcdEntry, EtcdState
 from .etcd_watches import RecordedEvent, RecordedWatch, create_stream
 from .hash_long_etcd_values import hash_value_if_long
-
-if TYPE_CHECKING:
-    from .etcd import Entries, EtcdEntry, EtcdState
 
 MAX_STATES = 500
 
