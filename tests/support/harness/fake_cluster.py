@@ -53,7 +53,7 @@ class FakeCluster:
         # A whole run also uses these parts of `RealCluster`. The fake nodes have no logs and no local data to compare.
         self.nodes: dict[str, Any] = {}
         self.context = SimpleNamespace(admin=SimpleNamespace(has_local_state=False))
-        self.backend = SimpleNamespace(list_caveats=list)
+        self.backend = SimpleNamespace(list_caveats=list, disks=None)
         self._clock = 0
         self._state: dict[str, Any] = {}
         self._events: list[tuple[int, int, ClusterReport]] = []
