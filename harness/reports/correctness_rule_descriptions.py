@@ -153,6 +153,10 @@ RULE_DESCRIPTIONS = {
         "Each client reads its own writes, and never an older value than before.",
         "Terry et al., 1994",
     ),
+    "stale reads": RuleDescription(
+        "Updates are linearizable. Until all faults are over, a read may return an earlier state, but nothing else.",
+        "the declared consistency model",
+    ),
     WATCH_GUARANTEES: RuleDescription(
         "A watch delivers each change from its start revision on once and in order, and reports progress only after"
         " that. If it cannot, it ends with an error.",
@@ -204,7 +208,7 @@ RULE_BY_ANOMALY = {
     history_rules.LOST_WRITE: "done-stays-done",
     history_rules.REPLACED_TWICE: "done-stays-done",
 }
-SESSION_GUARANTEES = frozenset({"sequential", "sessions", "stale reads"})
+SESSION_GUARANTEES = frozenset({"sequential", "sessions"})
 
 
 def find_violated_rule(findings: Sequence[Finding]) -> RuleDescription | None:

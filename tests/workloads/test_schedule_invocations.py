@@ -67,4 +67,4 @@ def test_read_only_client_keeps_reading_while_all_others_are_busy() -> None:
     assert set(calls) == {(3, "read")}
     assert 150 < len(calls) < 300
     calls = poll_every_millisecond(load, 5 * SECOND, 9 * SECOND, free=[3, 1])
-    assert set(calls) == {(1, "write"), (3, "read")}
+    assert set(calls) == {(1, "write"), (1, "cas"), (3, "read")}

@@ -30,3 +30,8 @@ def test_every_detection_of_a_planted_bug_has_a_rule() -> None:
             rule = "" if failure.check == Check.HISTORY else failure.kind
             finding = Finding(Outcome.VIOLATION, Check(failure.check), rule, promise="linearizable")
             assert find_violated_rule([finding]), detection
+
+
+def test_store_with_stale_reads_is_not_held_to_session_guarantees() -> None:
+    finding = Finding(Outcome.VIOLATION, Check.HISTORY, "no-order", promise="stale reads")
+    assert find_violated_rule([finding]) == RULE_DESCRIPTIONS["stale reads"]
