@@ -94,6 +94,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "invariants",
             "check_user_invariants",
             "invariant_evaluation",
+            "register",
             "watch",
         },
     },
