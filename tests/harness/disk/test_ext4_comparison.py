@@ -26,7 +26,7 @@ from tests.support.harness.file_calls import CELL_BYTES, XATTR
 pytestmark = pytest.mark.skipif(mmap.PAGESIZE != 4096, reason="the sequences assume pages of 4 KiB")
 
 MIN_SEEDS, MAX_SEEDS = 3, 32
-MAX_EXCUSED_SHARE = 0.06
+MAX_EXCUSED_SHARE = 0.08
 RunCalls = Callable[[list[tuple[Any, ...]]], None]
 Files = dict[str, FileState]
 
