@@ -177,6 +177,16 @@ def test_loop_run_and_analysis_do_not_branch_on_the_simulator_or_the_built_in_st
     assert problems == []
 
 
+def test_only_the_run_log_changes_the_schedule() -> None:
+    writers = {
+        module.relative_path
+        for module in parse_modules("harness")
+        for node in module.nodes
+        if isinstance(node, ast.Attribute) and node.attr == "schedule" and isinstance(node.ctx, ast.Store)
+    }
+    assert writers == {"harness/analysis/run_log.py"}
+
+
 def test_there_are_no_import_cycles() -> None:
     """Imports inside functions count too."""
     dependencies = {

@@ -1,7 +1,9 @@
 """Defines `RunLog`, which records everything that the harness observes during a run, and queries on that log.
 
-The harness fills the log while it runs the test. If it delays or adds faults, it also updates the fault schedule in the
-log. The later analysis only reads the log.
+The harness fills the log while it runs the test. The later analysis only reads the log.
+
+The log owns the schedule of a run in progress. It starts as the scenario's faults, and changes only through the log's
+methods.
 
 Times are nanoseconds on the cluster's clock, counted from the start of the run.
 """
@@ -9,7 +11,7 @@ Times are nanoseconds on the cluster's clock, counted from the start of the run.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +27,7 @@ from splitbrain.harness.disk.disk_fault_interface import DiskObservations
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, describe_fault, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.schedule import postpone_faults, update_fault_parameters
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.nodes.extract_node_errors import OutputSpan
 from splitbrain.harness.outcome import Check, Outcome
@@ -231,6 +234,31 @@ class RunLog(msgspec.Struct):
     def add_infrastructure_error(self, message: str) -> None:
         """Records a failure of the host, the adapter or the harness, for which the store is not to blame."""
         self.findings.append(Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=message))
+
+    # --- Changes to the schedule ---
+
+    def replace_schedule(self, faults: Iterable[Fault], unsupported_types: tuple[str, ...]) -> None:
+        """Schedules those of `faults` that work on this machine, and requires only their types for a pass."""
+        self.unsupported_fault_types = unsupported_types
+        self.schedule = tuple(fault for fault in faults if fault.family not in unsupported_types)
+        self.fault_types = tuple(sorted({fault.family for fault in self.schedule}))
+
+    def prepend_fault(self, fault: Fault) -> None:
+        """Puts a fault first. It replaces a scheduled fault with the same id."""
+        self.schedule = (fault, *(other for other in self.schedule if other.id != fault.id))
+
+    def append_fault(self, fault: Fault) -> None:
+        self.schedule = (*self.schedule, fault)
+
+    def extend_baseline(self, delay_ns: int) -> None:
+        """Prolongs the baseline, and postpones the faults by as much."""
+        self.baseline_end_ns += delay_ns
+        self.faults_end_ns += delay_ns
+        self.schedule = postpone_faults(self.schedule, delay_ns)
+
+    def pin_fault_parameters(self, fault_id: str, chosen_parameters: Mapping[str, Any]) -> None:
+        """Stores what a fault chose while it ran, such as its crash point, so that a replay does the same."""
+        self.schedule = update_fault_parameters(self.schedule, fault_id, chosen_parameters)
 
 
 def create_empty_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, int, int] = (0, 0, 0)) -> RunLog:

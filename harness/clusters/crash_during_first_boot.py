@@ -176,8 +176,7 @@ class FirstStartCrash(FirstStart):
     def add_to_schedule(self, log: RunLog) -> None:
         if self._crash is not None:
             parameters = {**self._fault.parameters, **encode_crashes_as_fault_parameters([self._crash])}
-            pinned_fault = msgspec.structs.replace(self._fault, parameters=parameters)
-            log.schedule = (pinned_fault, *(other for other in log.schedule if other.id != pinned_fault.id))
+            log.prepend_fault(msgspec.structs.replace(self._fault, parameters=parameters))
 
     def record_failed_opening(self, log: RunLog) -> None:
         if self._crash is None or log.fault_steps:

@@ -14,7 +14,7 @@ from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, parse_fault_type_from_name
-from splitbrain.harness.faults.schedule import generate_extra_fault_for_coverage, update_fault_parameters
+from splitbrain.harness.faults.schedule import generate_extra_fault_for_coverage
 from splitbrain.harness.faults.schedule_targeted_faults import build_scheduling_rules_for_fault_type
 from splitbrain.harness.faults.triggers import EndFault, FaultScheduler, MissedFault, SchedulerAction, StartFault
 
@@ -67,7 +67,7 @@ def inject_extra_fault_for_coverage(loop: LoopState, name: str) -> None:
     )
     if isinstance(fault.until, int) and now_ns + fault.until < 2 * loop.latest_end_ns:
         fault = msgspec.structs.replace(fault, until=min(fault.until, loop.latest_end_ns))
-        log.schedule = (*log.schedule, fault)
+        log.append_fault(fault)
         loop.fault_scheduler = FaultScheduler([fault], loop.latest_end_ns)
 
 
@@ -125,9 +125,7 @@ def record_fault_phase_change(loop: LoopState, step: FaultProgress) -> None:
     """Records that a fault has reached a new phase, such as installed or healed. That may trigger other faults."""
     step = msgspec.structs.replace(step, at=step.at - loop.start_ns)
     if chosen_parameters := step.resolved.get("parameters"):
-        # Save what the fault decided at run time, such as the system call at which it killed a node, so that a replay
-        # can do the same.
-        loop.log.schedule = update_fault_parameters(loop.log.schedule, step.fault, chosen_parameters)
+        loop.log.pin_fault_parameters(step.fault, chosen_parameters)
     _record_fault_step(loop, step)
     if is_file_damage_event(loop.log, step):
         loop.progress.print_message(describe_file_damage(step))

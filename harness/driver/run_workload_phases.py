@@ -31,7 +31,6 @@ from splitbrain.harness.driver.fault_injection import (
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.poll_cluster_events import await_and_handle_cluster_events
 from splitbrain.harness.driver.submit_client_operations import invoke_operation
-from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.faults.triggers import FaultScheduler
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import NEVER_NS, SECOND
@@ -79,9 +78,7 @@ def run_fault_free_baseline(loop: LoopState) -> None:
     ):
         delay_ns = min(RETRY_INTERVAL_NS, loop.latest_end_ns - loop.end_ns)
         loop.end_ns += delay_ns
-        log.baseline_end_ns += delay_ns
-        log.faults_end_ns += delay_ns
-        log.schedule = postpone_faults(log.schedule, delay_ns)
+        log.extend_baseline(delay_ns)
         loop.fault_scheduler = FaultScheduler(log.schedule, log.faults_end_ns)
         log.extended_ns = loop.end_ns - loop.plan.end_ns
         run_load(loop, log.baseline_end_ns)

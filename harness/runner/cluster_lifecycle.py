@@ -229,12 +229,11 @@ def _drop_unsupported_chaos_faults(
         progress.print_message(
             f"chaos leaves out {unsupported.fault} faults, which do not work here: {unsupported.reason}"
         )
-    log.unsupported_fault_types = tuple(unsupported.fault for unsupported in unsupported_faults)
-    if search_history is None:
-        log.schedule = tuple(fault for fault in log.schedule if fault.family not in log.unsupported_fault_types)
-    else:
-        log.schedule = plan_chaos_schedule(log.plan, search_history, log.unsupported_fault_types)
-    log.fault_types = tuple(sorted({fault.family for fault in log.schedule}))
+    unsupported_types = tuple(unsupported.fault for unsupported in unsupported_faults)
+    faults = log.schedule
+    if search_history is not None:
+        faults = plan_chaos_schedule(log.plan, search_history, unsupported_types)
+    log.replace_schedule(faults, unsupported_types)
     if not log.schedule:
         log.add_infrastructure_error("none of the faults of this run works here")
 

@@ -2,7 +2,8 @@
 
     plan -> scenario -> drive the cluster -> RunLog -> analyze -> RunAnalysis -> result files and report
 
-Data flows in one direction: no step changes what an earlier step has decided.
+Data flows in one direction. The scenario keeps the planned faults; the `RunLog` owns the schedule that is adapted while
+the cluster runs.
 """
 
 from __future__ import annotations
