@@ -27,6 +27,7 @@ from splitbrain.harness.config.plan import (
     parse_seed_range,
     record_settings_given_by_user,
 )
+from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
@@ -106,7 +107,9 @@ def expand_campaign(campaign: Campaign, file: Path, folder_name: str) -> tuple[C
     try:
         # The settings of a scenario file are not validated. `splitbrain shrink` may have cut the scenario to less than
         # the minimum duration of a run, which validation would reject.
-        cells = [cell if cell.scenario else replace(cell, plan=validate_plan(cell.plan)) for cell in cells]
+        cells = [
+            cell if cell.scenario else replace(cell, plan=validate_plan(resolve_plan(cell.plan))) for cell in cells
+        ]
     except UsageError as error:
         raise UsageError(f"the campaign {campaign.name}: {error}") from error
     if not sum(cell.count for cell in cells):

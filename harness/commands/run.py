@@ -75,6 +75,7 @@ from splitbrain.harness.config.plan import (
     parse_seed_range,
     record_settings_given_by_user,
 )
+from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
 from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
@@ -178,7 +179,7 @@ def run_store_test(
     )
     if schedule:
         plan = load_fault_schedule_into_plan(plan, schedule, list_options_given_on_command_line(context))
-    plan = validate_plan(plan)
+    plan = validate_plan(resolve_plan(plan))
     if seeds is None and budget is None:
         _run_once_and_exit(plan, json=json, with_properties=promises)
     seed_range = range(plan.seed, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)

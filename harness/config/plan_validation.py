@@ -7,12 +7,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from splitbrain.checker import ModelError
 from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
 from splitbrain.harness.adapters.builtin.resolve_node_builds import validate_build_for_simulator
 from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
 from splitbrain.harness.adapters.consistency_levels import explain_why_workload_is_unsupported
-from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.parse_nodes_option import MAX_NODES, validate_node_counts_against_roles
 from splitbrain.harness.config.plan import (
@@ -25,7 +23,6 @@ from splitbrain.harness.config.plan import (
     MIN_RUN_SECONDS,
     Plan,
     parse_cluster_type,
-    register_user_workloads,
 )
 from splitbrain.harness.config.validate_custom_fault_names import is_shipped_adapter, may_be_custom_fault
 from splitbrain.harness.faults.bitrot import BIT_ROT, REAL_ONLY_KINDS
@@ -45,7 +42,6 @@ from splitbrain.harness.faults.parse_targeted_fault_names import (
 )
 from splitbrain.harness.faults.version_change import VERSION
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
@@ -53,11 +49,12 @@ from splitbrain.workloads.workload import Workload
 def validate_plan(plan: Plan) -> Plan:
     """Checks all settings, and returns the plan with the name of its cluster type normalized.
 
+    Imports and registers nothing. A plan that may name users' workloads must go through `resolve_plan` first.
+
     Raises:
         UsageError: A name is unknown, a value is out of range, or two settings contradict each other.
     """
     plan = msgspec.structs.replace(plan, cluster=parse_cluster_type(plan.cluster))
-    plan = set_plan_workloads_from_adapter(register_user_workloads(plan), plan.workloads)
     for name in plan.workloads:
         _validate_workload(plan, WORKLOADS[require_known_name("workload", name, WORKLOADS)])
     if CHAOS in plan.faults:
@@ -95,27 +92,12 @@ def validate_node_count(count: int, option: str = "--nodes") -> None:
 
 
 def _validate_workload(plan: Plan, workload: Workload) -> None:
-    _validate_workload_model(workload)
     if plan.system == BUILTIN:
         if workload.invariants is not None:
             raise UsageError(f"workload {workload.name!r} calls the methods of an adapter: name that with --system")
         _validate_builtin_store_requests(workload)
         if reason := explain_why_workload_is_unsupported(workload, plan.promises):
             raise UsageError(f"workload {workload.name!r} {reason}")
-
-
-def _validate_workload_model(workload: Workload) -> None:
-    """Checks that the workload has a model for the checker, and that the model supports the workload's operations."""
-    try:
-        model = workload.judge()
-    except ModelError as error:
-        raise UsageError(f"workload {workload.name!r} has no model: {error}") from error
-    for kind in workload.kinds:
-        if kind not in model.functions and kind not in model.aliases:
-            raise UsageError(
-                f"workload {workload.name!r} has the operation {kind!r}, but its model {model.name!r} knows only"
-                f" {', '.join(sorted(model.functions))}; choose another model (`{PROGRAM} list models`), or write one"
-            )
 
 
 def _validate_builtin_store_requests(workload: Workload) -> None:

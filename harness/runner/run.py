@@ -21,6 +21,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.parse_nodes_option import parse_node_count_per_role
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, count_crashes_per_crash_point
@@ -73,7 +74,7 @@ def run_plan(
         ClusterError: This machine cannot run this kind of cluster. If the cluster fails once the run has begun, the run
             gets the outcome `infrastructure` instead.
     """
-    plan = validate_plan(plan)
+    plan = validate_plan(resolve_plan(plan))
     if needs_subprocess_for_git_revision(plan):
         return run_plan_with_git_revision(plan, command)
     adapter = _prepare_plan_adapter(plan, default_simulator_parameters(plan), progress, is_new_run=True)

@@ -42,6 +42,7 @@ from splitbrain.harness.config.plan import (
     MAX_COMPARISON_BASELINE_SECONDS,
     Plan,
 )
+from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.run_dir import ResultsWriteError
@@ -154,7 +155,7 @@ def validate_builds_and_make_run_plan(spec: ComparisonSpec, progress: ProgressRe
     if not spec.seeds:
         raise UsageError("a comparison needs at least one seed")
     for build in (spec.a, spec.b):
-        validate_plan(replace(plan, build=build))
+        validate_plan(resolve_plan(replace(plan, build=build)))
         # The result is not needed. The call only checks that the build exists, and raises an error otherwise.
         fingerprint_code_under_test(plan.system, build, plan.cluster, progress.print_message, plan.options)
         if plan.cluster == "sim" and is_build_from_other_git_revision(build):

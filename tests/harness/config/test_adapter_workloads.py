@@ -14,6 +14,7 @@ from splitbrain.harness.analysis.consistency import check_history_with_step_budg
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
+from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.driver.streaming_check import StreamingChecks
@@ -84,7 +85,7 @@ def write_adapter(folder: Path, header: str = WALLET, entry: str = "WALLET", wal
 
 def fit_default_plan(system: str) -> Plan:
     adapter = find_and_set_up_adapter(system, "current", {"cluster": "local", "seed": 1}, lambda _: None)
-    return fit_plan_to_adapter(validate_plan(Plan(system=system)), adapter.capabilities)
+    return fit_plan_to_adapter(resolve_plan(Plan(system=system)), adapter.capabilities)
 
 
 def make_read_events(result: int, **details: bool) -> list[dict[str, object]]:
@@ -110,9 +111,9 @@ def test_an_adapter_lists_its_own_workload(header: str, entry: str, source_file:
     assert f" --workload {option} " in format_run_command(plan)
     # Another process has to find the workload again: by the plan's files, or by its name alone.
     del WORKLOADS["wallet"]
-    assert validate_plan(plan) == plan
+    assert resolve_plan(plan) == plan
     del WORKLOADS["wallet"]
-    assert validate_plan(Plan(system=system, workloads=("wallet",))).workload_files == plan.workload_files
+    assert resolve_plan(Plan(system=system, workloads=("wallet",))).workload_files == plan.workload_files
 
 
 def test_two_adapters_keep_their_own_workloads_of_the_same_name(tmp_path: Path) -> None:
@@ -126,7 +127,7 @@ def test_two_adapters_keep_their_own_workloads_of_the_same_name(tmp_path: Path) 
 def test_mistakes_in_the_choice_of_a_workload_are_explained(tmp_path: Path) -> None:
     system = write_adapter(tmp_path)
     with pytest.raises(UsageError, match=r"unknown workload 'walet'.*wallet"):
-        validate_plan(Plan(system=system, workloads=("walet",)))
+        resolve_plan(Plan(system=system, workloads=("walet",)))
     with pytest.raises(UsageError, match="calls the methods of an adapter"):
         validate_plan(copy_plan_with_workloads(Plan(), [system]))
     with pytest.raises(UsageError, match=r"there is no file .*other\.py"):

@@ -15,6 +15,7 @@ from splitbrain.harness.adapters.consistency_levels import parse_consistency_mod
 from splitbrain.harness.adapters.loader import AdapterCapabilities, read_capabilities
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
@@ -103,7 +104,7 @@ def test_workload_without_a_matching_request_or_model_is_rejected(
     fields = {"name": "collect", "model": "grow-only-set", "kinds": ("add", "read"), "update": "add", **changes}
     monkeypatch.setitem(WORKLOADS, "collect", msgspec.structs.replace(APPEND, **fields))
     with pytest.raises(UsageError, match=re.escape(message)):
-        validate_plan(Plan(workloads=("collect",)))
+        validate_plan(resolve_plan(Plan(workloads=("collect",))))
 
 
 @pytest.mark.parametrize("workload", ["multi", "bank"])

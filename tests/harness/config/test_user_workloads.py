@@ -10,6 +10,7 @@ import pytest
 
 from splitbrain.harness.config import user_workloads
 from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
+from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.config.user_workloads import register_workload_file
@@ -57,7 +58,10 @@ def test_user_workload_runs_and_is_checked_by_its_model(ticket_step: int, outcom
     assert result.outcome == outcome, result.reasons
     # Another process would not have the workload in its catalog, and must load it from the plan's files.
     WORKLOADS.pop(name)
-    assert validate_plan(plan) == plan
+    with pytest.raises(UsageError, match="unknown workload"):
+        validate_plan(plan)
+    assert name not in WORKLOADS
+    assert validate_plan(resolve_plan(plan)) == plan
 
 
 def test_operations_with_a_wrong_workload_name_belong_to_the_workload_that_generated_them(tmp_path: Path) -> None:
