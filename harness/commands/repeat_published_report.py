@@ -11,7 +11,6 @@ import os
 import shlex
 import subprocess
 import sys
-import time
 from collections.abc import Iterable
 from enum import StrEnum
 from pathlib import Path
@@ -37,6 +36,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process import pdeathsig
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.runner.series import open_series
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
@@ -246,25 +246,26 @@ def _try_claim(claim: Claim, options: list[str], seeds: range, *, is_first_claim
     too. A later failure to start may be temporary, so the next seed is tried.
     """
     result = ClaimResult(claim.statement, ClaimStatus.NOT_TRIED, command=shlex.join([PROGRAM, "run", *options]))
-    started = time.monotonic()
-    for seed in seeds:
-        run = _run_in_subprocess([*options, f"--seed={seed}"])
-        has_store_started = run.outcome != Outcome.INFRASTRUCTURE or any(run.operations.values())
-        if is_first_claim and not result.runs and not has_store_started:
-            message = f"the first run could not start, so no claim was tried: {run.reasons[0]}"
-            if run.run:
-                message += f" (files: {relative_to_cwd(Path(run.run))})"
-            raise ClusterError(message)
-        result.runs += 1
-        result.seconds = round(time.monotonic() - started, 1)
-        if any(finding.rule in claim.confirming_rules for finding in run.findings):
-            result.status, result.run, result.command = ClaimStatus.SEEN, run.run, run.command
-            break
-        if run.outcome in {Outcome.PASS, Outcome.VIOLATION}:
-            result.status = ClaimStatus.NOT_SEEN
-        if run.outcome != Outcome.PASS:
-            rules = sorted({finding.rule for finding in run.findings if finding.outcome == Outcome.VIOLATION} - {""})
-            result.reason = f"{', '.join(rules)}: {run.reasons[0]}" if rules else run.reasons[0]
+    with open_series() as series:
+        for run in series.run_each(seeds, lambda seed: _run_in_subprocess([*options, f"--seed={seed}"])):
+            has_store_started = run.outcome != Outcome.INFRASTRUCTURE or any(run.operations.values())
+            if is_first_claim and not result.runs and not has_store_started:
+                message = f"the first run could not start, so no claim was tried: {run.reasons[0]}"
+                if run.run:
+                    message += f" (files: {relative_to_cwd(Path(run.run))})"
+                raise ClusterError(message)
+            result.runs += 1
+            result.seconds = round(series.elapsed_seconds, 1)
+            if any(finding.rule in claim.confirming_rules for finding in run.findings):
+                result.status, result.run, result.command = ClaimStatus.SEEN, run.run, run.command
+                break
+            if run.outcome in {Outcome.PASS, Outcome.VIOLATION}:
+                result.status = ClaimStatus.NOT_SEEN
+            if run.outcome != Outcome.PASS:
+                rules = sorted(
+                    {finding.rule for finding in run.findings if finding.outcome == Outcome.VIOLATION} - {""}
+                )
+                result.reason = f"{', '.join(rules)}: {run.reasons[0]}" if rules else run.reasons[0]
     return result
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import math
 import shlex
-import time
 import warnings
 from collections import Counter
 from pathlib import Path
@@ -46,6 +45,7 @@ from splitbrain.harness.reports.run_report import write_counterexample, write_re
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result, make_run_result_from_analysis
+from splitbrain.harness.runner.series import open_series
 from splitbrain.harness.runner.simulate_git_revision import (
     is_build_from_other_git_revision,
     run_cli_on_revision_and_parse_json,
@@ -210,14 +210,15 @@ def replay_on_real_cluster(
         plan = msgspec.structs.replace(plan, faults=fault_names)
     scenario = msgspec.structs.replace(scenario, plan=plan, faults=schedule.faults)
     command = _format_replay_command(source, results_folder, cluster=cluster, build=build)
-    results: list[RunResult] = []
-    for number in range(1, times + 1):
-        result = run_scenario(scenario, progress, argv, command, report=with_reports)
-        results.append(result)
-        progress.print_message(f"{number} of {times}: {result.outcome}, {result.failure or 'no failure'}")
-        if result.is_interrupted:
-            break
-    return _compute_replay_statistics(cluster, source.scenario.failure, results, schedule.changed, schedule.left_out)
+    with open_series(keep_interrupted=True) as series:
+        runs = series.run_each(
+            range(times), lambda _: run_scenario(scenario, progress, argv, command, report=with_reports)
+        )
+        for number, result in enumerate(runs, 1):
+            progress.print_message(f"{number} of {times}: {result.outcome}, {result.failure or 'no failure'}")
+    return _compute_replay_statistics(
+        cluster, source.scenario.failure, series.results, schedule.changed, schedule.left_out
+    )
 
 
 def _configure_replay(scenario: Scenario, cluster: str, results_folder: Path, build: str) -> Scenario:
@@ -318,7 +319,6 @@ def assert_scenario_passes(
     """
     __tracebackhide__ = True  # pytest omits this frame, so that a failure points to the user's test.
     original = load_run_or_scenario_to_replay(folder, str(file)).scenario
-    start_time = time.monotonic()
     scenario = _configure_replay(original, original.plan.cluster, folder, build)
     if skip_adapter_check:
         scenario = replace_scenario_fields(scenario, skip_adapter_check=True)
@@ -326,17 +326,18 @@ def assert_scenario_passes(
     missed_points = {str(parameters["point"]) for parameters in crash_parameters if parameters.get("point")}
     has_tested_anything = False
     explanation = ""
-    for number in range(1, times + 1):
-        if time.monotonic() - start_time > seconds:
-            raise AssertionError(f"only {number - 1} of {times} runs could be made in {seconds:g} s: allow more time")
-        result = run_scenario(scenario, SilentProgress(), report=False)
-        _raise_if_run_failed(result, f"run {number} of {times}")
-        fault_steps = read_json_lines(Path(result.run, "faults.jsonl"))
-        effects = [step for step in fault_steps if step["phase"] == FaultPhase.TOOK_EFFECT]
-        if result.operations.get("ok") and (effects or not scenario.faults):
-            has_tested_anything = True
-        missed_points -= {step.get("evidence", {}).get("point") for step in effects}
-        explanation = result.reasons[0]
+    with open_series(seconds) as series:
+        runs = series.run_each(range(times), lambda _: run_scenario(scenario, SilentProgress(), report=False))
+        for number, result in enumerate(runs, 1):
+            _raise_if_run_failed(result, f"run {number} of {times}")
+            fault_steps = read_json_lines(Path(result.run, "faults.jsonl"))
+            effects = [step for step in fault_steps if step["phase"] == FaultPhase.TOOK_EFFECT]
+            if result.operations.get("ok") and (effects or not scenario.faults):
+                has_tested_anything = True
+            missed_points -= {step.get("evidence", {}).get("point") for step in effects}
+            explanation = result.reasons[0]
+    if (run_count := len(series.results)) < times:
+        raise AssertionError(f"only {run_count} of {times} runs could be made in {seconds:g} s: allow more time")
     if missed_points:
         explanation = f"no node reached {join_with_and([f'`{point}`' for point in sorted(missed_points)])}"
     if not has_tested_anything:
@@ -349,8 +350,6 @@ def assert_scenario_passes(
 
 def _raise_if_run_failed(result: RunResult, run_label: str) -> None:
     __tracebackhide__ = True
-    if result.is_interrupted:
-        raise KeyboardInterrupt
     if result.outcome == Outcome.VIOLATION:
         lines = [result.reasons[0], f"{run_label}; its report: {render_html_report_if_missing(Path(result.run))}"]
         if result.adapter_check_skipped:

@@ -11,7 +11,6 @@ To save time, each run stops at its first violation. A candidate is run only unt
 from __future__ import annotations
 
 import shutil
-import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -56,6 +55,7 @@ from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.runner.series import RunSeries, open_series
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.stats import is_frequent_failure
@@ -108,18 +108,19 @@ def shrink_real_cluster_run(
     With `only_measure`, the scenario is not shrunk, and only its failure rate is measured.
     Raises `ClusterError` if the scenario cannot be run on this machine.
     """
-    shrinker = _RealShrinker(scenario, failed_run, scratch_folder, budget_seconds, progress)
-    progress.print_message(shrinker.describe_cost(only_measure=only_measure))
-    ended_by = ShrinkEnd.COMPLETED
-    try:
-        if not only_measure:
-            shrinker.run_all_passes()
-    except ShrinkBudgetExceeded:
-        ended_by = ShrinkEnd.BUDGET
-    except KeyboardInterrupt:
-        ended_by = ShrinkEnd.INTERRUPT
-    shrinker.fall_back_to_best_rejected_candidate()
-    rate = FailureRate(0, 0) if ended_by == ShrinkEnd.INTERRUPT else shrinker.measure_and_confirm_best()
+    with open_series(budget_seconds) as series:
+        shrinker = _RealShrinker(scenario, failed_run, scratch_folder, series, progress)
+        progress.print_message(shrinker.describe_cost(only_measure=only_measure))
+        ended_by = ShrinkEnd.COMPLETED
+        try:
+            if not only_measure:
+                shrinker.run_all_passes()
+        except ShrinkBudgetExceeded:
+            ended_by = ShrinkEnd.BUDGET
+        except KeyboardInterrupt:
+            ended_by = ShrinkEnd.INTERRUPT
+        shrinker.fall_back_to_best_rejected_candidate()
+        rate = FailureRate(0, 0) if ended_by == ShrinkEnd.INTERRUPT else shrinker.measure_and_confirm_best()
     shrunk_scenario = replace_scenario_fields(
         shrinker.best,
         recurrence=(rate.failed, rate.tried),
@@ -135,8 +136,8 @@ def shrink_real_cluster_run(
         asked=(),
         rate=rate,
         candidates=shrinker.candidate_count,
-        runs=shrinker.run_count,
-        wall_seconds=time.monotonic() - shrinker.start_time,
+        runs=len(series.results),
+        wall_seconds=series.elapsed_seconds,
     )
     return result, shrinker.choose_run_for_bug_report()
 
@@ -165,10 +166,12 @@ def find_or_reproduce_failed_run(source: ReplaySource, results_folder: Path, pro
         raise UsageError("only runs with --cluster local or docker can be shrunk: each attempt needs a new cluster")
     if source.run_folder is not None:
         return source.run_folder
-    for _ in range(MAX_REPRODUCTION_ATTEMPTS):
-        for result in replay_on_real_cluster(source, cluster, 1, results_folder.absolute(), "", progress, []).runs:
-            if result.is_interrupted:
-                raise KeyboardInterrupt
+
+    def replay_once(_attempt: int) -> RunResult:
+        return replay_on_real_cluster(source, cluster, 1, results_folder.absolute(), "", progress, []).runs[0]
+
+    with open_series() as series:
+        for result in series.run_each(range(MAX_REPRODUCTION_ATTEMPTS), replay_once):
             if result.outcome == Outcome.VIOLATION:
                 return Path(result.run)
     raise UsageError(f"{source.scenario_path} did not fail in {MAX_REPRODUCTION_ATTEMPTS} runs")
@@ -203,17 +206,15 @@ class _RealShrinker:
         scenario: Scenario,
         failed_run: Path,
         scratch_folder: Path,
-        budget_seconds: float,
+        series: RunSeries,
         progress: ProgressReporter,
     ) -> None:
         run = read_run(failed_run)
         self.best = scenario
         self.last_failed_run = failed_run
-        self.start_time = time.monotonic()
-        self.run_count = 0
         self.candidate_count = 0
         self._scratch_folder = scratch_folder
-        self._budget_seconds = budget_seconds
+        self._series = series
         self._progress = progress
         self._violation = select_primary_violation(run.findings)
         self._suspects = rank_suspect_faults(scenario, run)
@@ -251,11 +252,12 @@ class _RealShrinker:
         """Returns a message that tells the user how long one trial run takes, and how many fit into the time budget."""
         first_scenario = self.best if only_measure else next(self._initial_candidates())
         run_seconds = first_scenario.plan.seconds + ESTIMATED_OVERHEAD_SECONDS
-        max_runs = int(self._budget_seconds / run_seconds)
+        budget_seconds = self._series.budget_seconds
+        max_runs = int(budget_seconds / run_seconds)
         if only_measure:
             max_runs = min(MEASUREMENT_RUNS, max(1, max_runs))
         return (
-            f"a run takes about {run_seconds:.0f} s: at most {max_runs} of them in {self._budget_seconds / 60:.3g}"
+            f"a run takes about {run_seconds:.0f} s: at most {max_runs} of them in {budget_seconds / 60:.3g}"
             " minutes; Ctrl-C keeps the best so far"
         )
 
@@ -515,10 +517,10 @@ class _RealShrinker:
         Raises `ShrinkBudgetExceeded` if the run would end too late. `budget_share` is the fraction of the total time
         budget that may be used.
         """
-        run_start_time = time.monotonic()
-        elapsed_seconds = run_start_time - self.start_time
-        self._progress.update_progress(elapsed_seconds, self._budget_seconds, status)
-        if elapsed_seconds + scenario.plan.seconds + self._overhead_seconds > budget_share * self._budget_seconds:
+        series = self._series
+        start_seconds = series.elapsed_seconds
+        self._progress.update_progress(start_seconds, series.budget_seconds, status)
+        if not series.has_time_for(scenario.plan.seconds + self._overhead_seconds, budget_share):
             raise ShrinkBudgetExceeded
         scenario = replace_scenario_fields(
             scenario,
@@ -526,11 +528,9 @@ class _RealShrinker:
             name=CANDIDATE_RUNS_FOLDER,
             stop_at_violation=self._stops_at_violation,
         )
-        result = run_scenario(scenario, SilentProgress(), report=False)
-        if result.is_interrupted:
-            raise KeyboardInterrupt
-        self.run_count += 1
-        self._overhead_seconds = max(self._overhead_seconds, time.monotonic() - run_start_time - scenario.plan.seconds)
+        result = series.run_once(lambda: run_scenario(scenario, SilentProgress(), report=False))
+        run_seconds = series.elapsed_seconds - start_seconds
+        self._overhead_seconds = max(self._overhead_seconds, run_seconds - scenario.plan.seconds)
         return result
 
     def measure_and_confirm_best(self) -> FailureRate:

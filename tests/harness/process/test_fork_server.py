@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.disk.syscall_interceptor_client import DISK_DAEMON_MODULE
-from splitbrain.harness.process.fork_server_client import FORK_SERVER
 from splitbrain.harness.process.rpc_client import DaemonProcess
+from splitbrain.harness.runner.series import open_series
 from tests.support.harness.local_clusters import is_running
 from tests.support.harness.real_time_polling import wait_until
 
@@ -34,10 +34,10 @@ def start_and_stop_disk_daemon(folder: Path) -> int:
     return fork_server_pid
 
 
-def test_keep_alive_reuses_one_fork_server_without_starting_a_thread(tmp_path):
+def test_series_reuses_one_fork_server_without_starting_a_thread(tmp_path):
     """The checker forks its workers only while the harness has a single thread."""
     threads_before = set(threading.enumerate())
-    with FORK_SERVER.keep_alive():
+    with open_series():
         assert start_and_stop_disk_daemon(tmp_path) == start_and_stop_disk_daemon(tmp_path)
         assert set(threading.enumerate()) <= threads_before
 

@@ -44,7 +44,7 @@ def spend_budget(monkeypatch, outcome, operations):
         return msgspec.structs.replace(make_run_result(plan, outcome, []), operations={"ok": operations})
 
     monkeypatch.setattr(run_multiple_seeds, "run_plan", fake_run)
-    monkeypatch.setattr(run_multiple_seeds.time, "monotonic", lambda: 30.0 * len(report_modes))
+    monkeypatch.setattr("time.monotonic", lambda: 30.0 * len(report_modes))
     run_multiple_seeds.run_seeds_sequentially(Plan(), range(1000), 100)
     return report_modes
 

@@ -1,0 +1,73 @@
+"""Performs real runs one after another, with one fork server, one time budget and one rule for Ctrl-C.
+
+A run absorbs Ctrl-C: it stops its cluster, checks its history so far, and returns an interrupted result. So it is the
+series that must not start another run.
+"""
+
+from __future__ import annotations
+
+import math
+import time  # noqa: TID251 - The budget is real time, and no run sees it.
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import TypeVar
+
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.process.fork_server_client import FORK_SERVER
+from splitbrain.harness.runner.run_result import RunResult
+
+Item = TypeVar("Item")
+
+
+class RunSeries:
+    """The runs of a series so far, and its budget. `open_series` creates it."""
+
+    def __init__(self, budget_seconds: float, *, keep_interrupted: bool) -> None:
+        self.budget_seconds = budget_seconds
+        self.results: list[RunResult] = []
+        self._keep_interrupted = keep_interrupted
+        self._start_seconds = time.monotonic()
+
+    @property
+    def elapsed_seconds(self) -> float:
+        return time.monotonic() - self._start_seconds
+
+    def has_time_for(self, seconds: float, budget_share: float = 1.0) -> bool:
+        return self.elapsed_seconds + seconds < budget_share * self.budget_seconds
+
+    def run_each(self, items: Iterable[Item], run: Callable[[Item], RunResult]) -> Iterator[RunResult]:
+        """Yields the result of a run for each item, such as a seed, until Ctrl-C or the end of the budget.
+
+        The first run always starts, and the last one may end after the budget.
+        """
+        for item in items:
+            result = self.run_once(partial(run, item))
+            yield result
+            if result.is_interrupted or not self.has_time_for(0):
+                return
+
+    def run_once(self, run: Callable[[], RunResult]) -> RunResult:
+        """Performs one run, for a caller that chooses each run from earlier results and asks `has_time_for` itself."""
+        result = run()
+        if result.is_interrupted and not self._keep_interrupted:
+            raise KeyboardInterrupt
+        self.results.append(result)
+        return result
+
+
+@contextmanager
+def open_series(budget_seconds: float | None = None, *, keep_interrupted: bool = False) -> Iterator[RunSeries]:
+    """Starts a series, and keeps the fork server alive between its runs.
+
+    An interrupted run raises `KeyboardInterrupt`. With `keep_interrupted` it becomes the last result instead, for a
+    caller that reports the results after the block.
+    """
+    series = RunSeries(math.inf if budget_seconds is None else budget_seconds, keep_interrupted=keep_interrupted)
+    try:
+        with FORK_SERVER.keep_alive():
+            yield series
+    except KeyboardInterrupt:
+        # Ctrl-C between two runs leaves no interrupted result. It must neither hide a violation nor look like a pass.
+        if not (keep_interrupted and any(result.outcome == Outcome.VIOLATION for result in series.results)):
+            raise
