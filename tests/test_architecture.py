@@ -32,7 +32,16 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
     "raftnode": {},
     "checker": {},
     "workloads": {
-        "checker": {"", "budget", "explain.text_formatting", "history", "models.base", "user_models", "verdict"}
+        "checker": {
+            "",
+            "budget",
+            "explain.text_formatting",
+            "history",
+            "models.base",
+            "models.work_queues",
+            "user_models",
+            "verdict",
+        }
     },
     "harness": {
         # The simulator drives the Raft core as `raftnode/server.py` does, so it needs the same modules.
@@ -94,6 +103,8 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "invariants",
             "check_user_invariants",
             "invariant_evaluation",
+            "adapter_checks",
+            "queues",
             "register",
             "watch",
         },

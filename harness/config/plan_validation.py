@@ -109,7 +109,8 @@ def _validate_builtin_store_requests(workload: Workload) -> None:
         if request_name not in OPERATIONS:
             raise UsageError(
                 f"workload {workload.name!r} has the operation {kind!r}, but the built-in Raft store has no request for"
-                f" {request_name!r}: let `asked_as` of the workload name one of {', '.join(sorted(OPERATIONS))},"
+                f" {request_name!r}: let `adapter_methods` of the workload name one of"
+                f" {', '.join(sorted(OPERATIONS))},"
                 " or define it in REQUESTS of harness/adapters/builtin/operation_http_requests.py"
             )
 
