@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from splitbrain.workloads.adapter_checks import ANY_SUCCESS
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
@@ -37,17 +38,18 @@ class AppendGenerator(KeyedGenerator):
 APPEND = Workload(
     name=NAME,
     model="append",
-    says="append unique elements to lists and read whole lists; finds lost, repeated and reordered writes",
+    description="append unique elements to lists and read whole lists; finds lost, repeated and reordered writes",
     kinds=("append", "read"),
-    make=AppendGenerator,
+    generator=AppendGenerator,
     update="append",
-    asked_as={"read": "elements"},
+    adapter_methods={"read": "elements"},
 )
 
 SESSIONS = replace(
     APPEND,
     name="sessions",
-    says="append to lists, and send each request twice; finds updates that take effect twice",
-    make=lambda seed: AppendGenerator(seed, "sessions", "once"),
-    asked_as={"append": "append-twice", "read": "elements"},
+    description="append to lists, and send each request twice; finds updates that take effect twice",
+    generator=lambda seed: AppendGenerator(seed, "sessions", "once"),
+    adapter_methods={"append": "append-twice", "read": "elements"},
+    adapter_scripts=((("append-twice", 1, ANY_SUCCESS), ("append-twice", 2, ANY_SUCCESS), ("elements", None, [1, 2])),),
 )

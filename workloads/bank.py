@@ -7,6 +7,9 @@ the balance drops to -$20.
 
 from __future__ import annotations
 
+from typing import Any
+
+from splitbrain.workloads.adapter_checks import ANY_SUCCESS, REFUSAL
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
@@ -36,14 +39,32 @@ class BankGenerator(KeyedGenerator):
         return Op(NAME, "transfer", key, {"from": source, "to": target, "amount": amount})
 
 
+def _make_balances(first: int, second: int) -> dict[str, int]:
+    return {**dict.fromkeys(ACCOUNTS, OPENING_BALANCE), ACCOUNTS[0]: first, ACCOUNTS[1]: second}
+
+
+def _make_transfer(amount: int) -> dict[str, Any]:
+    return {"from": ACCOUNTS[0], "to": ACCOUNTS[1], "amount": amount}
+
+
 BANK = Workload(
     name=NAME,
     model="bank",
-    says="move money between accounts and read all balances; finds money that appears, is lost or is spent twice",
+    description=(
+        "move money between accounts and read all balances; finds money that appears, is lost or is spent twice"
+    ),
     kinds=("read", "transfer"),
-    make=BankGenerator,
+    generator=BankGenerator,
     update="transfer",
     value=lambda _: {"from": ACCOUNTS[0], "to": ACCOUNTS[1], "amount": 0},
-    asked_as={"read": "balances"},
+    adapter_methods={"read": "balances"},
     options={"init": dict.fromkeys(ACCOUNTS, OPENING_BALANCE), "linearizable": True},
+    adapter_scripts=(
+        (
+            ("balances", None, _make_balances(100, 100)),
+            ("transfer", _make_transfer(30), ANY_SUCCESS),
+            ("transfer", _make_transfer(71), REFUSAL),
+            ("balances", None, _make_balances(70, 130)),
+        ),
+    ),
 )

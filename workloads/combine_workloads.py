@@ -21,7 +21,7 @@ class WorkloadMix:
     def __init__(self, workloads: Sequence[Workload], seed: int, generator_version: int = GENERATOR_VERSION) -> None:
         self._rng = Random(f"{seed}/workload/mix")  # noqa: S311 - not used for cryptography
         self._workloads = {workload.name: workload for workload in workloads}
-        self._generators: dict[str, Generator] = {workload.name: workload.make(seed) for workload in workloads}
+        self._generators: dict[str, Generator] = {workload.name: workload.generator(seed) for workload in workloads}
         for generator in self._generators.values():
             if isinstance(generator, KeyedGenerator):
                 generator.generator_version = generator_version
@@ -34,11 +34,8 @@ class WorkloadMix:
         op = self._generators[name].next_op(now, free)
         if op is None:
             return None
-        if op.f == "txn":
-            for step in op.value:
-                self._first_ops[name].setdefault(step[1], op)
-        else:
-            self._first_ops[name].setdefault(op.key, op)
+        for key in op.list_keys():
+            self._first_ops[name].setdefault(key, op)
         if op.workload != name:
             # A user-defined workload may be a renamed copy of another workload. Its generator then still puts the
             # original name on each operation, so correct the name here.

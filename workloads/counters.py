@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from splitbrain.workloads.adapter_checks import ANY_SUCCESS
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
@@ -48,25 +49,26 @@ class AmountGenerator(KeyedGenerator):
 G_COUNTER = Workload(
     name="g-counter",
     model="counter",
-    says="add amounts to a counter; at the end, every node must return their sum",
+    description="add amounts to a counter; at the end, every node must return their sum",
     kinds=("add", "read"),
-    make=lambda seed: AmountGenerator(seed, "g-counter", negative=False),
+    generator=lambda seed: AmountGenerator(seed, "g-counter", negative=False),
     update="add",
-    asked_as={"add": "increase", "read": "total"},
+    adapter_methods={"add": "increase", "read": "total"},
     eventual=True,
+    adapter_scripts=((("increase", 2, ANY_SUCCESS), ("increase", 3, ANY_SUCCESS), ("total", None, 5)),),
 )
 
 PN_COUNTER = replace(
     G_COUNTER,
     name="pn-counter",
-    says="like g-counter, with negative amounts too",
-    make=lambda seed: AmountGenerator(seed, "pn-counter", negative=True),
+    description="like g-counter, with negative amounts too",
+    generator=lambda seed: AmountGenerator(seed, "pn-counter", negative=True),
 )
 
 COUNTER = replace(
     G_COUNTER,
     name="counter",
-    says="like g-counter, but every read must be linearizable; finds amounts that are lost or counted twice",
-    make=lambda seed: AmountGenerator(seed, "counter", negative=False, several=True),
+    description="like g-counter, but every read must be linearizable; finds amounts that are lost or counted twice",
+    generator=lambda seed: AmountGenerator(seed, "counter", negative=False, several=True),
     eventual=False,
 )

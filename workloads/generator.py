@@ -21,6 +21,12 @@ ASKED_BY_ANYBODY = -1
 READS = frozenset({"read", "get", "contains"})
 DRAIN = "drain"
 """The final operation of a work queue. It empties the queue, so every element must have been delivered afterwards."""
+# What a cas on a missing key expects. Nil and 0 would not do: many stores take them to mean "create the key".
+UNWRITTEN_VALUE = 999_999_999
+
+
+def is_cas_on_missing_key(f: str, value: object) -> bool:
+    return f == "cas" and isinstance(value, list) and value[:1] == [UNWRITTEN_VALUE]
 
 
 def is_read(f: str, value: Any) -> bool:
@@ -48,6 +54,17 @@ class Op(msgspec.Struct, frozen=True):
     type: str = "invoke"
     process: int = ASKED_BY_ANYBODY
     error: str = ""
+
+    def list_keys(self) -> list[str]:
+        if self.f == "txn":
+            return [step[1] for step in self.value]
+        return [self.key]
+
+    def strip_step_values(self) -> Any:
+        """Returns the argument, without the values of a transaction's steps, which may hold the results of reads."""
+        if self.f == "txn":
+            return [step[:2] for step in self.value]
+        return self.value
 
 
 class Generator(Protocol):

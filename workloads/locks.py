@@ -9,8 +9,11 @@ acquired it can release it.
 
 from __future__ import annotations
 
+from typing import Any
+
 from msgspec.structs import replace
 
+from splitbrain.workloads.adapter_checks import ANY_SUCCESS, REFUSAL
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
@@ -58,44 +61,76 @@ class LockGenerator(KeyedGenerator):
             self._releases[op.key] = Op(self._workload, "release", op.key, op.value)
 
 
+def _exceeds_earlier_tokens(token: Any, earlier_results: list[Any]) -> bool:
+    return all(token > earlier for earlier in earlier_results if isinstance(earlier, int))
+
+
 LOCK = Workload(
     name="lock",
     model="mutex",
-    says="acquire and release locks; finds a lock that two clients hold at once",
+    description="acquire and release locks; finds a lock that two clients hold at once",
     kinds=("acquire", "release"),
-    make=lambda seed: LockGenerator(seed, "lock", "l"),
+    generator=lambda seed: LockGenerator(seed, "lock", "l"),
     update="acquire",
     final="acquire",
-    closing=lambda _: (FINAL_HOLDER,),
-    refuses=True,
+    final_arguments=lambda _: (FINAL_HOLDER,),
+    allows_rejection=True,
+    adapter_scripts=(
+        (
+            ("acquire", 1, ANY_SUCCESS),
+            ("acquire", 2, REFUSAL),
+            ("acquire", 1, REFUSAL),
+            ("release", 2, REFUSAL),
+            ("release", 1, ANY_SUCCESS),
+            ("acquire", 2, ANY_SUCCESS),
+        ),
+    ),
 )
 
 OWNED_LOCK = replace(
     LOCK,
     name="owned-lock",
     model="owner-lock",
-    says="like lock; also finds a lock that another client could release",
-    make=lambda seed: LockGenerator(seed, "owned-lock", "ol"),
+    description="like lock; also finds a lock that another client could release",
+    generator=lambda seed: LockGenerator(seed, "owned-lock", "ol"),
 )
 
 REENTRANT_LOCK = replace(
     LOCK,
     name="reentrant-lock",
     model="reentrant-lock",
-    says="like owned-lock, but the holder can acquire the lock again, and must release it as often",
-    make=lambda seed: LockGenerator(seed, "reentrant-lock", "rl", again=True),
-    asked_as={"acquire": "acquire-again", "release": "release-again"},
+    description="like owned-lock, but the holder can acquire the lock again, and must release it as often",
+    generator=lambda seed: LockGenerator(seed, "reentrant-lock", "rl", again=True),
+    adapter_methods={"acquire": "acquire-again", "release": "release-again"},
+    adapter_scripts=(
+        (
+            ("acquire-again", 1, ANY_SUCCESS),
+            ("acquire-again", 1, ANY_SUCCESS),
+            ("release-again", 1, ANY_SUCCESS),
+            ("acquire-again", 2, REFUSAL),
+            ("release-again", 1, ANY_SUCCESS),
+            ("acquire-again", 2, ANY_SUCCESS),
+        ),
+    ),
 )
 
 FENCED_LOCK = replace(
     LOCK,
     name="fenced-lock",
     model="fencing-lock",
-    says="like owned-lock, with a token for each acquire; finds tokens that do not grow",
-    make=lambda seed: LockGenerator(seed, "fenced-lock", "fl", own=True),
+    description="like owned-lock, with a token for each acquire; finds tokens that do not grow",
+    generator=lambda seed: LockGenerator(seed, "fenced-lock", "fl", own=True),
     value=lambda _: None,
-    asked_as={"acquire": "acquire-fenced", "release": "release-fenced"},
-    closing=lambda _: (None,),
-    answers=frozenset({"acquire"}),
+    adapter_methods={"acquire": "acquire-fenced", "release": "release-fenced"},
+    final_arguments=lambda _: (None,),
+    returns_value=frozenset({"acquire"}),
     owned=True,
+    adapter_scripts=(
+        (
+            ("acquire-fenced", None, ANY_SUCCESS),
+            ("acquire-fenced", None, REFUSAL),
+            ("release-fenced", None, ANY_SUCCESS),
+            ("acquire-fenced", None, _exceeds_earlier_tokens),
+        ),
+    ),
 )

@@ -18,7 +18,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from splitbrain.workloads.generator import Op
+from splitbrain.workloads.adapter_checks import ANY_SUCCESS, REFUSAL
+from splitbrain.workloads.generator import UNWRITTEN_VALUE, Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
@@ -28,12 +29,6 @@ USES_PER_KEY = 200
 READ_PROBABILITY = 0.45
 # The fraction of operations that are writes. Operations that are neither reads nor writes are compare-and-sets.
 WRITE_PROBABILITY = 0.30
-# What a cas on a missing key expects. Nil and 0 would not do: many stores take them to mean "create the key".
-UNWRITTEN_VALUE = 999_999_999
-
-
-def is_cas_on_missing_key(f: str, value: object) -> bool:
-    return f == "cas" and isinstance(value, list) and value[:1] == [UNWRITTEN_VALUE]
 
 
 class RegisterGenerator(KeyedGenerator):
@@ -95,64 +90,77 @@ class RegisterGenerator(KeyedGenerator):
 REGISTER = Workload(
     name=NAME,
     model="cas-register",
-    says="read, write and compare-and-set on several keys, with unique values; finds stale reads and lost updates",
+    description=(
+        "read, write and compare-and-set on several keys, with unique values; finds stale reads and lost updates"
+    ),
     kinds=("read", "write", "cas"),
-    make=RegisterGenerator,
+    generator=RegisterGenerator,
     update="write",
 )
 
 LIN_KV = replace(
     REGISTER,
     name="lin-kv",
-    says="the same as register, under its Maelstrom name",
-    make=lambda seed: RegisterGenerator(seed, "lin-kv", "y"),
+    description="the same as register, under its Maelstrom name",
+    generator=lambda seed: RegisterGenerator(seed, "lin-kv", "y"),
 )
 
 READ_WRITE = replace(
     REGISTER,
     name="read-write",
     model="register",
-    says="like register, for stores without compare-and-set",
+    description="like register, for stores without compare-and-set",
     kinds=("read", "write"),
-    make=lambda seed: RegisterGenerator(seed, "read-write", "w", cas=False),
+    generator=lambda seed: RegisterGenerator(seed, "read-write", "w", cas=False),
 )
 
 STALE = replace(
     READ_WRITE,
     name="stale",
-    says="read a node's local state, which may be old; finds clients that go back, or miss their own writes",
-    make=lambda seed: RegisterGenerator(seed, "stale", "old", cas=False),
-    asked_as={"read": "peek"},
+    description="read a node's local state, which may be old; finds clients that go back, or miss their own writes",
+    generator=lambda seed: RegisterGenerator(seed, "stale", "old", cas=False),
+    adapter_methods={"read": "peek"},
     promise="sessions",
+    adapter_scripts=((("write", 1, ANY_SUCCESS), ("peek", None, 1)),),
 )
 
 HOT_KEY = replace(
     REGISTER,
     name="hot-key",
-    says="like register, with all clients on one key",
-    make=lambda seed: RegisterGenerator(seed, "hot-key", "h", active=1),
+    description="like register, with all clients on one key",
+    generator=lambda seed: RegisterGenerator(seed, "hot-key", "h", active=1),
 )
 
 CAS = replace(
     REGISTER,
     name="cas",
-    says="change values step by step with compare-and-set; finds a step that was lost or done twice",
-    make=lambda seed: RegisterGenerator(seed, "cas", "c", active=2, writes=0.05),
+    description="change values step by step with compare-and-set; finds a step that was lost or done twice",
+    generator=lambda seed: RegisterGenerator(seed, "cas", "c", active=2, writes=0.05),
 )
 
 KV = replace(
     REGISTER,
     name="kv",
     model="key-value",
-    says="read, write, delete and compare-and-set on many keys; finds deleted values that come back",
+    description="read, write, delete and compare-and-set on many keys; finds deleted values that come back",
     kinds=("read", "write", "delete", "cas"),
-    make=lambda seed: RegisterGenerator(seed, "kv", "k", active=20, uses=100, writes=0.25, deletes=0.12),
+    generator=lambda seed: RegisterGenerator(seed, "kv", "k", active=20, uses=100, writes=0.25, deletes=0.12),
+    adapter_scripts=((("write", 1, ANY_SUCCESS), ("delete", None, ANY_SUCCESS), ("read", None, None)),),
 )
 
 PAIR = replace(
     REGISTER,
     name="pair",
-    says="read and write two keys in one transaction; finds transactions that take effect only in part",
-    make=lambda seed: RegisterGenerator(seed, "pair", "p"),
-    asked_as={kind: f"{kind}-pair" for kind in REGISTER.kinds},
+    description="read and write two keys in one transaction; finds transactions that take effect only in part",
+    generator=lambda seed: RegisterGenerator(seed, "pair", "p"),
+    adapter_methods={kind: f"{kind}-pair" for kind in REGISTER.kinds},
+    adapter_scripts=(
+        (
+            ("read-pair", None, None),
+            ("write-pair", 1, ANY_SUCCESS),
+            ("cas-pair", [5, 6], REFUSAL),
+            ("cas-pair", [1, 2], ANY_SUCCESS),
+            ("read-pair", None, 2),
+        ),
+    ),
 )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from splitbrain.workloads.adapter_checks import ANY_SUCCESS, ResultPredicate
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
@@ -48,37 +49,53 @@ class GrowingGenerator(KeyedGenerator):
         return Op(self._workload, "add", self._workload, self._new_value())
 
 
+def _expect_superset_of(*elements: int) -> ResultPredicate:
+    """Returns a predicate that tests whether the result of reading a set contains all of these elements.
+
+    Extra elements are allowed. Some stores ignore the key and keep a single set, so a read also returns the elements
+    that other tests have added.
+    """
+    return lambda result, _earlier: set(elements) <= set(result or ())
+
+
 G_SET = Workload(
     name="g-set",
     model="grow-only-set",
-    says="add unique elements to a set; at the end, every node must have all of them",
+    description="add unique elements to a set; at the end, every node must have all of them",
     kinds=("add", "read"),
-    make=lambda seed: GrowingGenerator(seed, "g-set"),
+    generator=lambda seed: GrowingGenerator(seed, "g-set"),
     update="add",
-    asked_as={"read": "members"},
+    adapter_methods={"read": "members"},
     eventual=True,
+    adapter_scripts=((("add", 1, ANY_SUCCESS), ("add", 2, ANY_SUCCESS), ("members", None, _expect_superset_of(1, 2))),),
 )
 
 BROADCAST = replace(
     G_SET,
     name="broadcast",
-    says="send messages to single nodes; at the end, every node must have all of them",
-    make=lambda seed: GrowingGenerator(seed, "broadcast"),
-    asked_as={"add": "broadcast", "read": "messages"},
+    description="send messages to single nodes; at the end, every node must have all of them",
+    generator=lambda seed: GrowingGenerator(seed, "broadcast"),
+    adapter_methods={"add": "broadcast", "read": "messages"},
+    adapter_scripts=(
+        (("broadcast", 1, ANY_SUCCESS), ("broadcast", 2, ANY_SUCCESS), ("messages", None, _expect_superset_of(1, 2))),
+    ),
 )
 
 SET = Workload(
     name="set",
     model="set-full",
-    says="add unique elements to a set and keep reading it; finds acknowledged elements that are lost or not listed",
+    description=(
+        "add unique elements to a set and keep reading it; finds acknowledged elements that are lost or not listed"
+    ),
     kinds=("add", "read"),
-    make=lambda seed: GrowingGenerator(seed, "set"),
+    generator=lambda seed: GrowingGenerator(seed, "set"),
     update="add",
     key="set",
     # After healing all faults, the harness adds one more element to check that writes work again. That element is a
     # negative number, so it cannot collide with the generator's elements.
     value=lambda number: -number,
-    asked_as={"read": "members"},
+    adapter_methods={"read": "members"},
+    adapter_scripts=G_SET.adapter_scripts,
 )
 
 
@@ -99,12 +116,23 @@ class ElementGenerator(KeyedGenerator):
 ELEMENT_SET = Workload(
     name="elements",
     model="set",
-    says="add, remove and look up single elements; finds responses that contradict earlier operations",
+    description="add, remove and look up single elements; finds responses that contradict earlier operations",
     kinds=("add", "remove", "contains"),
-    make=ElementGenerator,
+    generator=ElementGenerator,
     update="add",
-    asked_as={"add": "insert"},
+    adapter_methods={"add": "insert"},
     final="contains",
-    answers=frozenset({"add", "remove", "contains"}),
-    closing=lambda _: (1,),
+    returns_value=frozenset({"add", "remove", "contains"}),
+    final_arguments=lambda _: (1,),
+    adapter_scripts=(
+        (
+            ("contains", 1, False),
+            ("insert", 1, True),
+            ("insert", 1, False),
+            ("contains", 1, True),
+            ("remove", 1, True),
+            ("remove", 1, False),
+            ("contains", 1, False),
+        ),
+    ),
 )

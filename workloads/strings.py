@@ -47,19 +47,21 @@ class TextGenerator(KeyedGenerator):
 STRINGS = Workload(
     name="strings",
     model="kv",
-    says="put, get and delete strings on several keys",
+    description="put, get and delete strings on several keys",
     kinds=("get", "put", "delete"),
-    make=lambda seed: TextGenerator(seed, "strings", "s", large=False),
+    generator=lambda seed: TextGenerator(seed, "strings", "s", large=False),
     update="put",
     value=str,
-    asked_as={"get": "read", "put": "write"},
+    adapter_methods={"get": "read", "put": "write"},
     final="get",
-    answers=frozenset({"get"}),
+    returns_value=frozenset({"get"}),
 )
 
 BIG = replace(
     STRINGS,
     name="big",
-    says="like strings, with keys and values near the size limits; finds values that are cut off or lost in part",
-    make=lambda seed: TextGenerator(seed, "big", LONG_KEY, large=True),
+    description=(
+        "like strings, with keys and values near the size limits; finds values that are cut off or lost in part"
+    ),
+    generator=lambda seed: TextGenerator(seed, "big", LONG_KEY, large=True),
 )

@@ -12,6 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from splitbrain.workloads.adapter_checks import ANY_SUCCESS
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
@@ -138,33 +139,47 @@ class GroupGenerator(KeyedGenerator):
 TXN_LIST_APPEND = Workload(
     name=NAME,
     model="list-append",
-    says="append to several lists and read them in transactions; finds those that take effect in part or out of order",
+    description=(
+        "append to several lists and read them in transactions; finds those that take effect in part or out of order"
+    ),
     kinds=("txn",),
-    make=TransactionGenerator,
+    generator=TransactionGenerator,
     update="txn",
     value=lambda number: [["append", "healed", number]],
-    asked_as={"txn": "transact"},
+    adapter_methods={"txn": "transact"},
     final="txn",
-    closing=lambda transactions: build_transactions_reading_all_keys(list_keys_in_transactions(transactions)),
+    final_arguments=lambda transactions: build_transactions_reading_all_keys(list_keys_in_transactions(transactions)),
+    adapter_scripts=(
+        (
+            ("transact", [["append", "", 1], ["append", "", 2]], ANY_SUCCESS),
+            ("transact", [["r", "", None], ["append", "", 3], ["r", "", None]], [[1, 2], [1, 2, 3]]),
+        ),
+    ),
 )
 
 TXN_RW_REGISTER = replace(
     TXN_LIST_APPEND,
     name="txn-rw-register",
     model="rw-register",
-    says="like txn-list-append, but with registers: transactions read and write several keys",
-    make=lambda seed: TransactionGenerator(seed, "txn-rw-register", "x", ("w",)),
+    description="like txn-list-append, but with registers: transactions read and write several keys",
+    generator=lambda seed: TransactionGenerator(seed, "txn-rw-register", "x", ("w",)),
     value=lambda number: [["w", "healed", number]],
+    adapter_scripts=(
+        (
+            ("transact", [["r", "", None], ["w", "", 1]], [None]),
+            ("transact", [["r", "", None], ["w", "", 2], ["r", "", None]], [1, 2]),
+        ),
+    ),
 )
 
 LONG_FORK = replace(
     TXN_LIST_APPEND,
     name="long-fork",
     model="long-fork",
-    says="write keys once and read them together; finds two writes that two readers saw in opposite orders",
-    make=ForkGenerator,
+    description="write keys once and read them together; finds two writes that two readers saw in opposite orders",
+    generator=ForkGenerator,
     value=lambda number: [["w", f"healed-{number}", 1]],
-    closing=lambda transactions: build_transactions_reading_all_keys(
+    final_arguments=lambda transactions: build_transactions_reading_all_keys(
         make_long_fork_key_names(list_key_prefixes_in_transactions(transactions))
     ),
 )
@@ -173,11 +188,11 @@ MULTI = replace(
     TXN_RW_REGISTER,
     name="multi",
     model="txn",
-    says=(
+    description=(
         "transactions on two keys, checked by exact search; finds one that takes effect in part, even if values repeat"
     ),
-    make=GroupGenerator,
-    closing=lambda transactions: [
+    generator=GroupGenerator,
+    final_arguments=lambda transactions: [
         build_read_micro_ops(make_key_names_for_two_key_txn(group))
         for group in list_key_prefixes_in_transactions(transactions)
     ],

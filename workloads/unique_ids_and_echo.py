@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from msgspec.structs import replace
 
+from splitbrain.workloads.adapter_checks import ANY_SUCCESS
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.workload import Workload
 
@@ -29,28 +32,40 @@ class RepeatingGenerator:
         """Does nothing, because the next operation does not depend on earlier results."""
 
 
+def _differs_from_earlier_results(result: Any, earlier_results: list[Any]) -> bool:
+    return result not in earlier_results
+
+
 UNIQUE_IDS = Workload(
     name="unique-ids",
     model="unique-ids",
-    says="request unique identifiers; finds one that was issued twice",
+    description="request unique identifiers; finds one that was issued twice",
     kinds=("generate",),
-    make=lambda _seed: RepeatingGenerator(GENERATE_OP),
+    generator=lambda _seed: RepeatingGenerator(GENERATE_OP),
     update="generate",
     value=lambda _: None,
     final="generate",
+    adapter_scripts=(
+        (
+            ("generate", None, ANY_SUCCESS),
+            ("generate", None, _differs_from_earlier_results),
+            ("generate", None, _differs_from_earlier_results),
+        ),
+    ),
 )
 
 ECHO = replace(
     UNIQUE_IDS,
     name="echo",
     model="echo",
-    says="send texts, each of which must come back; finds a response that belongs to another request",
+    description="send texts, each of which must come back; finds a response that belongs to another request",
     kinds=("echo",),
-    make=lambda _seed: RepeatingGenerator(ECHO_OP),
+    generator=lambda _seed: RepeatingGenerator(ECHO_OP),
     update="echo",
     # The value to echo must be text, so put a prefix before the number. Digits alone could be parsed as a number.
     value=lambda number: f"{ECHO_OP.value} {number}",
     final="echo",
-    answers=frozenset({"echo"}),
-    closing=lambda _: (ECHO_OP.value,),
+    returns_value=frozenset({"echo"}),
+    final_arguments=lambda _: (ECHO_OP.value,),
+    adapter_scripts=(),
 )

@@ -1,4 +1,4 @@
-"""Defines `Workload`, which ties a generator of operations to the model that checks their history."""
+"""Defines `Workload`, the unit of operations, adapter methods, generator, final phase, model and adapter checks."""
 
 from __future__ import annotations
 
@@ -10,43 +10,66 @@ import msgspec
 
 from splitbrain.checker import Model, make_model
 from splitbrain.checker.user_models import is_model_file_path, load_model
+from splitbrain.workloads.adapter_checks import AdapterCheck, Script
 from splitbrain.workloads.check_user_invariants import INVARIANTS_HOLD, MODEL_NAME, UserInvariants
+from splitbrain.workloads.earlier_keywords import EarlierKeywords
 from splitbrain.workloads.generate_user_declared_operations import InvariantGenerator
 from splitbrain.workloads.generator import Generator, Op, is_read
+from splitbrain.workloads.healed_cluster import HealedCluster
 from splitbrain.workloads.invariants import InvariantWorkload, Read
 
+# A required field needs a default, since it or a field before it may be given under an earlier keyword.
+_REQUIRED: Any = msgspec.UNSET
 
-class Workload(msgspec.Struct, frozen=True):
+
+class FinalPhase:
+    """What a workload does after the last fault, besides its final reads. Subclasses override what they need.
+
+    A phase only sends operations: the model gives the verdict. A replay has no generator, so a phase must learn what it
+    needs in `observe`. Workloads of one run that name the same class share an instance, and so wait together.
+    """
+
+    def observe(self, workload: Workload, op: Op) -> None:
+        """Receives each completion (ok, fail or info) of the run, including those of the phase's own operations."""
+
+    def before_final_reads(self, cluster: HealedCluster) -> None:
+        """Prepares the state for the final reads. Nodes may still be recovering, so its operations count as load."""
+
+    def after_final_reads(self, cluster: HealedCluster) -> None:
+        """Runs only if all faults have healed and all nodes have served the final reads."""
+
+
+class Workload(EarlierKeywords, frozen=True):
     """Describes a workload: the operations that clients send, and the model that checks each key's history."""
 
     name: str
     model: str
     """The name of a model in `checker/models/catalog.py`, or `FILE.py:Name` for a user-defined model."""
-    says: str
+    description: str = _REQUIRED
     """A one-line description for `splitbrain list workloads`."""
-    kinds: tuple[str, ...]
+    kinds: tuple[str, ...] = _REQUIRED
     """The names (`Op.f`) of the operations that the generator creates. A run passes only if each got a response."""
-    make: Callable[[int], Generator]
+    generator: Callable[[int], Generator] = _REQUIRED
     """Creates the generator from a seed."""
-    update: str
+    update: str = _REQUIRED
     """The operation, one of `kinds`, that the harness sends to check that a healed cluster accepts updates again."""
     key: str = ""
     """The key on which the harness sends the operation `update`. If this is empty, a dedicated key is used."""
-    asked_as: Mapping[str, str] = {}
-    """Maps an operation's name in the history to the name of the request that the client sends, if they differ."""
+    adapter_methods: Mapping[str, str] = {}
+    """Maps an operation's name in the history to the adapter method that performs it, if they differ."""
     eventual: bool = False
     """Whether nodes may lag behind until all faults are healed. If so, only the final reads must be fresh."""
     promise: str = ""
     """The consistency model for this workload, if it is weaker than the one that the store guarantees in general."""
     final: str = "read"
     """The operation that every node gets at the end of a run: one of `kinds` that is safe to repeat, or `DRAIN`."""
-    answers: frozenset[str] = frozenset({"read", "generate", "txn"})
+    returns_value: frozenset[str] = frozenset({"read", "generate", "txn"})
     """The operations whose `ok` events in the history hold the returned value. The others repeat their argument."""
     value: Callable[[int], Any] = int
     """Builds the argument of the operation `update` from a number, which is different for each attempt."""
-    closing: Callable[[Iterable[Any]], Iterable[Any]] = lambda _: (None,)
+    final_arguments: Callable[[Iterable[Any]], Iterable[Any]] = lambda _: (None,)
     """Returns the arguments of the final operations on a key, given the arguments of the earlier operations on it."""
-    refuses: bool = False
+    allows_rejection: bool = False
     """Whether a rejection, such as "the lock is taken", is a normal response that shows that the store works."""
     owned: bool = False
     """Whether a lock can be released only by the process that acquired it."""
@@ -56,6 +79,19 @@ class Workload(msgspec.Struct, frozen=True):
     """The names of this workload's read-only operations. Standard names such as `read` need not be listed."""
     invariants: InvariantWorkload | None = None
     """The user's `InvariantWorkload`, if this workload was built from one. Its invariants then replace `model`."""
+    model_checks_promise: bool = False
+    """Whether `promise` is no consistency model, but a guarantee that holds at all times and that `model` checks."""
+    final_phase: type[FinalPhase] = FinalPhase
+    adapter_scripts: tuple[Script, ...] = ()
+    """Calls of adapter methods with their expected results, for the adapter check."""
+    adapter_checks: tuple[AdapterCheck, ...] = ()
+    """Further steps of the adapter check."""
+
+    def __post_init__(self) -> None:
+        self._merge_earlier_keywords(_DEFAULTS)
+        for name in _DEFAULTS:
+            if getattr(self, name) is _REQUIRED:
+                raise TypeError(f"Missing required argument {name!r}")
 
     @classmethod
     def from_invariants(cls, declaration: InvariantWorkload) -> Workload:
@@ -64,16 +100,21 @@ class Workload(msgspec.Struct, frozen=True):
         return cls(
             name=declaration.name,
             model=MODEL_NAME,
-            says=f"{', '.join(kinds)}; checked by invariants",
+            description=f"{', '.join(kinds)}; checked by invariants",
             kinds=kinds,
-            make=partial(InvariantGenerator, declaration=declaration),
+            generator=partial(InvariantGenerator, declaration=declaration),
             update=next(kind for kind in kinds if kind not in reads),
             promise=INVARIANTS_HOLD,
             final=declaration.final_read.name,
-            answers=frozenset(kinds),
+            returns_value=frozenset(kinds),
             reads=reads,
             invariants=declaration,
         )
+
+    @property
+    def keys_hold_lists(self) -> bool:
+        """Whether transactions read lists, which their steps do not show."""
+        return self.model == "list-append"
 
     def is_read(self, f: str, value: Any) -> bool:
         """Checks whether an operation of this workload leaves the state unchanged."""
@@ -92,7 +133,7 @@ class Workload(msgspec.Struct, frozen=True):
 
         For example, the `set` workload records a "read" in the history, but sends the request "members".
         """
-        return self.asked_as.get(f, f)
+        return self.adapter_methods.get(f, f)
 
     def final_ops(self, asked: Iterable[tuple[str, Any]]) -> list[Op]:
         """Returns the operations, usually reads, that check the state of every node at the end of a run.
@@ -104,4 +145,12 @@ class Workload(msgspec.Struct, frozen=True):
             values_by_key.setdefault(key, []).append(value)
         # Shorter keys come first ("r9" before "r10"), which is the order in which generators create them.
         keys = sorted(values_by_key, key=lambda key: (len(key), key))
-        return [Op(self.name, self.final, key, value) for key in keys for value in self.closing(values_by_key[key])]
+        return [
+            Op(self.name, self.final, key, value) for key in keys for value in self.final_arguments(values_by_key[key])
+        ]
+
+
+_DEFAULTS = {
+    field.name: field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
+    for field in msgspec.structs.fields(Workload)
+}

@@ -18,12 +18,12 @@ from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.net.network_fault_interface import AddressPair, LossyNetwork
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
 from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.adapter_checks import REPLICATION_TIMEOUT_SECONDS
 
 # Some checks run all kinds of operation at once, so there must be at least one client for each kind.
 CLIENTS_PER_NODE = 30
 OPERATION_TIMEOUT_SECONDS = 5.0
 PROBE_TIMEOUT_SECONDS = 1.0
-REPLICATION_TIMEOUT_SECONDS = 5.0  # A healthy store replicates an update to all nodes well within this time.
 POLL_INTERVAL_SECONDS = 0.05
 # A packet limit so high that it is never reached. To count packets without dropping any, the checks install the network
 # rule "drop everything after N packets" with this limit, and read the rule's counter.

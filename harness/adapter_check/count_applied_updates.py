@@ -3,7 +3,7 @@
 For example, the sample `append` appends a unique number, and a second client counts that number in the list. The count
 is then compared with the outcome that the adapter reported.
 
-To support a new operation, add it to `list_sample_write_operations` and to `operation_result_checks.py`.
+To support a new operation, add it to `list_sample_write_operations` and to its workload's `adapter_scripts`.
 """
 
 from __future__ import annotations

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from itertools import permutations
 
 from splitbrain.harness.adapter_check.cluster_test_fixture import (
-    REPLICATION_TIMEOUT_SECONDS,
     CheckFixture,
     ClientResult,
     NoResponseError,
@@ -25,6 +24,7 @@ from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.clusters.node_startup import NodeNotServingError
 from splitbrain.harness.topology import RoleLayout
+from splitbrain.workloads.adapter_checks import REPLICATION_TIMEOUT_SECONDS
 
 # The cluster must elect a leader within this time. An ordinary run uses the same limit.
 ELECTION_TIMEOUT_SECONDS = 10.0

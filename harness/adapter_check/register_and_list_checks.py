@@ -12,7 +12,6 @@ from contextlib import nullcontext
 from typing import Any, NamedTuple
 
 from splitbrain.harness.adapter_check.cluster_test_fixture import (
-    REPLICATION_TIMEOUT_SECONDS,
     CheckFixture,
     ClientResult,
     KeyedOperation,
@@ -22,6 +21,7 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import (
 from splitbrain.harness.adapter_check.count_applied_updates import find_write_that_works_on_empty_key
 from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapters.validate_operation_results import format_value
+from splitbrain.workloads.adapter_checks import REPLICATION_TIMEOUT_SECONDS
 
 TEST_VALUES = (7, 10, 1_000_003, 4_294_967_311)  # The last value needs more than 32 bits, as values in a long run do.
 # To make operations overlap, the network holds back their responses for this long. That is enough time for all clients

@@ -4,7 +4,7 @@ The adapter is tested again when any of these change:
 
 - The adapter's file, or a module that it imports from its folder.
 - The programs that start the nodes (with one exception, below).
-- The code of the test itself.
+- The code of the test itself, including the checks that workloads declare.
 
 A clean result is reused more widely than a doubtful one:
 
@@ -22,6 +22,7 @@ A result that shows a bug in the adapter is never cached. Cached warnings are pr
 from __future__ import annotations
 
 import hashlib
+import inspect
 import shutil
 from collections.abc import Callable, Iterable
 from enum import Enum, auto
@@ -32,7 +33,10 @@ import msgspec
 from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, ClusterOpener, run_adapter_check
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, PreparedAdapter
 from splitbrain.harness.cache_directory import cache_folder
+from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.harness.util.files import write_atomically
+from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.workload import Workload
 
 
 class CacheScope(Enum):
@@ -124,6 +128,14 @@ def _add_settings_to_warnings(result: AdapterCheckResult, settings: tuple[str, .
     return msgspec.structs.replace(result, warnings=warnings)
 
 
+def _list_check_sources() -> list[Path]:
+    files = {*Path(__file__).parent.glob("*.py"), *Path(inspect.getfile(Workload)).parent.glob("*.py")}
+    for name, workload in WORKLOADS.items():
+        if (workload.adapter_scripts or workload.adapter_checks) and (file := workload_source_file(name)):
+            files.add(Path(file))
+    return sorted(filter(Path.is_file, files))
+
+
 def _cache_file_path(adapter: PreparedAdapter, node_count: int, scope: CacheScope) -> Path:
     """Returns the path of the file that caches the result of checking this adapter.
 
@@ -131,7 +143,7 @@ def _cache_file_path(adapter: PreparedAdapter, node_count: int, scope: CacheScop
     """
     choice = adapter.choice
     key = [scope.name, adapter.digest, adapter.capabilities.name, choice.libraries]
-    key += [_hash_file(file) for file in sorted(Path(__file__).parent.glob("*.py"))]
+    key += [_hash_file(file) for file in _list_check_sources()]
     if _covers_all_revisions(adapter, scope):
         key.append(f"in containers: {bool(adapter.image)}")
     else:

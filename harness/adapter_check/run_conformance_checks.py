@@ -30,7 +30,7 @@ from splitbrain.harness.adapter_check.confirm_findings import (
 )
 from splitbrain.harness.adapter_check.findings import AdapterFinding
 from splitbrain.harness.adapter_check.run_checks_on_cluster import ClusterCheckResult, run_adapter_check_steps
-from splitbrain.harness.adapter_check.step_catalog import STEPS, CheckStep
+from splitbrain.harness.adapter_check.step_catalog import CheckStep, list_steps
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
@@ -114,7 +114,7 @@ def run_adapter_check(
     adapter: PreparedAdapter,
     open_cluster: ClusterOpener,
     print_message: Callable[[str], None],
-    steps: Sequence[CheckStep] = STEPS,
+    steps: Sequence[CheckStep] | None = None,
     node_count: int = DEFAULT_NODE_COUNT,
 ) -> AdapterCheckResult:
     """Tests an adapter on real nodes, and returns the problems found. Raises `ClusterError` if the nodes do not start.
@@ -127,6 +127,8 @@ def run_adapter_check(
     node_count, worker_count = len(topology.node_ids), CLIENTS_PER_NODE * len(topology.client_nodes)
     print_message(f"checking the adapter {adapter.name}: starting {format_count(node_count, 'node')}")
     start_cluster = partial(open_cluster, node_ids=topology.node_ids, workers=worker_count, say=print_message)
+    if steps is None:
+        steps = list_steps()
     steps = [step for step in steps if node_count >= step.min_nodes]
     cancelled = Event()
     run_round = partial(_run_on_new_cluster, adapter, start_cluster, print_message, cancelled)

@@ -12,7 +12,6 @@ from splitbrain.harness.adapter_check import (
     maintenance_checks,
     outage_checks,
     register_and_list_checks,
-    watch_checks,
 )
 from splitbrain.harness.adapter_check.cluster_test_fixture import (
     CheckFixture,
@@ -23,6 +22,7 @@ from splitbrain.harness.adapter_check.operation_result_checks import (
     check_operation_results,
     list_supported_operation_sequences,
 )
+from splitbrain.workloads.catalog import WORKLOADS
 
 CheckFunction = Callable[[CheckFixture, FindingCollector], None]
 
@@ -45,13 +45,21 @@ def _has_registers_or_lists(fixture: CheckFixture) -> bool:
     return bool(fixture.read_update_pairs)
 
 
-STEPS = (
+def list_steps() -> list[CheckStep]:
+    checks = dict.fromkeys(check for workload in WORKLOADS.values() for check in workload.adapter_checks)
+    workload_steps = [CheckStep(check.description, check.run, check.required_methods) for check in checks]
+    return [*_BASIC_STEPS, *workload_steps, *_GENERAL_STEPS]
+
+
+# These come first, because most other steps rely on registers or lists.
+_BASIC_STEPS = (
     CheckStep(
         "writing and reading values", register_and_list_checks.check_register_reads_and_writes, ("write", "read")
     ),
     CheckStep("comparing and setting values", register_and_list_checks.check_compare_and_set, ("cas", "write", "read")),
     CheckStep("appending to lists", register_and_list_checks.check_list_reads_and_appends, ("append", "elements")),
-    CheckStep("watching changes", watch_checks.check_watches, ("write", "delete", "watch_changes")),
+)
+_GENERAL_STEPS = (
     CheckStep("trying all other operations", check_operation_results, applies_to=list_supported_operation_sequences),
     CheckStep(
         "reading what other clients write",

@@ -39,9 +39,7 @@ from splitbrain.harness.analysis.check_final_reads import LATE_UPDATE, check_fin
 from splitbrain.harness.analysis.stale_reads import HistoryChecker, check_session_order, check_stale_results
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.check_user_invariants import check_invariants
-from splitbrain.workloads.generator import is_read
-from splitbrain.workloads.register import is_cas_on_missing_key
-from splitbrain.workloads.watch import WATCH_GUARANTEES
+from splitbrain.workloads.generator import is_cas_on_missing_key, is_read
 
 LINEARIZABLE = "linearizable"
 EVENTUAL = "eventually consistent"
@@ -77,6 +75,11 @@ def get_required_consistency_model(workload: str, store_consistency: str) -> str
     return definition.promise or choose_consistency_model_to_check(store_consistency, definition)
 
 
+def list_model_guarantees() -> set[str]:
+    """Returns the guarantees that a workload's model checks by itself, whatever the store's consistency model."""
+    return {workload.promise for workload in WORKLOADS.values() if workload.model_checks_promise}
+
+
 def describe_checked_guarantee(workload: str, store_consistency: str) -> str:
     """Returns what a valid history of this workload shows, for the verdict of a run that passes."""
     definition = WORKLOADS[workload]
@@ -107,12 +110,13 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
 
 def _check_consistency(workload: str, events: Events, store_consistency: str, check: HistoryChecker) -> Verdict:
     consistency = get_required_consistency_model(workload, store_consistency)
-    if consistency == WATCH_GUARANTEES or WORKLOADS[workload].model == "unique-ids":
+    model = WORKLOADS[workload].model
+    if consistency in list_model_guarantees() or model == "unique-ids":
         return _check_events(events, WORKLOADS[workload].judge(), check)
     if consistency == EVENTUAL:
         return _check_eventual_consistency(workload, events, check)
     if consistency not in CONSISTENCY_MODELS:
-        return _check_isolation_level(consistency, TRANSACTION_MODELS[WORKLOADS[workload].model], events, check)
+        return _check_isolation_level(consistency, TRANSACTION_MODELS[model], events, check)
 
     # Check linearizability first, because a linearizable history also satisfies every weaker model.
     verdict = _check_linearizability(workload, consistency, check, events)

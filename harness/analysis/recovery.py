@@ -14,7 +14,7 @@ def list_proving_updates(workload: Workload) -> list[str]:
     if workload.invariants is not None:
         return [kind for kind in workload.kinds if kind not in workload.reads]
     # A lock may be taken for good. The final reads of such a workload are updates, and accept a rejection.
-    return [] if workload.refuses else [workload.update]
+    return [] if workload.allows_rejection else [workload.update]
 
 
 def list_workloads_without_final_update(log: RunLog) -> list[str]:

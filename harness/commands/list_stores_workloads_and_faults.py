@@ -110,7 +110,10 @@ def _list_systems() -> list[ListEntry]:
 
 
 def _list_workloads() -> list[ListEntry]:
-    return [{"name": workload.name, "says": workload.says, "model": workload.model} for workload in WORKLOADS.values()]
+    return [
+        {"name": workload.name, "says": workload.description, "model": workload.model}
+        for workload in WORKLOADS.values()
+    ]
 
 
 def _list_faults() -> list[ListEntry]:

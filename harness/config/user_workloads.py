@@ -22,7 +22,9 @@ from splitbrain.harness.config.import_workload_file import (
     list_workloads_of_adapters,
 )
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.workload import Workload
+from splitbrain.workloads.queues import WORK_QUEUE
+from splitbrain.workloads.watch import WATCH
+from splitbrain.workloads.workload import FinalPhase, Workload
 
 # The built-in workloads that a user may replace by defining a workload with the same name. Normally such a name clash
 # is an error. These are exempt because users may have chosen the names before the built-in workloads existed.
@@ -82,9 +84,21 @@ def _register_workloads_of_module(module: ModuleType, path: Path, file: str) -> 
     for workload in workloads:
         _validate_user_workload(workload, path, file)
         model = _resolve_model_reference(workload.model, module, path)
-        WORKLOADS[workload.name] = msgspec.structs.replace(workload, model=model)
+        WORKLOADS[workload.name] = msgspec.structs.replace(
+            workload, model=model, final_phase=_choose_final_phase(workload)
+        )
         _source_files_by_workload[workload.name] = str(path)
     return tuple(names)
+
+
+def _choose_final_phase(workload: Workload) -> type[FinalPhase]:
+    """Supplies the final phase of a work queue or a watch workload, which files for earlier releases do not name."""
+    if workload.final_phase is FinalPhase:
+        if workload.final == WORK_QUEUE.final:
+            return WORK_QUEUE.final_phase
+        if workload.model == WATCH.model:
+            return WATCH.final_phase
+    return workload.final_phase
 
 
 def workload_source_file(name: str) -> str | None:
@@ -134,7 +148,7 @@ def _sample_operation_kinds(workload: Workload) -> set[str]:
     """
     # An exception in the user's generator is ignored here, because the run reports it with its file and line.
     with contextlib.suppress(Exception):
-        first_operation = workload.make(1).next_op(0, 1)
+        first_operation = workload.generator(1).next_op(0, 1)
         return {workload.final, first_operation.f if first_operation else workload.final}
     return set()
 

@@ -9,8 +9,7 @@ from splitbrain.harness.analysis.client_errors import FailedOperation, is_failed
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import ANY_NODE, ClusterError, Completion
 from splitbrain.harness.util.units import SECOND
-from splitbrain.workloads.generator import Op
-from splitbrain.workloads.register import is_cas_on_missing_key
+from splitbrain.workloads.generator import Op, is_cas_on_missing_key
 
 
 class ErrorTracker:

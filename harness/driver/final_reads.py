@@ -1,7 +1,8 @@
-"""Reads the final state of a healed cluster: drains its queues, reads all keys, and compares the replicas."""
+"""Reads the final state of a healed cluster: reads all keys, and compares the replicas."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import find_corrupted_nodes
@@ -16,7 +17,7 @@ from splitbrain.harness.driver.submit_client_operations import invoke_operation
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.generator import DRAIN, Op
+from splitbrain.workloads.generator import Op
 from splitbrain.workloads.schedule_invocations import Invocation
 
 CONVERGED_AFTER_NS = SECOND  # How long read results must stay unchanged before the nodes count as converged.
@@ -51,7 +52,7 @@ def await_convergence(loop: LoopState) -> set[str]:
         # returned them. Otherwise a change of leader would look like a change of the data.
         is_first_round = loop.convergence_results is None
         results = loop.convergence_results = {}
-        _send_to_every_node(loop, reads, deadline_ns)
+        send_to_every_node(loop, reads, deadline_ns)
         if is_first_round:
             overdue_nodes = _await_recovering_nodes(loop, reads, deadline_ns)
             if overdue_nodes and _read_in_overtime(loop, reads, loop.served_convergence_reads):
@@ -90,29 +91,7 @@ def _may_return_stale_state(op: Op, store_consistency: str) -> bool:
     return get_required_consistency_model(op.workload, store_consistency) != LINEARIZABLE
 
 
-def drain_queues(loop: LoopState) -> None:
-    """Empties the store's queues at the end of a run, so that the checker can tell whether elements were lost.
-
-    An element that was handed out but not acknowledged may take a while to reappear in its queue. So while elements are
-    missing, this keeps dequeuing until the recovery timeout.
-    """
-    deadline_ns = loop.new_recovery_deadline()
-    while (remaining := _count_queued_elements(loop)) and loop.can_wait_until(deadline_ns):
-        dequeues = [
-            Op(workload, WORKLOADS[workload].asked(DRAIN), key)
-            for (workload, key), elements in loop.queued_elements.items()
-            if elements
-        ]
-        _send_to_every_node(loop, dequeues, deadline_ns)
-        if _count_queued_elements(loop) == remaining:
-            wait_before_retry(loop, deadline_ns)
-
-
-def _count_queued_elements(loop: LoopState) -> int:
-    return sum(map(len, loop.queued_elements.values()))
-
-
-def _send_to_every_node(loop: LoopState, ops: list[Op], deadline_ns: int) -> None:
+def send_to_every_node(loop: LoopState, ops: Sequence[Op], deadline_ns: int) -> None:
     """Sends each operation once to every node, and waits until all of them have completed."""
     pending = [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in ops]
     while (pending or loop.has_operations_in_flight()) and loop.can_wait_until(deadline_ns):
@@ -161,7 +140,7 @@ def run_final_reads(loop: LoopState, overdue_nodes: set[str]) -> None:
     reads = loop.load.final_ops()
     pending = [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in reads]
     loop.log.final_read_count = len(reads)
-    keys = {key for op in reads for key in ([step[1] for step in op.value] if op.f == "txn" else [op.key])}
+    keys = {key for op in reads for key in op.list_keys()}
     loop.progress.print_message(
         f"the faults are over; reading {format_count(len(keys), 'key')} from {_name_read_nodes(loop)}"
     )

@@ -12,7 +12,7 @@ are:
 | `final_updates.py` | waiting until updates succeed again |
 | `overtime.py` | waiting beyond the recovery timeout |
 | `final_reads.py` | reading every key at every node, and comparing the replicas |
-| `wait_for_watch_clients.py` | waiting until all watchers have received the last change |
+| `final_phases.py` | what workloads do before and after the final reads |
 | `poll_cluster_events.py` | waiting for the cluster, and dispatching its reports |
 | `submit_client_operations.py` | invoking operations and recording their completions |
 | `fault_injection.py` | starting and ending faults, and recording their progress |
@@ -28,7 +28,8 @@ from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed
 from splitbrain.harness.cluster import Cluster, ClusterTiming
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
-from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, drain_queues, run_final_reads
+from splitbrain.harness.driver.final_phases import run_phases_after_final_reads, run_phases_before_final_reads
+from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, run_final_reads
 from splitbrain.harness.driver.final_updates import await_final_updates
 from splitbrain.harness.driver.first_leader import await_first_leader
 from splitbrain.harness.driver.handle_node_events import REQUIRED_EVENT_KINDS, handle_node_event
@@ -41,7 +42,6 @@ from splitbrain.harness.driver.run_workload_phases import (
     run_load_until_fault_finishes,
 )
 from splitbrain.harness.driver.verify_cluster_recovery import check_recovery, heal_all_faults, record_liveness_failure
-from splitbrain.harness.driver.wait_for_watch_clients import wait_for_watch_clients_to_catch_up
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.triggers import FaultScheduler, warn_if_trigger_delay_too_short
 from splitbrain.harness.util.progress import ProgressReporter
@@ -82,6 +82,7 @@ def create_run_loop_state(
     # - A rerun of a run that got extra time, because its length already includes that time.
     may_extend = not is_replay and log.baseline_end_ns > 0 and not log.planned_faults_end_ns
     latest_end_ns = plan.end_ns * 2 if may_extend else plan.end_ns
+    phase_types = dict.fromkeys(WORKLOADS[name].final_phase for name in plan.workloads)
     return LoopState(
         plan=plan,
         cluster=cluster,
@@ -92,6 +93,7 @@ def create_run_loop_state(
         workers=[Worker(number, plan.concurrency) for number in range(plan.concurrency)],
         idle_workers=list(range(plan.concurrency)),
         load=load,
+        final_phases={phase_type: phase_type() for phase_type in phase_types},
         fault_scheduler=FaultScheduler(log.schedule, log.faults_end_ns),
         end_ns=plan.end_ns,
         latest_end_ns=latest_end_ns,
@@ -152,12 +154,12 @@ def run_all_test_phases(loop: LoopState) -> None:
             return
         await_final_updates(loop)
         overdue_nodes = await_convergence(loop)
-        drain_queues(loop)
+        run_phases_before_final_reads(loop)
         loop.is_final_phase = True
         loop.unhealed_nodes = find_nodes_with_unhealed_faults(loop.log, loop.unrecovered_faults)
         if check_recovery(loop):
             run_final_reads(loop, overdue_nodes)
-            wait_for_watch_clients_to_catch_up(loop)
+            run_phases_after_final_reads(loop)
             compare_replicas(loop)
         loop.log.completed = True
     finally:

@@ -19,6 +19,7 @@ from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.schedule_invocations import Load
+from splitbrain.workloads.workload import FinalPhase
 
 RETRY_INTERVAL_NS = 100 * MILLISECOND
 # The sliding window in which a node's crashes are counted to detect a crash loop. If a node keeps crashing, the harness
@@ -40,10 +41,7 @@ class ReadId(NamedTuple):
 
     @classmethod
     def from_op(cls, op: Op) -> ReadId:
-        # A transaction is a list of [function, key, value] steps. The values are left out of the `ReadId`, because they
-        # hold the results, which can differ each time the read is repeated.
-        argument = [step[:2] for step in op.value] if op.f == "txn" else op.value
-        return cls(op.workload, op.key, str(argument))
+        return cls(op.workload, op.key, str(op.strip_step_values()))
 
 
 @dataclass
@@ -59,6 +57,7 @@ class LoopState:
     workers: list[Worker]
     idle_workers: list[int]  # The indexes of the workers that have no operation in flight.
     load: Load
+    final_phases: dict[type[FinalPhase], FinalPhase]
     fault_scheduler: FaultScheduler
     end_ns: int  # When the clients stop sending operations. This is postponed if the run is extended.
     latest_end_ns: int  # The run is never extended beyond this time.
@@ -82,12 +81,6 @@ class LoopState:
     # The nodes that served reads before the first fault. If all nodes did, the harness concludes that this store's
     # followers can serve reads.
     baseline_read_nodes: set[str] = field(default_factory=set)
-    # The elements that each queue should currently hold, keyed by (workload name, queue key).
-    queued_elements: dict[tuple[str, str], set[Any]] = field(default_factory=dict)
-    # For each workload that tests watches, this holds the highest revision number that any update has returned.
-    newest_revisions: dict[str, int] = field(default_factory=dict)
-    last_watch_result: dict[str, Any] | None = None
-    has_watch_delivered_change: bool = False
     # After the faults, the harness sends the same read requests to all nodes, round after round, until the nodes agree.
     # For each request, such as "read key x", this holds the distinct values that were returned in the current round. It
     # is None during the rest of the run.

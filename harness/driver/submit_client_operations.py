@@ -11,7 +11,6 @@ from splitbrain.harness.adapters.identify_responding_node import (
     get_actual_responding_node,
     get_node_recorded_in_history,
 )
-from splitbrain.harness.adapters.validate_operation_results import UNACKNOWLEDGED
 from splitbrain.harness.analysis.check_final_reads import order_independent_repr
 from splitbrain.harness.analysis.consistency import SESSION_CONSISTENCY_LEVELS
 from splitbrain.harness.analysis.recovery import list_proving_updates
@@ -20,9 +19,8 @@ from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, 
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.generator import ASKED_BY_ANYBODY, DRAIN, Op
+from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
 from splitbrain.workloads.schedule_invocations import Invocation
-from splitbrain.workloads.watch import WATCH
 
 ANY_IDLE_WORKER = -1
 SESSION_LOST_ERROR = ("session-lost", "the client had to reconnect before it got a response")
@@ -84,10 +82,11 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     invoked = worker.open_op
     if invoked is None or completion.op != worker.op_id:
         raise AssertionError(f"worker {worker.number} has {worker.op_id} open, the cluster completed {completion.op}")
+    workload = WORKLOADS[invoked.workload]
     completed, error = classify_completion(invoked, completion)
     details = _completion_details(completion, error)
     session_lost = _has_lost_session(loop, invoked, completion)
-    if session_lost and completed.type == "ok" and WORKLOADS[invoked.workload].is_read(invoked.f, invoked.value):
+    if session_lost and completed.type == "ok" and workload.is_read(invoked.f, invoked.value):
         # The client reconnected during this read. Guarantees such as read-your-writes hold only within one connection,
         # so even a correct store may have returned a stale value. Record the read as `fail`, so that the checker
         # ignores it.
@@ -98,6 +97,7 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     if (responder := get_actual_responding_node(completion.attempts)) is not None:
         loop.recording.append_line(RESPONDERS_FILE, {"op": completion.op, "node": responder})
     loop.load.observe(completed)
+    loop.final_phases[workload.final_phase].observe(workload, completed)
     loop.log.completions.append((at_ns, completed.workload, completed.f, completed.type))
     if completed.type == "ok":
         _track_successful_operation(loop, invoked, completed, details["node"], at_ns)
@@ -138,7 +138,7 @@ def _has_lost_session(loop: LoopState, op: Op, completion: Completion) -> bool:
 
 
 def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, node: str, at_ns: int) -> None:
-    """Updates the loop's bookkeeping after a successful operation, such as the queue contents and read results."""
+    """Updates the loop's bookkeeping after a successful operation, such as the results of reads."""
     workload = WORKLOADS[completed.workload]
     if not workload.is_read(invoked.f, invoked.value):
         loop.fault_timing.record_update(at_ns)
@@ -146,10 +146,6 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
             loop.log.recovery.last_update_ns[workload.name] = at_ns
     elif loop.convergence_results is not None:
         loop.convergence_results.setdefault(ReadId.from_op(invoked), set()).add(order_independent_repr(completed.value))
-    if workload.final == DRAIN:
-        _track_queue_contents(loop, completed)
-    if workload.model == WATCH.model:
-        _track_change_feed(loop, completed)
     if at_ns < loop.log.baseline_end_ns and completed.f == workload.final:
         loop.baseline_read_nodes.add(node)
     loop.fault_scheduler.record_event("op-ok", node, at_ns)
@@ -174,7 +170,11 @@ def _was_served(completed: Op, completion: Completion) -> bool:
     if completed.type == "ok":
         return True
     # In some workloads a rejection, such as "the lock is taken", is a normal response.
-    return WORKLOADS[completed.workload].refuses and bool(completion.attempts) and completion.attempts[-1].was_rejected
+    return (
+        WORKLOADS[completed.workload].allows_rejection
+        and bool(completion.attempts)
+        and completion.attempts[-1].was_rejected
+    )
 
 
 def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str]:
@@ -192,22 +192,3 @@ def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str
         if attempt.was_redirected or (unavailable_means_redirect and attempt.was_unavailable)
     ]
     return [completion.attempts[-1].node, *redirecting_nodes]
-
-
-def _track_change_feed(loop: LoopState, op: Op) -> None:
-    if op.f == "watch":
-        loop.last_watch_result = op.value
-        loop.has_watch_delivered_change |= any(isinstance(event, list) for event in op.value["events"])
-    elif type(op.value) is int:
-        loop.newest_revisions[op.workload] = max(op.value, loop.newest_revisions.get(op.workload, op.value))
-
-
-def _track_queue_contents(loop: LoopState, op: Op) -> None:
-    """Updates the set of elements that a queue should hold, after a successful enqueue or dequeue."""
-    elements = loop.queued_elements.setdefault((op.workload, op.key), set())
-    if op.f == WORKLOADS[op.workload].update:
-        elements.add(op.value)
-    elif isinstance(op.value, dict):
-        elements.discard(op.value[UNACKNOWLEDGED])
-    else:
-        elements.discard(op.value)

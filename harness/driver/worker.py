@@ -28,6 +28,7 @@ class Worker:
         self.number = number
         self.process = number
         self.open_op: Op | None = None
+        self.last_completed: Op | None = None
         self.op_id = ""
         self._concurrency = concurrency
         self._operation_count = 0
@@ -48,6 +49,7 @@ class Worker:
           session.
         """
         self.open_op = None
+        self.last_completed = completed
         if completed.type == "info" or session_lost:
             self.process += self._concurrency
 
@@ -70,7 +72,7 @@ def build_request(worker: Worker, preferred_node: str, deadline_ns: int, attempt
         preferred_node=preferred_node,
         deadline_ns=deadline_ns,
         attempt_timeout_ns=attempt_timeout_ns,
-        keys_hold_lists=workload.model == "list-append",
+        keys_hold_lists=workload.keys_hold_lists,
         passes_values=workload.invariants is not None,
         is_declared_read=op.f in workload.reads,
     )
@@ -88,7 +90,7 @@ def classify_completion(op: Op, completion: Completion) -> tuple[Op, list[Any] |
     attempts = [_discard_malformed_response(op, attempt) for attempt in completion.attempts]
     for attempt in attempts:
         if attempt.succeeded:
-            value = attempt.body["value"] if op.f in WORKLOADS[op.workload].answers else op.value
+            value = attempt.body["value"] if op.f in WORKLOADS[op.workload].returns_value else op.value
             return msgspec.structs.replace(op, type="ok", value=value), None
     if not attempts:
         return msgspec.structs.replace(op, type="fail", error="not-sent"), ["not-sent", "no attempt could be made"]
@@ -110,7 +112,7 @@ def _discard_malformed_response(op: Op, attempt: OperationAttempt) -> OperationA
 
     Returns an attempt with the error `unreadable` in that case, and otherwise `attempt` itself.
     """
-    if attempt.succeeded and op.f in WORKLOADS[op.workload].answers:
+    if attempt.succeeded and op.f in WORKLOADS[op.workload].returns_value:
         required_key = "value"
     elif attempt.error == "cas-mismatch":
         required_key = "actual"

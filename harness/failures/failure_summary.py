@@ -277,7 +277,7 @@ def _summarize_completion(client: str, completion: Mapping[str, Any], *, is_fina
         error = str(completion.get("error", "")).partition(":")[0]
         return SummaryEvent(at_ns, COMPLETION_RANK, "failed", client, "is", f"told that it failed ({error})", 20)
     node = completion["node"] or "an unknown node"
-    if completion["f"] in WORKLOADS[completion["workload"]].answers:
+    if completion["f"] in WORKLOADS[completion["workload"]].returns_value:
         details = f"{_format_value(completion['value'])} for {completion['key']} from {node}"
         return SummaryEvent(at_ns, COMPLETION_RANK, "returned", client, "gets", details, 10 if is_final_read else 25)
     return SummaryEvent(at_ns, COMPLETION_RANK, "acknowledged", client, "is", f"told by {node} that it is done", 18)

@@ -15,7 +15,7 @@ KEYED = ("register", "read-write", "append", "pair", "cas")
 
 def generate_ops(name: str, seed: int, count: int) -> list[Op]:
     """Returns the operations that a generator produces for a simple in-memory store that responds at once."""
-    generator = WORKLOADS[name].make(seed)
+    generator = WORKLOADS[name].generator(seed)
     state: dict[str, object] = {}
     ops = []
     for now in range(count):
@@ -88,7 +88,7 @@ def test_workloads_use_disjoint_keys() -> None:
     """Each workload is checked separately, so another workload's update of its key would look like a violation."""
     workload_by_key: dict[str, str] = {}
     for name, workload in WORKLOADS.items():
-        generator = workload.make(7)
+        generator = workload.generator(7)
         ops = [op for now in range(0, 3_000_000_000, 1_000_000) if (op := generator.next_op(now, 1))]
         if workload.kinds == ("txn",):
             keys = {step[1] for op in ops for step in op.value}
@@ -123,7 +123,7 @@ def test_list_append_uses_unique_elements_retires_keys_and_reads_all_at_the_end(
 def test_large_sets_are_read_less_often_at_any_rate() -> None:
     second = 1_000_000_000
     for rate in (100, 10_000):
-        generator = WORKLOADS["g-set"].make(3)
+        generator = WORKLOADS["g-set"].generator(3)
         size = elements_read = reads = 0
         for count in range(5 * rate):
             op = generator.next_op(count * second // rate, 1)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapter_check.run_conformance_checks import run_adapter_check
-from splitbrain.harness.adapter_check.step_catalog import STEPS
+from splitbrain.harness.adapter_check.step_catalog import list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.config.plan import Plan
@@ -78,7 +78,7 @@ def adapter_file(tmp_path):
 
 
 def run_maintenance_checks(system):
-    steps = [step for step in STEPS if "maintenance" in step.description or "local state" in step.description]
+    steps = [step for step in list_steps() if "maintenance" in step.description or "local state" in step.description]
     return run_adapter_check(
         find_and_set_up_adapter(system, "", {"cluster": "local", "seed": 1}, print), open_local_cluster, print, steps, 1
     )

@@ -15,7 +15,7 @@ import pytest
 from splitbrain.harness.adapter_check import operation_result_checks, outage_checks
 from splitbrain.harness.adapter_check.run_checks_on_cluster import _find_misspelled_methods
 from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
-from splitbrain.harness.adapter_check.step_catalog import STEPS, CheckStep
+from splitbrain.harness.adapter_check.step_catalog import CheckStep, list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.util.errors import UsageError
@@ -106,13 +106,13 @@ VARIANT_MISTAKES = {
 ALL_MISTAKES = DEFINITE_MISTAKES | AMBIGUOUS_MISTAKES | VARIANT_MISTAKES
 
 
-def check_adapter(system: str, steps: Sequence[CheckStep] = STEPS, nodes: int = 3) -> AdapterCheckResult:
+def check_adapter(system: str, steps: Sequence[CheckStep] | None = None, nodes: int = 3) -> AdapterCheckResult:
     adapter = find_and_set_up_adapter(system, "", {"cluster": "local", "seed": 1}, print)
     return run_adapter_check(adapter, open_local_cluster, print, steps, nodes)
 
 
 def select_steps(*prefixes: str) -> list[CheckStep]:
-    steps = [step for step in STEPS if step.description.startswith(prefixes)]
+    steps = [step for step in list_steps() if step.description.startswith(prefixes)]
     assert len(steps) == len(prefixes)
     return steps
 
@@ -167,7 +167,7 @@ def test_the_correct_adapter_passes_all_applicable_steps() -> None:
     result = check_adapter(f"{ADAPTERS}/right.py")
     assert (result.findings, result.warnings, result.notes) == ([], [], [])
     not_applicable = select_steps("watching", "trying all other", "reading the local state", "calling the maintenance")
-    assert result.steps_run == [step.description for step in STEPS if step not in not_applicable]
+    assert result.steps_run == [step.description for step in list_steps() if step not in not_applicable]
 
 
 @pytest.mark.slow

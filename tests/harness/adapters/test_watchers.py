@@ -16,8 +16,7 @@ import pytest
 from splitbrain.harness.adapter_check.cluster_test_fixture import CheckFixture
 from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
-from splitbrain.harness.adapter_check.step_catalog import STEPS
-from splitbrain.harness.adapter_check.watch_checks import check_watches
+from splitbrain.harness.adapter_check.step_catalog import list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.client_threads import ClientGroup
 from splitbrain.harness.adapters.stores.etcd import parse_watch_responses
@@ -26,6 +25,7 @@ from splitbrain.harness.analysis.failure_signature import compute_violation_sign
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.systems import Change, ClientProgram, Compacted, Node, Progress, System
+from splitbrain.workloads.watch import check_watches
 from tests.support.harness.cli import RunCli
 
 FEED_STORE = Path(__file__).with_name("feed_store.py")
@@ -156,7 +156,7 @@ def test_correct_store_passes_with_kills_and_compactions(splitbrain: RunCli, tmp
 def check_subclass(folder: Path, body: str) -> AdapterCheckResult:
     (folder / "feed_store.py").write_text(FEED_STORE.read_text())
     (folder / "wrong.py").write_text(f"from feed_store import *\nclass Wrong(FeedStore):\n    {body}\n")
-    steps = [step for step in STEPS if step.description == "watching changes"]
+    steps = [step for step in list_steps() if step.description == "watching changes"]
     adapter = find_and_set_up_adapter(str(folder / "wrong.py"), "", {"cluster": "local", "seed": 1}, print)
     return run_adapter_check(adapter, open_local_cluster, print, steps, node_count=1)
 

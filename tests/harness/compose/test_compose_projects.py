@@ -20,7 +20,7 @@ from unittest import mock
 import pytest
 
 from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
-from splitbrain.harness.adapter_check.step_catalog import STEPS
+from splitbrain.harness.adapter_check.step_catalog import list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
@@ -353,7 +353,7 @@ volumes: {{data: }}
 
 def check_project(adapter_file: Path, step_description: str) -> AdapterCheckResult:
     adapter = find_and_set_up_adapter(str(adapter_file), "current", {"cluster": "local", "seed": 1}, print)
-    steps = [step for step in STEPS if step.description == step_description]
+    steps = [step for step in list_steps() if step.description == step_description]
     return run_adapter_check(adapter, open_compose_cluster, print, steps)
 
 

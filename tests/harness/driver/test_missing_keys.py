@@ -10,7 +10,7 @@ import pytest
 
 from splitbrain.checker import check
 from splitbrain.harness.adapter_check.run_conformance_checks import run_adapter_check
-from splitbrain.harness.adapter_check.step_catalog import STEPS
+from splitbrain.harness.adapter_check.step_catalog import list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.analysis.consistency import check_workload_history
 from splitbrain.harness.analysis.run_log import create_empty_run_log
@@ -23,8 +23,8 @@ from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.combine_workloads import WorkloadMix
-from splitbrain.workloads.generator import GENERATOR_VERSION, Op
-from splitbrain.workloads.register import KV, REGISTER, UNWRITTEN_VALUE, is_cas_on_missing_key
+from splitbrain.workloads.generator import GENERATOR_VERSION, UNWRITTEN_VALUE, Op, is_cas_on_missing_key
+from splitbrain.workloads.register import KV, REGISTER
 
 ADAPTERS = Path(__file__).parents[1] / "adapters" / "wrong" / "missing_keys.py"
 
@@ -86,7 +86,7 @@ def test_verdict_warns_if_missing_keys_went_untested(outcome: str) -> None:
 @pytest.mark.parametrize("name", ["CreatesKey", pytest.param("RaisesKeyError", marks=pytest.mark.thorough)])
 def test_adapter_check_names_the_problem_and_lets_the_adapter_run(name: str) -> None:
     adapter = find_and_set_up_adapter(f"{ADAPTERS}:{name}", "", {"cluster": "local", "seed": 1}, print)
-    steps = [step for step in STEPS if step.description.startswith("comparing and setting")]
+    steps = [step for step in list_steps() if step.description.startswith("comparing and setting")]
     result = run_adapter_check(adapter, open_local_cluster, print, steps, 1)
     assert result.findings == []
     messages = [warning.problem for warning in result.warnings] if name == "CreatesKey" else result.notes
