@@ -6,6 +6,7 @@ writes are not intercepted yet (`harness/disk/file_changes.py`), or submitted th
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 
 import msgspec
@@ -14,6 +15,7 @@ from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LONGER_RUN, PassCriterion
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import UnsupportedFault
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard, PowerCutLosses
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.power_cut import POWER
@@ -24,6 +26,7 @@ MAX_NAMED_PATHS = 3
 CRITERION_NAME = "power cuts that reached the store's data"
 ADVICE_MOVE_DATA = "keep the store's data in `node.data`, or in a volume of its container"
 NEEDS_IO_URING = "the store started only with io_uring, whose writes Splitbrain cannot see"
+IO_URING_ERROR = re.compile(r"io.?uring|ENOSYS|function not implemented", re.IGNORECASE)
 SAFEGUARD_DESCRIPTIONS = {
     Ext4Safeguard.REPLACED: "replaced without a sync; ext4 starts to flush such a file at once (auto_da_alloc)",
     Ext4Safeguard.DIRECT_IO: "opened with O_DIRECT and not synced; only a disk's volatile cache loses such overwrites",
@@ -71,7 +74,7 @@ def describe_untested_durability(log: RunLog) -> Iterator[str]:
             yield f"some power cuts kept all writes to {paths}, which the store opens both with and without O_DSYNC"
     if log.disks.needs_io_uring:
         yield f"not tested: durability, since {NEEDS_IO_URING}"
-    elif log.disks.io_uring_nodes:
+    elif log.disks.io_uring_nodes and log.plan.system != Plan().system:  # The built-in store syncs without it.
         yield f"not tested: the use of io_uring; {_describe_io_uring_refusal(log)}"
 
 
@@ -86,7 +89,9 @@ def make_notes_about_disk_model(log: RunLog) -> list[Finding]:
     if lines:
         headline = "a power cut was harsher than ext4 usually is, as POSIX allows; that may have caused the violation"
         notes.append("\n".join([headline, *lines]))
-    if {*log.crashes, *log.failed_starts}.intersection(log.disks.io_uring_nodes):
+    # Many runtimes ask for io_uring and do without it, so a refusal alone does not explain an exit.
+    exits = [*log.crashes.items(), *log.failed_starts.items()]
+    if any(node in log.disks.io_uring_nodes and IO_URING_ERROR.search(str(end.fields)) for node, end in exits):
         notes.append(f"{_describe_io_uring_refusal(log)}; that may have caused the exit")
     return [Finding(Outcome.VIOLATION, Check.CONTROL, subject=POWER.name, evidence=note) for note in notes]
 

@@ -9,8 +9,12 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.analysis.caveats import list_caveats
-from splitbrain.harness.analysis.durability import CRITERION_NAME, evaluate_durability_criteria
-from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.analysis.durability import (
+    CRITERION_NAME,
+    evaluate_durability_criteria,
+    make_notes_about_disk_model,
+)
+from splitbrain.harness.analysis.run_log import NodeExit, create_empty_run_log
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.disk_fault_interface import PowerCutLosses
@@ -107,3 +111,12 @@ def test_store_that_needs_io_uring_runs_without_disk_faults(tmp_path: Path, faul
     result = run_store(tmp_path, REQUIRE_IO_URING, faults=(fault,))
     assert result.outcome == outcome, result.reasons
     assert any("not tested" in line and "io_uring" in line for line in (*result.reasons, *result.caveats))
+
+
+def test_mere_probe_for_io_uring_does_not_excuse_an_exit() -> None:
+    log = create_empty_run_log(Plan(nodes=1), ())
+    log.disks.io_uring_nodes.append("n1")
+    assert not list_caveats(log, {})
+    for line, note_count in (("panic during recovery", 0), ("io_uring_setup failed", 1)):
+        log.crashes["n1"] = NodeExit(0, {"stderr": line})
+        assert len(make_notes_about_disk_model(log)) == note_count
