@@ -105,7 +105,6 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "invariant_evaluation",
             "adapter_checks",
             "queues",
-            "register",
             "watch",
         },
     },

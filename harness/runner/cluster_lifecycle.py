@@ -14,7 +14,7 @@ from typing import Any
 
 from splitbrain.harness.adapter_check.result_cache import check_adapter_unless_cached
 from splitbrain.harness.adapters.catalog import PreparedAdapter
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model, list_model_guarantees
 from splitbrain.harness.analysis.durability import list_faults_ruled_out_by_io_uring, make_untested_fault_finding
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Cluster, ClusterError, StartupError, UnsupportedFault
@@ -45,7 +45,6 @@ from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import wait_at_file_barrier
 from splitbrain.workloads.check_user_invariants import INVARIANTS_HOLD
-from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 SESSION_OPENERS: dict[str, Callable[[SessionInputs], ClusterSession]] = {
     "local": start_local_or_docker_cluster,
@@ -241,7 +240,7 @@ def _drop_unsupported_chaos_faults(
 def _start_streaming_checks(plan: Plan, folder: RunFolder) -> StreamingChecks:
     # While the run is in progress, check only the guarantees that must hold at all times, such as linearizability.
     # Under weaker consistency, a stale read may be legal during faults, so it is no reason to stop the run.
-    always_required = {LINEARIZABLE, INVARIANTS_HOLD, WATCH_GUARANTEES}
+    always_required = {LINEARIZABLE, INVARIANTS_HOLD, *list_model_guarantees()}
     workloads = [
         name for name in plan.workloads if get_required_consistency_model(name, plan.promises) in always_required
     ]
