@@ -180,3 +180,60 @@ assert raftnode.client.Client is splitbrain.raftnode.client.Client
     assert (process.returncode, process.stderr) == (0, "")
     assert '"wire"' in run_installed_package(installed_python, tmp_path, "-m", "raftnode", "--formats").stdout
     assert "--follow" in run_installed_package(installed_python, tmp_path, "-m", "checker", "--help").stdout
+
+
+TYPED_ADAPTERS = """
+from collections.abc import AsyncIterator, Sequence
+from typing import Any
+from splitbrain.stores import Etcd
+from splitbrain.stores import Etdc  # rejected
+from splitbrain.systems import Change, Node, Nodes, SupportsCas, SupportsKill, SupportsQueue, SupportsWatch, System
+
+class Asynchronous(SupportsCas, System, SupportsWatch):
+    async def begin(self, nodes: Sequence[Node]) -> None: ...
+    async def cas(self, db: dict[str, str], k: str, old: str, new: str) -> bool: return True
+    async def transact(self, db: Any, steps: list[Any], lists: bool) -> list[Any]: return steps
+    async def watch_changes(self, db: Any, prefix: str, start: int) -> AsyncIterator[Change]: yield Change(1, "k", "v")
+
+class WithRolesAndOwnOperations(System):
+    def command(self, node: Node, nodes: Nodes) -> list[str]: return [nodes["db"][0].host]
+    def environment(self, node: Node) -> dict[str, str]: return {}
+    def transact(self, node: Node, steps: Sequence[Any]) -> Sequence[Any]: return steps
+    def transfer(self, node: Node, key: str, cents: int) -> None: ...
+
+class MissingArgument(System):
+    def cas(self, node: Node, key: str, value: str) -> bool: return True  # rejected
+
+class WrongArgument(System):
+    def cas(self, node: Node, key: str, expected: int, value: str) -> bool: return True  # rejected
+
+class WrongResult(System):
+    def cas(self, node: Node, key: str, expected: str, value: str) -> None: ...  # rejected
+    def is_leader(self, node: Node) -> str: return "n1"  # rejected
+
+class WrongAsynchronousResult(System, SupportsCas):
+    async def cas(self, node: Node, key: str, expected: str, value: str) -> str: return value  # rejected
+
+class WrongSubclass(Etcd, SupportsQueue, SupportsKill):
+    def enqueue(self, node: Node, element: str) -> None: ...  # rejected
+    def kill(self, node: str) -> None: ...  # rejected
+
+Asynchronous()
+WithRolesAndOwnOperations()
+"""
+UNTYPED_WRONG_CAS = "\n    def cas(self, node, key, value):  # rejected\n        return True\n"
+
+
+@pytest.mark.slow
+def test_mypy_accepts_the_starter_adapter_and_rejects_wrong_signatures(installed_python: Path, tmp_path: Path) -> None:
+    pytest.importorskip("mypy")
+    process = run_installed_package(installed_python, tmp_path, "-m", "splitbrain", "new", "system", "my_store")
+    assert process.returncode == 0, process.stderr
+    sources = {"typed.py": TYPED_ADAPTERS, "untyped.py": (tmp_path / "my_store.py").read_text() + UNTYPED_WRONG_CAS}
+    expected = set()
+    for name, source in sources.items():
+        (tmp_path / name).write_text(source)
+        expected |= {f"{name}:{number}" for number, line in enumerate(source.splitlines(), 1) if "# rejected" in line}
+    mypy = (sys.executable, "-m", "mypy", "--python-executable", installed_python)
+    process = run_command("env", "-u", "PYTHONPATH", *mypy, ".", cwd=tmp_path)
+    assert set(re.findall(r"(?m)^(\S+): error:", process.stdout)) == expected, process.stdout + process.stderr

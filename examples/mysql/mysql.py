@@ -14,7 +14,7 @@ from typing import Any
 import pymysql
 from pymysql.connections import Connection
 
-from splitbrain.harness.adapters.stores.mariadb import MariaDB
+from splitbrain.stores import MariaDB
 from splitbrain.systems import Node, NotDone, RolledBack
 
 READ_ONLY = 1290  # The node is not a member of the group.

@@ -14,13 +14,21 @@ from dataclasses import dataclass, field
 from email.message import Message
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, SupportsIndex, overload
+from typing import TYPE_CHECKING, Any, Protocol, SupportsIndex, TypeAlias, overload
 
 import msgspec
 
 from splitbrain.harness.adapters.declare_node_roles import Role
 from splitbrain.harness.adapters.deprecated_api_aliases import alias_renamed_members, copy_attribute_to_alias
 from splitbrain.harness.adapters.http_connection import HttpConnection, parse_headers_if_raw
+from splitbrain.harness.adapters.protocols.declaration import MaybeAwaitable, declaration_only
+from splitbrain.harness.adapters.protocols.operations import (
+    SupportsCas,
+    SupportsDelete,
+    SupportsList,
+    SupportsRegister,
+    SupportsTransactions,
+)
 from splitbrain.workloads.invariants import InvariantWorkload
 
 LINEARIZABLE = "linearizable"
@@ -134,6 +142,10 @@ class Nodes(tuple[Node, ...]):
         raise KeyError(f"there is no role {key!r}; the roles are {roles}")
 
 
+AllNodes: TypeAlias = Any
+"""A `Sequence[Node]`, which is a `Nodes` if the adapter has roles. An adapter may annotate it as either."""
+
+
 @dataclass(frozen=True)
 class Members:
     """The cluster's membership, as one node knows it."""
@@ -168,8 +180,19 @@ def readiness_check(method: Callable[[Any, Node], object]) -> Callable[[Any, Nod
     return method
 
 
+@declaration_only
+class SupportsLeader(Protocol):
+    """For a store that elects a leader. Faults then target the leader, and a pass requires a failover."""
+
+    def is_leader(self, node: Node, /) -> MaybeAwaitable[int | None]:
+        """Returns the node's term if it is the leader, or True if the store has no terms. Otherwise returns False."""
+
+
 class System:
-    """The base class of adapters. docs/systems.md has an example, and lists the optional methods.
+    """The base class of adapters. docs/systems.md has an example.
+
+    Protocols such as `SupportsQueue` declare the optional methods. Name them as further base classes to have a type
+    checker compare the signatures.
 
     The methods for operations get the result of `connect` as their first argument, and may be `async`. Any exception
     means that the outcome is unknown. Only `NotDone` or a failed `connect` means that the operation did not take
@@ -197,8 +220,8 @@ class System:
 
     The Dockerfile's folder is the build context.
     """
-    environment: Mapping[str, str] = {}
-    """Additional environment variables of the nodes. If they differ by node, define a method `environment(node)`."""
+    environment: Any = {}  # noqa: RUF012 - It is never changed in place.
+    """A dict of additional environment variables. If they differ by node, define a method `environment(node)`."""
     workloads: Sequence[str | InvariantWorkload] = ()
     """The workloads to run if the user does not pass `--workload`.
 
@@ -270,6 +293,18 @@ class System:
     log_ignore: Sequence[str]
     """Regular expressions for lines in a node's log that are never reported as errors."""
 
+    # Type checkers compare these methods with their protocols in every adapter. The other protocols are opt-in, because
+    # adapters also use names such as `send`, `start` and `transfer` for helpers and for operations of their own.
+    if TYPE_CHECKING:
+        read = SupportsRegister.read
+        write = SupportsRegister.write
+        cas = SupportsCas.cas
+        delete = SupportsDelete.delete
+        append = SupportsList.append
+        elements = SupportsList.elements
+        transact = SupportsTransactions.transact
+        is_leader = SupportsLeader.is_leader
+
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         alias_renamed_members(cls)
@@ -282,7 +317,7 @@ class System:
             super().__setattr__(name, value)
             copy_attribute_to_alias(self, name, value)
 
-    def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
+    def command(self, node: Node, nodes: AllNodes) -> Sequence[object]:
         """Returns the command line that starts or restarts a node. Configuration files belong in `node.data`."""
         raise NotImplementedError(f"{type(self).__name__} has no method command(node, nodes), which starts a node")
 
@@ -299,13 +334,13 @@ class System:
         """Returns a command that prints the store's version for the report, such as ["etcd", "--version"]."""
         return []
 
-    def begin(self, nodes: Sequence[Node]) -> None:
+    def begin(self, nodes: AllNodes) -> Any:
         """Initializes the store once all nodes accept connections, for example by creating a table.
 
         It may also wait until the cluster is ready for a failover.
         """
 
-    def connect(self, node: Node, nodes: Sequence[Node]) -> Any:
+    def connect(self, node: Node, nodes: AllNodes) -> Any:
         """Returns a client's connection to a node. If this method raises, the operation did not take effect."""
         return node
 

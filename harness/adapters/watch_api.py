@@ -6,10 +6,12 @@ This module runs in the adapter's environment, so it uses only the standard libr
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import closing
 from http.client import HTTPConnection
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from splitbrain.harness.adapters.protocols.declaration import declaration_only
 
 if TYPE_CHECKING:
     from splitbrain.harness.adapters.api import Node
@@ -41,6 +43,19 @@ class Compacted(Exception):
     def __init__(self, revision: int) -> None:
         super().__init__(f"compacted up to revision {revision}")
         self.revision = int(revision)
+
+
+@declaration_only
+class SupportsWatch(Protocol):
+    """Streams of changes, for the workload `watch`. `write` and `delete` must return their revisions."""
+
+    def watch_changes(
+        self, client: Any, prefix: str, revision: int, /
+    ) -> Iterator[Change | Progress] | AsyncIterator[Change | Progress]:
+        """Yields the changes of the keys with this prefix from `revision` on, and waits for more.
+
+        Raises `Compacted` if the store has discarded changes that are due.
+        """
 
 
 def http_stream(

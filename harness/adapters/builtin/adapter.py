@@ -9,6 +9,13 @@ from typing import Any
 from splitbrain.harness.adapters.api import Members, Node, NotDone, Position, System, http_request
 from splitbrain.harness.adapters.builtin.client import StoreClient
 from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
+from splitbrain.harness.adapters.protocols.administration import (
+    SupportsFailpoints,
+    SupportsJoin,
+    SupportsLeadershipTransfer,
+    SupportsMembership,
+    SupportsSnapshots,
+)
 
 PEER_PORT = 7002
 # To keep a deposed leader from counting as the leader, a node must have heard from a majority within this many
@@ -17,7 +24,9 @@ PEER_PORT = 7002
 MIN_LEADERSHIP_MS = 300
 
 
-class Splitbrain(System):
+class Splitbrain(
+    System, SupportsMembership, SupportsJoin, SupportsLeadershipTransfer, SupportsSnapshots, SupportsFailpoints
+):
     """The adapter of the built-in Raft store. Client operations are implemented in `StoreClient`, not here."""
 
     port = 7001
@@ -40,7 +49,7 @@ class Splitbrain(System):
         return ("register", "append") if type(self) is Splitbrain else ()
 
     @property
-    def environment(self) -> Mapping[str, str]:  # type: ignore[override]
+    def environment(self) -> Mapping[str, str]:
         return dict(self.settings.get("environment", {}))
 
     @property

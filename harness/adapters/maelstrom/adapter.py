@@ -28,6 +28,14 @@ from splitbrain.harness.adapters.api import Node, NotDone, System, Unreachable
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.adapters.maelstrom.node import HARNESS_CLIENT, TOPOLOGY_MSG_ID, MessageLog, encode_message
 from splitbrain.harness.adapters.maelstrom.services import Services
+from splitbrain.harness.adapters.protocols.operations import (
+    SupportsBroadcast,
+    SupportsCounter,
+    SupportsEcho,
+    SupportsLog,
+    SupportsSet,
+    SupportsUniqueIds,
+)
 
 SERVICES = ".services"
 """The name of the Unix socket in a node's data directory at which Maelstrom's services listen."""
@@ -68,7 +76,7 @@ def open_client_message_log(folder: Path) -> MessageLog:
     return MessageLog(os.open(folder / "clients.jsonl", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644))
 
 
-class Maelstrom(System):
+class Maelstrom(System, SupportsSet, SupportsBroadcast, SupportsCounter, SupportsEcho, SupportsLog, SupportsUniqueIds):
     """The adapter for Maelstrom programs, which read messages from standard input and write to standard output."""
 
     port = 7000

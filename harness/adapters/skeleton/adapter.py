@@ -11,6 +11,9 @@ list them in a block like the following one, with a single `#` at the start of e
 ## ///
 """
 
+# Annotations are optional. The next line makes mypy check the methods that have none, too.
+# mypy: allow-untyped-defs, check-untyped-defs
+
 import sys
 from pathlib import Path
 

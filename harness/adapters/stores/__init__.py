@@ -1,4 +1,5 @@
 """The shipped adapters for etcd, ZooKeeper, NATS and other stores.
 
-To register a new adapter, add it to `SHIPPED_ADAPTERS` in `harness/adapters/catalog.py`.
+To register a new adapter, add it to `SHIPPED_ADAPTERS` in `harness/adapters/catalog.py`, and export it from
+`packaging/splitbrain/stores.py`.
 """

@@ -15,8 +15,9 @@ from dataclasses import replace
 from typing import Any
 
 from splitbrain.harness.adapters.api import HttpResponse, Node, NotDone, System, http_request
+from splitbrain.harness.adapters.protocols.administration import SupportsLocalState
 from splitbrain.harness.adapters.resolve_store_executable import resolve_store_executable_path
-from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, http_stream
+from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, SupportsWatch, http_stream
 
 PEER_PORT = 2380
 TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
@@ -86,7 +87,7 @@ def parse_watch_responses(lines: Iterable[bytes]) -> Iterator[Change | Progress]
         is_created = is_created or "created" in result
 
 
-class Etcd(System):
+class Etcd(System, SupportsWatch, SupportsLocalState):
     """etcd with its default, linearizable reads."""
 
     port = 2379

@@ -21,6 +21,7 @@ from pymysql.connections import Connection
 from pymysql.constants import CLIENT, ER
 
 from splitbrain.harness.adapters.api import Node, NotDone, RolledBack, System, readiness_check
+from splitbrain.harness.adapters.protocols.administration import SupportsReadiness
 from splitbrain.harness.adapters.resolve_store_executable import find_installation_prefix
 
 PROVIDER = "/usr/lib/galera/libgalera_smm.so"
@@ -64,7 +65,7 @@ def uuid(number: int) -> str:
     return f"5b6c{number:04}-0000-11ee-8000-{number:012}"
 
 
-class MariaDB(System):
+class MariaDB(System, SupportsReadiness):
     """The adapter for a Galera cluster, for which MariaDB documents "a distributed variant of Snapshot Isolation".
 
     The quote is from mariadb.com/docs, "Known Limitations". Snapshot isolation forbids lost updates, but the same page

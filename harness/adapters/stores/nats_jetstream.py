@@ -27,7 +27,7 @@ from nats.js.kv import KV_DEL, KV_OP, KeyValue
 
 from splitbrain.harness.adapters.api import STALE_READS, Node, System, http_request
 from splitbrain.harness.adapters.resolve_store_executable import resolve_store_executable_path
-from splitbrain.harness.adapters.watch_api import Change
+from splitbrain.harness.adapters.watch_api import Change, SupportsWatch
 
 CONFIG = """\
 server_name: {node.name}
@@ -296,7 +296,7 @@ class Nats(System):
         )
 
 
-class NatsKv(Nats):
+class NatsKv(Nats, SupportsWatch):
     """Stores each register under a key in a NATS key-value bucket.
 
     `cas` reads the key, compares its value, and then writes on condition that the key's revision has not changed.

@@ -13,6 +13,7 @@ from contextlib import closing, suppress
 from typing import Any
 
 from splitbrain.harness.adapters.api import Node, NotDone, System
+from splitbrain.harness.adapters.protocols.operations import SupportsCounter, SupportsSet
 
 RAFT_PORT = 6644
 TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
@@ -73,7 +74,7 @@ class OvsdbConnection:
         return list(results[0]["rows"])
 
 
-class Ovsdb(System):
+class Ovsdb(System, SupportsSet, SupportsCounter):
     """The adapter for clustered OVSDB, which is checked for linearizability.
 
     According to ovsdb(7), "Understanding Cluster Consistency", updates are linearizable, and reads at the leader

@@ -19,13 +19,14 @@ from typing import Any
 from pysyncobj import SyncObj, SyncObjConf, SyncObjConsumer, SyncObjException, replicated
 
 from splitbrain.harness.adapters.api import Node, System, http_request
+from splitbrain.harness.adapters.protocols.administration import SupportsLocalState
 
 CLIENT_PORT, PEER_PORT = 8000, 4321
 COMMIT_SECONDS = 5.0
 SNAPSHOT_ENTRIES = 5000  # By default, PySyncObj takes a snapshot after this many log entries.
 
 
-class PySyncObj(System):
+class PySyncObj(System, SupportsLocalState):
     """The adapter for PySyncObj, in which each node serves reads from its own copy, as in the library's examples.
 
     Such reads can be stale, so the check for linearizability can be expected to find violations.

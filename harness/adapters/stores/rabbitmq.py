@@ -15,6 +15,7 @@ from typing import Any
 from aiormq import Channel, connect
 
 from splitbrain.harness.adapters.api import Node, OutcomeUnknown, System
+from splitbrain.harness.adapters.protocols.operations import SupportsWorkQueue
 
 HEARTBEAT_SECONDS = 5  # This is the shortest heartbeat interval that RabbitMQ recommends.
 
@@ -38,7 +39,7 @@ ls "$(dirname "$(readlink -f "$server")")/../plugins" | sed -n 's/^rabbit_common
 """
 
 
-class RabbitMQ(System):
+class RabbitMQ(System, SupportsWorkQueue):
     """The adapter for RabbitMQ's quorum queues.
 
     RabbitMQ promises that a confirmed message "should not be lost" unless a majority of the queue's nodes is
@@ -55,7 +56,7 @@ class RabbitMQ(System):
         "partition_handling": ("pause_minority", "ignore", "autoheal"),
     }
 
-    def environment(self, node: Node) -> Mapping[str, str]:  # type: ignore[override]
+    def environment(self, node: Node) -> Mapping[str, str]:
         return {
             "HOME": str(node.data),
             "RABBITMQ_ERLANG_COOKIE": "splitbrain",

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from typing import Any
 
 import redis
 from redis.backoff import NoBackoff
@@ -89,7 +90,7 @@ class RedisSentinel(System):
             raise NotDone("the sentinel knows no primary")
         return dial(*primary)
 
-    def read(self, client: redis.Redis, key: str) -> object:
+    def read(self, client: redis.Redis, key: str) -> Any:
         return client.get(key)
 
     def write(self, client: redis.Redis, key: str, value: str) -> None:
@@ -104,7 +105,7 @@ class RedisSentinel(System):
     def append(self, client: redis.Redis, key: str, element: str) -> None:
         self.update(client, "RPUSH", key, element)
 
-    def elements(self, client: redis.Redis, key: str) -> object:
+    def elements(self, client: redis.Redis, key: str) -> Any:
         return client.lrange(key, 0, -1)
 
     def rewrite_log(self, node: Node) -> None:

@@ -23,6 +23,7 @@ from kazoo.client import KazooClient, TransactionRequest
 from kazoo.exceptions import BadVersionError, NodeExistsError, NoNodeError, RolledBackError
 
 from splitbrain.harness.adapters.api import LINEARIZABLE, SEQUENTIAL, Node, System
+from splitbrain.harness.adapters.protocols.administration import SupportsLocalState
 from splitbrain.harness.adapters.resolve_store_executable import find_installation_prefix
 from splitbrain.harness.util.errors import UsageError
 
@@ -156,7 +157,7 @@ class ZooKeeperClient(KazooClient):  # type: ignore[misc]
         ZooKeeperClient.newest = max(ZooKeeperClient.newest, number)
 
 
-class ZooKeeper(System):
+class ZooKeeper(System, SupportsLocalState):
     """ZooKeeper's updates are linearizable. Reads may be stale, but a client never sees an older state than before."""
 
     port = 2181
