@@ -235,5 +235,5 @@ def test_mypy_accepts_the_starter_adapter_and_rejects_wrong_signatures(installed
         (tmp_path / name).write_text(source)
         expected |= {f"{name}:{number}" for number, line in enumerate(source.splitlines(), 1) if "# rejected" in line}
     mypy = (sys.executable, "-m", "mypy", "--python-executable", installed_python)
-    process = run_command("env", "-u", "PYTHONPATH", *mypy, ".", cwd=tmp_path)
+    process = run_command("env", "-u", "PYTHONPATH", *mypy, "--strict", ".", cwd=tmp_path)
     assert set(re.findall(r"(?m)^(\S+): error:", process.stdout)) == expected, process.stdout + process.stderr

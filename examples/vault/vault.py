@@ -44,7 +44,7 @@ class Vault(System):
         (node.data / "vault.json").write_text(json.dumps(settings))
         return ["sh", "-c", START]
 
-    def environment(self, node: Node) -> Mapping[str, str]:  # type: ignore[override]
+    def environment(self, node: Node) -> Mapping[str, str]:
         return {"VAULT_ADDR": f"http://{node.address}", "HOME": str(node.data)}
 
     def version(self) -> Sequence[object]:

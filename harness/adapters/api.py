@@ -255,7 +255,7 @@ class System:
     """Whether a client may try another node if its own node fails. Set this to False if sessions are tied to a node."""
     build: str = ""
     """The value of `--build`, or "" if the option was not given."""
-    repository: str = ""
+    repository: str | Path = ""
     """The store's source folder in a git clone, relative to the adapter's file. It enables `--build git:REVISION`."""
     make: Sequence[object] = ()
     """The command that builds the store in its source folder, such as ("cargo", "build", "--release")."""

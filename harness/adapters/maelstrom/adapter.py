@@ -81,7 +81,7 @@ class Maelstrom(System, SupportsSet, SupportsBroadcast, SupportsCounter, Support
 
     port = 7000
     durable = False
-    workloads = ("lin-kv",)
+    workloads: Sequence[Any] = ("lin-kv",)
     settings: Mapping[str, Any] = {"latency": 0}  # Messages between nodes are delayed by this many milliseconds.
 
     def __init__(self) -> None:

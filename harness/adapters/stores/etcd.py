@@ -91,7 +91,7 @@ class Etcd(System, SupportsWatch, SupportsLocalState):
     """etcd with its default, linearizable reads."""
 
     port = 2379
-    packages = ("etcd-server",)
+    packages: Sequence[str] = ("etcd-server",)
     environment: Mapping[str, str] = {"ETCD_UNSUPPORTED_ARCH": "arm64"}
     serializable = False
     settings = DEFAULTS

@@ -73,7 +73,7 @@ class MariaDB(System, SupportsReadiness):
     """
 
     port = 3306
-    packages = ("mariadb-server", "mariadb-backup", "galera-4", "socat")
+    packages: Sequence[str] = ("mariadb-server", "mariadb-backup", "galera-4", "socat")
     time_scale = 5.0  # Lengthen faults, because Galera takes five seconds to declare an unresponsive node dead.
     # Do not treat a node's exit as a failure, because some exits are normal in Galera. A joining node copies its data
     # from another node, and aborts on purpose if that other node leaves. In production, systemd restarts it.

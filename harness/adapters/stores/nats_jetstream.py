@@ -185,7 +185,7 @@ class Nats(System):
     """
 
     port = 4222
-    packages = ("nats-server",)
+    packages: Sequence[str] = ("nats-server",)
     consistency_model = STALE_READS
     time_scale = 4.0  # Faults last four times as long as usual, because electing a new leader takes up to nine seconds.
     survives_power_cuts = False  # By default, NATS syncs only every two minutes: docs.nats.io, "Syncing data to disk".

@@ -62,7 +62,7 @@ class Patroni(System):
     """
 
     port = 5432
-    packages = ("postgresql", "patroni", "etcd-server")
+    packages: Sequence[str] = ("postgresql", "patroni", "etcd-server")
     run_as = "nobody"  # PostgreSQL refuses to run as root, and every image has the user `nobody`.
     environment = Etcd.environment
     consistency_model = "strong snapshot isolation"

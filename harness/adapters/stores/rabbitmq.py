@@ -48,7 +48,7 @@ class RabbitMQ(System, SupportsWorkQueue):
     """
 
     port = 5672
-    packages = ("rabbitmq-server",)
+    packages: Sequence[str] = ("rabbitmq-server",)
     time_scale = 6.0
     settings: Mapping[str, Any] = {
         # The default here is "pause_minority", as RabbitMQ's production checklist recommends. RabbitMQ itself defaults

@@ -44,7 +44,7 @@ class RedisSentinel(System):
     """
 
     port = 6379
-    packages = ("redis-server", "redis-sentinel")
+    packages: Sequence[str] = ("redis-server", "redis-sentinel")
     time_scale = 2.5  # Faults last 2.5 times as long as usual, because a failover takes three seconds.
     server_settings: Sequence[str] = ("appendonly yes",)
     maintenance: Sequence[str] = ("rewrite_log", "save_snapshot")
