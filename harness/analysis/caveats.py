@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis.durability import describe_untested_durability
+from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -16,6 +18,7 @@ from splitbrain.harness.util.text import format_count, join_with_and
 def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:
     caveats = [*log.caveats, *_describe_unread_roles(log), *_describe_missing_faults(log)]
     caveats += describe_untested_durability(log)
+    caveats += _describe_failing_operations(log)
     for workload, verdict in verdicts.items():
         caveats += [f"{workload}: {warning}" for warning in verdict.warnings]
     return list(dict.fromkeys(caveats))
@@ -30,6 +33,15 @@ def _describe_unread_roles(log: RunLog) -> Iterator[str]:
         may_have_responded = responders.intersection(role.nodes) or (role.serves_clients and has_unknown_responders)
         if role.durable and not may_have_responded:
             yield f"no client read from {role.name}: its data was checked only as far as other roles serve it"
+
+
+def _describe_failing_operations(log: RunLog) -> Iterator[str]:
+    heal_ns = log.last_heal_ns
+    failures = Counter((op.workload, op.f) for op in log.failed if op.at_ns > heal_ns)
+    succeeded = {(workload, f) for at_ns, workload, f, type_ in log.completions if type_ == "ok" and at_ns > heal_ns}
+    for (workload, f), count in failures.items():
+        if count >= MIN_FAILED_UPDATES and (workload, f) not in succeeded:
+            yield f"{workload}: no {f} succeeded after the last fault, and {count} failed"
 
 
 def _describe_missing_faults(log: RunLog) -> Iterator[str]:

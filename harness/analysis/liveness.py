@@ -21,10 +21,14 @@ from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.look_up_preceding_faults import describe_last_crash
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
-from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT, list_proving_updates
+from splitbrain.harness.analysis.recovery import (
+    ADVICE_RECOVERY_TIMEOUT,
+    find_slow_recoveries,
+    is_normal_rejection,
+    list_proving_updates,
+)
 from splitbrain.harness.analysis.run_log import RunLog, list_started_faults
 from splitbrain.harness.analysis.scan_node_logs import find_error_of_unresponsive_node
-from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
@@ -43,11 +47,12 @@ def check_liveness(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
         return _check_missing_reads(log, exited_nodes)
     if log.recovery.stuck_workloads:
         return _check_missing_updates(log, log.recovery.stuck_workloads)
-    if log.recovery.late_ns and log.has_declared_recovery_timeout and _had_fair_chance_to_recover(log):
-        operations, late_ns = max(log.recovery.late_ns.items(), key=lambda item: item[1])
+    slow = find_slow_recoveries(log)
+    if slow and log.recovery.declared_timeout_seconds and _had_fair_chance_to_recover(log):
+        operations, late_ns = max(slow.items(), key=lambda item: item[1])
         lines = [
-            f"the store recovered, but {operations} succeeded only {late_ns / SECOND:.0f} s after the faults",
-            f"its adapter allows {log.recovery_timeout_ns / SECOND:g} s; {ADVICE_RECOVERY_TIMEOUT}",
+            f"the store recovered, but {operations} failed for at least {late_ns / SECOND:.1f} s after the faults",
+            f"its adapter allows {log.max_outage_ns / SECOND:g} s; {ADVICE_RECOVERY_TIMEOUT}",
         ]
         return [Finding(Outcome.VIOLATION, Check.LIVENESS, SLOW_RULE, evidence="\n".join(lines))]
     return []
@@ -63,7 +68,7 @@ def _check_missing_updates(log: RunLog, workloads: list[str]) -> list[Finding]:
     if not proved:
         return []
     lines = [
-        f"after all faults had healed, reads succeeded, but no update of {join_with_and(list(proved))}",
+        f"after all faults had healed, reads succeeded, but updates of {join_with_and(list(proved))} kept failing",
         f"{sum(proved.values())} updates failed",
         _describe_wait(log, "updates"),
     ]
@@ -73,10 +78,7 @@ def _check_missing_updates(log: RunLog, workloads: list[str]) -> list[Finding]:
 def _count_failed_final_updates(log: RunLog, name: str) -> int:
     kinds = list_proving_updates(WORKLOADS[name])
     failed = [op for op in log.failed if op.workload == name and op.f in kinds and op.at_ns > log.recovery.start_ns]
-    if workload_source_file(name) or WORKLOADS[name].invariants:
-        # A user's workload may reach a state in which rejections are right, such as "sold out".
-        failed = [op for op in failed if not any(attempt.was_rejected for attempt in op.attempts)]
-    return sum(op.adapter_error is None for op in failed)
+    return sum(not op.adapter_error and not is_normal_rejection(WORKLOADS[name], op.attempts) for op in failed)
 
 
 def _describe_wait(log: RunLog, operations: str) -> str:

@@ -39,7 +39,7 @@ from splitbrain.harness.analysis.detect_leader_failover import (
     find_leader_isolation_period,
     isolates_leader,
 )
-from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT
+from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT, find_slow_recoveries
 from splitbrain.harness.analysis.run_log import (
     RunLog,
     describe_fault_with_actual_target,
@@ -492,11 +492,11 @@ def _recovery_criteria(log: RunLog) -> Iterator[PassCriterion]:
             observed = f"none of {join_with_and(stuck)} in {recovery.waited_ns['updates'] / SECOND:.0f} s"
         advice = ADVICE_RECOVERY_TIMEOUT if recovery.last_update_ns.keys() >= set(stuck) else "see the client errors"
         yield PassCriterion("updates after the last fault", "1 of each workload", observed, not stuck, advice)
-    for operations, late_ns in recovery.late_ns.items():
+    for operations, late_ns in find_slow_recoveries(log).items():
         yield PassCriterion(
             f"recovery of {operations} in time",
-            f"at most {log.recovery_timeout_ns / SECOND:.3g} s",
-            f"a slow recovery after {late_ns / SECOND:.0f} s",
+            f"at most {log.max_outage_ns / SECOND:.3g} s",
+            f"a slow recovery after {late_ns / SECOND:.1f} s",
             met=False,
             advice=ADVICE_RECOVERY_TIMEOUT,
         )

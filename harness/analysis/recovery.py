@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.cluster import OperationAttempt
+from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
@@ -14,13 +18,28 @@ def list_proving_updates(workload: Workload) -> list[str]:
     if workload.invariants is not None:
         return [kind for kind in workload.kinds if kind not in workload.reads]
     # A lock may be taken for good. The final reads of such a workload are updates, and accept a rejection.
-    return [] if workload.allows_rejection else [workload.update]
+    if workload.allows_rejection:
+        return []
+    return [kind for kind in workload.kinds if kind in {workload.update, "cas"}]
 
 
 def list_workloads_without_final_update(log: RunLog) -> list[str]:
-    last_heal_ns = log.last_heal_ns
+    """Returns the workloads with no successful update since the last heal, or whose updates failed again after it."""
+    recovery, last_heal_ns = log.recovery, log.last_heal_ns
     return [
         name
         for name in log.plan.workloads
-        if list_proving_updates(WORKLOADS[name]) and log.recovery.last_update_ns.get(name, 0) <= last_heal_ns
+        if list_proving_updates(WORKLOADS[name])
+        and recovery.last_update_ns.get(name, 0) <= max(last_heal_ns, recovery.last_failed_update_ns.get(name, 0))
     ]
+
+
+def find_slow_recoveries(log: RunLog) -> dict[str, int]:
+    """Returns the outages of "reads" and "updates" that ended, but too late."""
+    return {operations: ns for operations, ns in log.recovery.outage_ns.items() if ns > log.max_outage_ns}
+
+
+def is_normal_rejection(workload: Workload, attempts: Sequence[OperationAttempt]) -> bool:
+    """A user's workload may reach a state in which rejections are right, such as "sold out"."""
+    is_user_defined = workload.invariants is not None or bool(workload_source_file(workload.name))
+    return is_user_defined and any(attempt.was_rejected for attempt in attempts)

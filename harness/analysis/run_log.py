@@ -71,9 +71,10 @@ class Recovery(msgspec.Struct):
     declared_timeout_seconds: float | None = None  # the adapter's `recovery_timeout_seconds`
     start_ns: int = 0  # when the harness began to wait, with all faults healed
     last_update_ns: dict[str, int] = {}  # by workload: when its last update succeeded
+    last_failed_update_ns: dict[str, int] = {}
     stuck_workloads: list[str] | None = None  # those whose updates did not come back; None if that was not tested
     waited_ns: dict[str, int] = {}  # how long the harness waited for "reads" and "updates"
-    late_ns: dict[str, int] = {}  # how long they took, if they came back only after the recovery timeout
+    outage_ns: dict[str, int] = {}  # for how long they were seen to fail, if they came back
 
 
 class RunLog(msgspec.Struct):
@@ -172,17 +173,17 @@ class RunLog(msgspec.Struct):
         return max(1.0, self.failover_seconds)
 
     @property
-    def has_declared_recovery_timeout(self) -> bool:
-        """Returns whether the adapter's recovery timeout applies. A plan can override it, as `shrink` does."""
-        return (
-            self.recovery.declared_timeout_seconds is not None and self.plan.recovery_seconds == Plan().recovery_seconds
-        )
+    def recovery_timeout_ns(self) -> int:
+        """Returns how long the harness waits for each step of the healed cluster's recovery."""
+        seconds = self.plan.recovery_seconds * self.time_scale
+        if self.plan.recovery_seconds == Plan().recovery_seconds:  # `shrink` sets a shorter one.
+            seconds = max(seconds, self.recovery.declared_timeout_seconds or 0)
+        return round(seconds * SECOND)
 
     @property
-    def recovery_timeout_ns(self) -> int:
-        """Returns how long the healed cluster may take for each step of its recovery."""
-        declared_seconds = self.recovery.declared_timeout_seconds if self.has_declared_recovery_timeout else None
-        return round((declared_seconds or self.plan.recovery_seconds * self.time_scale) * SECOND)
+    def max_outage_ns(self) -> int:
+        """Returns for how long reads or updates may still fail at the end of a run that passes."""
+        return round((self.recovery.declared_timeout_seconds or 0) * SECOND) or self.recovery_timeout_ns
 
     @property
     def last_heal_ns(self) -> int:

@@ -123,7 +123,7 @@ class NodeStartup:
     def _await_starting_nodes(self, until: Callable[[], bool]) -> None:
         """Waits until `until()` is true. Raises `NodeNotServingError` if a node exits or takes too long to start."""
         timeout_seconds = ROLE_START_TIMEOUT_SECONDS if self._topology.has_named_roles else NODE_START_TIMEOUT_SECONDS
-        timeout_seconds *= self._timeout_scale
+        timeout_seconds = max(timeout_seconds * self._timeout_scale, self._capabilities.recovery_timeout_seconds or 0)
         deadline = time.monotonic() + timeout_seconds
         while not until():
             if self._unexpected_exit_statuses:

@@ -182,7 +182,9 @@ class RealCluster:
 
     def _call_begin(self) -> None:
         started = time.monotonic()
-        timeout_seconds = ADAPTER_BEGIN_TIMEOUT_SECONDS * self._timeout_scale
+        timeout_seconds = max(
+            ADAPTER_BEGIN_TIMEOUT_SECONDS * self._timeout_scale, self.adapter.capabilities.recovery_timeout_seconds or 0
+        )
         try:
             self.client_processes.call_adapter(self.topology.client_nodes[0], "begin", seconds=timeout_seconds)
         except AdapterError as error:

@@ -183,7 +183,7 @@ def _read_until_served(
 
     Returns the required reads that have not succeeded. The main loop adds each successful read to `served`.
     """
-    started_at_ns = loop.elapsed_ns()
+    started_at_ns = round_start_ns = loop.elapsed_ns()
     while loop.can_wait_until(deadline_ns):
         while _invoke_next_read(loop, pending, FINAL_TIMEOUT_FACTOR):
             pass
@@ -191,6 +191,8 @@ def _read_until_served(
             await_and_handle_cluster_events(loop, deadline_ns)
             continue
         pending = _list_missing_reads(loop, reads, served)
+        _track_read_outage(loop, round_start_ns, has_failed=bool(pending))
+        round_start_ns = loop.elapsed_ns()
         # Stop retrying if all required reads have succeeded. Also stop if the remaining reads are all for nodes that
         # keep crashing, or that have already missed their recovery deadline.
         if {read.node for read in pending} <= overdue_nodes | loop.log.crash_looping_nodes(started_at_ns):
@@ -199,6 +201,17 @@ def _read_until_served(
         # it returns as soon as any node reports an event.
         wait_before_retry(loop, deadline_ns)
     return _list_missing_reads(loop, reads, served)
+
+
+def _track_read_outage(loop: LoopState, round_start_ns: int, *, has_failed: bool) -> None:
+    """Measures an outage by the failed rounds of reads, since reading many keys takes a healthy store time too."""
+    rounds_ns, outages_ns = loop.failed_read_rounds_ns, loop.log.recovery.outage_ns
+    if has_failed:
+        # The first round reads all keys, so its failure may have come at its end.
+        rounds_ns.append(round_start_ns if rounds_ns else loop.elapsed_ns())
+    elif rounds_ns:
+        outages_ns["reads"] = max(outages_ns.get("reads", 0), rounds_ns[-1] - rounds_ns[0])
+        rounds_ns.clear()
 
 
 def _list_missing_reads(loop: LoopState, reads: list[Op], served: set[tuple[ReadId, str]]) -> list[PendingFinalRead]:

@@ -16,8 +16,8 @@ from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.schedule_invocations import NEVER
 
-# The pause between operations grows from this to `RETRY_INTERVAL_NS`. A healthy store is then done at once, and a stuck
-# one does not fill the history with unknown outcomes.
+# The pause between operations grows by this with each failure. A healthy store is then done at once, and a stuck one
+# does not fill the history with unknown outcomes.
 PAUSE_STEP_NS = 2 * MILLISECOND
 
 
@@ -41,10 +41,13 @@ def await_final_updates(loop: LoopState) -> None:
         )
     elif not loop.should_stop_load():
         log.recovery.stuck_workloads = stuck
+        if not stuck:
+            last_failure_ns = max(log.recovery.last_failed_update_ns.values(), default=0)
+            log.recovery.outage_ns["updates"] = max(0, last_failure_ns - log.recovery.start_ns)
 
 
 def _send_until_updated(loop: LoopState, deadline_ns: int) -> bool:
-    pause_ns = 0
+    earlier_failures = len(loop.log.failed)
     while list_workloads_without_final_update(loop.log):
         if not loop.can_wait_until(deadline_ns) or loop.should_stop_load():
             return False
@@ -52,7 +55,7 @@ def _send_until_updated(loop: LoopState, deadline_ns: int) -> bool:
             invoke_operation(loop, invocation)
         elif _has_load_ended(loop):
             return False
-        pause_ns = min(pause_ns + PAUSE_STEP_NS, RETRY_INTERVAL_NS)
+        pause_ns = min((1 + len(loop.log.failed) - earlier_failures) * PAUSE_STEP_NS, RETRY_INTERVAL_NS)
         wait_before_retry(loop, deadline_ns, pause_ns)
     return True
 

@@ -172,9 +172,7 @@ def _start_run(loop: LoopState) -> bool:
     if loop.plan.has_leader:
         loop.progress.print_message("waiting for the first leader")
     has_crashed = any(attempt.fired_at for attempt in loop.log.crash_visits)
-    early_events, error = await_first_leader(
-        loop.cluster, loop.plan, loop.log.recovery_timeout_ns if has_crashed else 0
-    )
+    early_events, error = await_first_leader(loop.cluster, loop.plan, loop.log.max_outage_ns if has_crashed else 0)
     loop.before_load()
     loop.start_ns = loop.log.start_ns = loop.cluster.now()
     # Record the events from the first election. This could not be done earlier, because event times are stored relative

@@ -95,6 +95,7 @@ class LoopState:
     unhealed_nodes: frozenset[str] = frozenset()
     # After all faults have ended, the loop reads every key from every node. These (read, node) pairs have succeeded.
     served_final_reads: set[tuple[ReadId, str]] = field(default_factory=set)
+    failed_read_rounds_ns: list[int] = field(default_factory=list)  # since the last round in which all reads succeeded
     has_committed_probe: bool = False  # This becomes True once a test write succeeds after all faults have ended.
 
     # This holds each node's latest commit event that has not been logged yet. Commits are frequent, so only the latest

@@ -1,6 +1,6 @@
 """Tells slow recovery from none, by waiting on after the recovery timeout. That extra wait is the overtime.
 
-A run has one overtime, which all steps of its recovery share. A run that needed it does not pass.
+A run has one overtime, which all steps of its recovery share.
 """
 
 from __future__ import annotations
@@ -26,10 +26,7 @@ def wait_overtime(loop: LoopState, awaited: str, wait_until: Callable[[int], boo
     if log.capabilities.is_deterministic or loop.has_unhealed_faults() or not loop.can_wait_until(deadline_ns):
         return False
     loop.progress.print_message(
-        f"{awaited} still fail after the recovery timeout of {timeout_ns / SECOND:.3g} s;"
+        f"{awaited} are still missing after {timeout_ns / SECOND:.3g} s;"
         f" waiting up to {(deadline_ns - loop.cluster.now()) / SECOND:.0f} s more, to tell slow recovery from none"
     )
-    if not wait_until(deadline_ns):
-        return False
-    log.recovery.late_ns[awaited] = loop.elapsed_ns() - log.recovery.start_ns
-    return True
+    return wait_until(deadline_ns)

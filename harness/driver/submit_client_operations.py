@@ -12,8 +12,9 @@ from splitbrain.harness.adapters.identify_responding_node import (
     get_node_recorded_in_history,
 )
 from splitbrain.harness.analysis.check_final_reads import order_independent_repr
+from splitbrain.harness.analysis.client_errors import is_failed_operation
 from splitbrain.harness.analysis.consistency import SESSION_CONSISTENCY_LEVELS
-from splitbrain.harness.analysis.recovery import list_proving_updates
+from splitbrain.harness.analysis.recovery import is_normal_rejection, list_proving_updates
 from splitbrain.harness.cluster import ANY_NODE, Completion
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, ReadId
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
@@ -101,6 +102,8 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     loop.log.completions.append((at_ns, completed.workload, completed.f, completed.type))
     if completed.type == "ok":
         _track_successful_operation(loop, invoked, completed, details["node"], at_ns)
+    elif is_failed_operation(completion):
+        _track_failed_update(loop, invoked, completion, at_ns)
     if loop.is_final_phase:
         _track_final_operation(loop, invoked, completed, completion)
     elif loop.convergence_results is not None and _was_served(completed, completion):
@@ -149,6 +152,15 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
     if at_ns < loop.log.baseline_end_ns and completed.f == workload.final:
         loop.baseline_read_nodes.add(node)
     loop.fault_scheduler.record_event("op-ok", node, at_ns)
+
+
+def _track_failed_update(loop: LoopState, op: Op, completion: Completion, at_ns: int) -> None:
+    workload, recovery = WORKLOADS[op.workload], loop.log.recovery
+    if op.f not in list_proving_updates(workload) or workload.is_read(op.f, op.value):
+        return
+    has_come_back = 0 < recovery.start_ns < recovery.last_update_ns.get(op.workload, 0)
+    if not has_come_back and not is_normal_rejection(workload, completion.attempts):
+        recovery.last_failed_update_ns[op.workload] = at_ns
 
 
 def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completion: Completion) -> None:

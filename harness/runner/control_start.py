@@ -12,7 +12,6 @@ from dataclasses import replace
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE
-from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
 from splitbrain.harness.driver.first_leader import await_first_leader
 from splitbrain.harness.faults.describe_crash import FIRST_START_FACTS
@@ -33,7 +32,7 @@ def judge_failed_first_start(
         _start_without_crash(inputs, open_session)
     except KeyboardInterrupt:
         log.interrupted = True
-    except (ClusterError, OSError) as error:
+    except Exception as error:  # noqa: BLE001 - the run must still get its result files
         log.add_infrastructure_error(f"{symptom}, after {crash}")
         log.add_infrastructure_error(f"the cluster in {CONTROL_FOLDER}/ failed without that crash, too: {error}")
     else:

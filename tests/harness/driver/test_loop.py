@@ -283,7 +283,7 @@ def test_waiting_for_convergence_does_not_double_the_recovery_timeout(late_nodes
     make_nodes_come_up_late(cluster, late_nodes, seconds=1.5 * plan.recovery_seconds)
     memory = MemoryRecording()
     log = run_loop_on(plan, cluster, memory)
-    assert log.recovery.late_ns["reads"] == pytest.approx(1.5 * plan.recovery_seconds * SECOND, rel=0.05)
+    assert log.recovery.outage_ns["reads"] == pytest.approx(1.5 * plan.recovery_seconds * SECOND, rel=0.05)
     assert check_workload_history("g-set", memory.events, LINEARIZABLE, check).verdict == "valid"
 
 

@@ -16,6 +16,7 @@ from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.replay_recorded_operations import PlannedOp
+from tests.support.harness import fake_cluster
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
 PAUSE = Fault("pause-1", "pause", "pause", ("n1",), {"order": ["n1", "n2", "n3", "n4", "n5"]}, 8 * SECOND, 9 * SECOND)
@@ -29,12 +30,12 @@ class Store(System):
 """
 
 
-def make_cluster(failing, seconds):
-    """Returns a cluster in which some operations fail from the start of the fault until `seconds` after the load."""
+def make_cluster(failing, seconds, since_ns=PAUSE.at):
+    """Returns a cluster in which some operations fail from `since_ns` until `seconds` after the load."""
     cluster = FakeCluster()
 
     def respond(request, state):
-        if request.f in failing and PAUSE.at <= cluster.now() < (12 + seconds) * SECOND:
+        if request.f in failing and since_ns <= cluster.now() < (12 + seconds) * SECOND:
             return OperationAttempt("n1", 503, "unavailable", definite=True)
         return correct_response(request, state)
 
@@ -90,3 +91,23 @@ def test_scenario_without_late_updates_passes_with_a_caveat(tmp_path, monkeypatc
     result = run_scenario(scenario, SilentProgress(), report=False)
     assert result.outcome == "pass", result.reasons
     assert any("updates of register after the last fault" in caveat for caveat in result.caveats)
+
+
+def test_store_that_turns_read_only_soon_after_the_heal_does_not_pass(make_run):
+    result = make_run(make_cluster(UPDATES, math.inf, since_ns=10 * SECOND), **FAULTS)
+    assert compute_violation_signatures(result.findings) == ("liveness/updates",)
+
+
+def test_kind_of_operation_that_does_not_come_back_is_a_caveat(make_run):
+    result = make_run(make_cluster({"cas"}, math.inf), **FAULTS)
+    assert any("no cas succeeded after the last fault" in caveat for caveat in result.caveats)
+
+
+@pytest.mark.parametrize(
+    "options", [{"workloads": ("cas",), "rate": 10.0}, {"seconds": 60.0}], ids=["updates", "reads"]
+)
+def test_time_that_the_harness_needs_is_no_slow_recovery(make_run, tmp_path, monkeypatch, options):
+    monkeypatch.setattr(fake_cluster, "LATENCY_NS", SECOND // 5)
+    (tmp_path / "store.py").write_text(ADAPTER.format(1))
+    result = make_run(FakeCluster(), system=str(tmp_path / "store.py"), skip_adapter_check=True, **options)
+    assert result.outcome == "pass", result.reasons
