@@ -226,21 +226,11 @@ class FaultProgress(msgspec.Struct, frozen=True):
     evidence: dict[str, Any] = {}
 
 
-SERVES_AGAIN = "serves-again"
-"""The kind of event that reports that a node serves clients again after it had exited by itself."""
-
-LEADER_POLL_FAILED = "silent"
-"""The kind of event that reports a failed attempt to ask a node whether it is the leader.
-
-The event's field `trouble` holds the error.
-"""
-
-
 class NodeEvent(msgspec.Struct, frozen=True):
     """A protocol event that a node wrote (see `raftnode/events.py`), or an observation such as `process-exited`."""
 
     node: str
-    kind: str
+    kind: str  # usually an `EventKind`
     at: int  # The time is in nanoseconds by the cluster's clock.
     fields: dict[str, Any]
 

@@ -35,6 +35,7 @@ from splitbrain.harness.config.validate_custom_fault_names import validate_custo
 from splitbrain.harness.driver.first_leader import FIRST_LEADER_TIMEOUT_SECONDS
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
@@ -433,11 +434,11 @@ class ClusterUnderTest:
                 if reason := report.evidence.get("reason"):
                     self._failure_reason_by_fault[report.fault] = str(reason)
                 self._state_changed.notify_all()
-        elif report.kind == "leader-elected":
+        elif report.kind == EventKind.LEADER_ELECTED:
             with self._state_changed:
                 self._roles_without_leader.discard(self._cluster.topology.role_of(report.node).name)
                 self._state_changed.notify_all()
-        elif report.kind == "process-exited":
+        elif report.kind == EventKind.PROCESS_EXITED:
             output = summarize_node_output(report.fields) or "it wrote nothing"
             raise ClusterError(f"{report.node} exited unexpectedly; {output}")
 

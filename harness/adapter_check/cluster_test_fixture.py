@@ -15,6 +15,7 @@ import msgspec
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import ClusterError, Completion, NodeEvent, OperationAttempt, OperationRequest
 from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.net.network_fault_interface import AddressPair, LossyNetwork
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
 from splitbrain.harness.util.units import SECOND
@@ -303,7 +304,7 @@ class CheckFixture:
                     home, worker = self._home_and_worker_by_op.pop(report.op)
                     self._idle_workers[home].add(worker)
                     self._results[report.op] = _combine_attempts(report.attempts)
-                elif isinstance(report, NodeEvent) and report.kind == "process-exited":
+                elif isinstance(report, NodeEvent) and report.kind == EventKind.PROCESS_EXITED:
                     output = summarize_node_output(report.fields) or "it wrote nothing"
                     raise NodeCrashedError(
                         f"{report.node} exited unexpectedly (exit {report.fields['code']}); {output}"

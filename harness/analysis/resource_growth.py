@@ -21,6 +21,7 @@ import msgspec
 from splitbrain.harness.analysis.pass_criteria import PassCriterion
 from splitbrain.harness.cluster import cluster_capabilities
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.force_snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 
@@ -116,9 +117,9 @@ def _group_samples_by_process(lines: Iterable[Mapping[str, Any]], plan: Plan) ->
     """Groups the memory and disk measurements by node, and then by process. Each restart begins a new process."""
     processes: dict[str, list[list[Sample]]] = {node: [[]] for node in plan.node_ids}
     for line in lines:
-        if line["kind"] == "started":
+        if line["kind"] == EventKind.STARTED:
             processes[line["node"]].append([])
-        elif line["kind"] == "resources" and 0 <= line["t"] < plan.end_ns:
+        elif line["kind"] == EventKind.RESOURCES and 0 <= line["t"] < plan.end_ns:
             processes[line["node"]][-1].append(line)
     return processes
 

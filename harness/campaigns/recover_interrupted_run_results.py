@@ -26,6 +26,7 @@ from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.driver.recorder import read_json_lines
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_findings_as_lines
@@ -168,7 +169,9 @@ def _rebuild_run_log(folder: Path, plan: Plan) -> RunLog:
     # Restore the elections and faults from the run's files. They show whether a node was a leader, a follower or just
     # restarted when it responded. That is needed for failure labels such as `stale-read/follower`.
     log.elections = [(election.start_ns, election.node, election.term) for election in list_elections(run)]
-    log.resignations = [(event["t"], event["node"]) for event in run.cluster_events if event.get("kind") == "resigned"]
+    log.resignations = [
+        (event["t"], event["node"]) for event in run.cluster_events if event.get("kind") == EventKind.RESIGNED
+    ]
     log.fault_steps = [
         FaultProgress(fault.id, FaultPhase(step.phase), step.at_ns, fault.resolved, step.evidence)
         for fault in (*run.faults, *run.unreached_faults)

@@ -7,8 +7,9 @@ from collections.abc import Collection
 from typing import Any
 
 from splitbrain.harness.adapters.client_process_main import NodeState
-from splitbrain.harness.cluster import LEADER_POLL_FAILED, ClusterReport, LeaderHistory, NodeEvent
+from splitbrain.harness.cluster import ClusterReport, LeaderHistory, NodeEvent
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
+from splitbrain.harness.event_kinds import EventKind
 
 POLL_INTERVAL_SECONDS = 0.02
 # Every JSON line in a node's event file has these keys. They are not copied into `NodeEvent.fields`.
@@ -38,7 +39,7 @@ class LeaderTracker:
         for node, event in events:
             kind = event.get("kind", "")
             fields = {name: value for name, value in event.items() if name not in EVENT_HEADER_KEYS}
-            if kind == "leader-elected":
+            if kind == EventKind.LEADER_ELECTED:
                 self.leaders = self.leaders.after_election(int(event["term"]), node)
             reports.append(NodeEvent(node=node, kind=kind, at=int(event["t"]) - self._reports.start_ns, fields=fields))
         self._reports.add(*reports)
@@ -51,7 +52,9 @@ class LeaderTracker:
         at_ns = state.at_ns - self._reports.start_ns
         if not state.is_serving:
             self._unresponsive_nodes.add(node)
-            self._reports.add(NodeEvent(node=node, kind=LEADER_POLL_FAILED, at=at_ns, fields={"trouble": state.error}))
+            self._reports.add(
+                NodeEvent(node=node, kind=EventKind.LEADER_POLL_FAILED, at=at_ns, fields={"trouble": state.error})
+            )
             return
         was_unresponsive = node in self._unresponsive_nodes
         is_returning_leader = was_unresponsive and node == self.leaders.current
@@ -81,7 +84,7 @@ class LeaderTracker:
         return self.leaders.term + 1
 
     def _record_resignation(self, node: str, at_ns: int, *, was_unresponsive: bool) -> None:
-        self._reports.add(NodeEvent(node=node, kind="resigned", at=at_ns, fields={"term": self.leaders.term}))
+        self._reports.add(NodeEvent(node=node, kind=EventKind.RESIGNED, at=at_ns, fields={"term": self.leaders.term}))
         # Correct a wrong guess about the leader. If two nodes claim to lead a store that has no terms, the tracker
         # cannot tell which claim is newer, and has to pick one. If the picked node now steps down, the other node is
         # the leader.
@@ -96,4 +99,4 @@ class LeaderTracker:
 
     def _record_election(self, node: str, term: int, at_ns: int) -> None:
         self.leaders = self.leaders.after_election(term, node)
-        self._reports.add(NodeEvent(node=node, kind="leader-elected", at=at_ns, fields={"term": term}))
+        self._reports.add(NodeEvent(node=node, kind=EventKind.LEADER_ELECTED, at=at_ns, fields={"term": term}))

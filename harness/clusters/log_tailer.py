@@ -17,8 +17,9 @@ import msgspec
 
 from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_START_EVENT, LogSizeRecorder
+from splitbrain.harness.nodes.timestamp_log_lines import LogSizeRecorder
 
 # Event files are polled very often, so that a fault can start right after an event such as an election.
 EVENT_POLL_SECONDS = 0.001
@@ -62,7 +63,7 @@ class LogTailer:
         # the report counts from the run's start. This event reveals the offset: the main loop converts `at` to the time
         # since the run's start, and leaves "clock" unchanged.
         now_ns = reports.now()
-        reports.add(NodeEvent(node="", kind=LOG_TIMES_START_EVENT, at=now_ns, fields={"clock": now_ns}))
+        reports.add(NodeEvent(node="", kind=EventKind.LOG_TIMES_START, at=now_ns, fields={"clock": now_ns}))
         self._decoder = msgspec.json.Decoder(dict[str, Any])
         self._partial_lines = dict.fromkeys(event_files, b"")
         self._event_fds = {node: os.open(path, os.O_RDONLY | os.O_CREAT, 0o644) for node, path in event_files.items()}

@@ -21,7 +21,6 @@ from splitbrain.harness.adapters.client_process_pool import ClientProcesses
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import (
     REAL_TIME,
-    SERVES_AGAIN,
     ClusterError,
     Completion,
     Fault,
@@ -45,6 +44,7 @@ from splitbrain.harness.clusters.node_startup import NODE_START_TIMEOUT_SECONDS,
 from splitbrain.harness.clusters.node_supervisor import NodeSupervisor
 from splitbrain.harness.clusters.resource_monitor import ResourceMonitor, ResourceSample
 from splitbrain.harness.containers.docker_engine import format_engine_error
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
@@ -392,7 +392,7 @@ class RealCluster:
         return UnsupportedFault(fault_type, reason) if reason else None
 
     def subscribe(self, kinds: frozenset[str]) -> None:
-        if "appended" in kinds:
+        if EventKind.APPENDED in kinds:
             self._log_tailer.include_append_events()
 
     def submit(self, request: OperationRequest) -> None:
@@ -421,7 +421,9 @@ class RealCluster:
         self._reports.add(completion)
 
     def _report_resource_sample(self, node: str, sample: ResourceSample) -> None:
-        self._reports.add(NodeEvent(node=node, kind="resources", at=self.now(), fields=msgspec.structs.asdict(sample)))
+        self._reports.add(
+            NodeEvent(node=node, kind=EventKind.RESOURCES, at=self.now(), fields=msgspec.structs.asdict(sample))
+        )
 
     def _report_fault_progress(
         self, fault_id: str, phase: FaultPhase, resolved: dict[str, Any], evidence: dict[str, Any]
@@ -429,7 +431,7 @@ class RealCluster:
         self._reports.add(FaultProgress(fault_id, phase, self.now(), resolved, evidence))
 
     def _report_serving_again(self, node: ClusterNode) -> None:
-        self._reports.add(NodeEvent(node=node.name, kind=SERVES_AGAIN, at=self.now(), fields={}))
+        self._reports.add(NodeEvent(node=node.name, kind=EventKind.SERVES_AGAIN, at=self.now(), fields={}))
 
     def _handle_unexpected_exit(self, node: ClusterNode) -> None:
         """Reports an exit that no fault has caused, and schedules a restart if automatic restarts are enabled."""
@@ -442,7 +444,7 @@ class RealCluster:
             fields["starts_again"] = True
             self._supervisor.schedule_restart(node, has_served=node.has_served)
         self._startup.record_unexpected_exit(node.name, exit_status)
-        self._reports.add(NodeEvent(node=node.name, kind="process-exited", at=self.now(), fields=fields))
+        self._reports.add(NodeEvent(node=node.name, kind=EventKind.PROCESS_EXITED, at=self.now(), fields=fields))
 
     # --- Shutting down ---
 

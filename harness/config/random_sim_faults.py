@@ -11,6 +11,7 @@ from random import Random
 from typing import Any
 
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.fault_type import shuffled_copy
 from splitbrain.harness.util.units import MICROSECOND, MILLISECOND, SECOND
@@ -25,23 +26,23 @@ FaultSampler = Callable[[Random, NodeIds], FaultSpec]
 
 # A series of faults can be triggered by every Nth Raft event of one kind, where N is random. This is the largest N for
 # each kind. For example, `"vote-granted": 2` allows a fault after every vote or after every second vote.
-TRIGGER_EVENT_STRIDES = {
-    "leader-elected": 1,
-    "vote-granted": 2,
-    "appended": 12,
-    "committed": 8,
-    "cut": 1,
-    "started": 2,
-    "resigned": 1,
-    "transfer-begun": 1,
-    "configured": 3,
-    "snapshot-begun": 4,
-    "snapshot-taken": 4,
-    "snapshot-installed": 2,
-    "op-invoked": 10,
-    "op-ok": 10,
+TRIGGER_EVENT_STRIDES: dict[str, int] = {
+    EventKind.LEADER_ELECTED: 1,
+    EventKind.VOTE_GRANTED: 2,
+    EventKind.APPENDED: 12,
+    EventKind.COMMITTED: 8,
+    EventKind.TRUNCATED: 1,
+    EventKind.STARTED: 2,
+    EventKind.RESIGNED: 1,
+    EventKind.TRANSFER_BEGUN: 1,
+    EventKind.CONFIGURED: 3,
+    EventKind.SNAPSHOT_BEGUN: 4,
+    EventKind.SNAPSHOT_TAKEN: 4,
+    EventKind.SNAPSHOT_INSTALLED: 2,
+    EventKind.OP_INVOKED: 10,
+    EventKind.OP_OK: 10,
 }
-DISK_WRITE_EVENTS = ("appended", "vote-granted", "cut")
+DISK_WRITE_EVENTS = (EventKind.APPENDED, EventKind.VOTE_GRANTED, EventKind.TRUNCATED)
 
 FAULTS_PER_SERIES = 10
 FAULT_FREE_END_NS = SECOND
@@ -180,7 +181,7 @@ def draw_faults_forcing_snapshot_install(rng: Random, node_ids: NodeIds) -> list
     faults = []
     at: FaultTime = round(rng.uniform(0.2, 0.5) * SECOND)
     for number in range(1, FAULTS_PER_SERIES + 1):
-        until = Trigger(on="snapshot-taken", after=_add_jitter(rng, heal_delay_ns, 0.3))
+        until = Trigger(on=EventKind.SNAPSHOT_TAKEN, after=_add_jitter(rng, heal_delay_ns, 0.3))
         parameters = {"order": shuffled_copy(rng, node_ids), "hold": hold}
         faults.append(Fault(f"behind-{number}", fault_type, kind, (target,), parameters, at, until))
         at = Trigger(on=f"behind-{number}:healed", after=_add_jitter(rng, gap_ns, 0.3))

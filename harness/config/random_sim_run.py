@@ -39,6 +39,7 @@ from splitbrain.harness.config.random_sim_faults import (
     draw_faults_forcing_snapshot_install,
     draw_timed_faults,
 )
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.faults.catalog import FAULT_TYPES, TIMED_SIM_CHAOS_TYPES
 from splitbrain.harness.faults.fault_type import shuffled_copy
 from splitbrain.harness.faults.lying_fsync import LYING_FSYNC
@@ -47,8 +48,8 @@ from splitbrain.harness.faults.triggers import list_faults_awaited_by_trigger
 from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.util.units import MILLISECOND
 
-TRANSFER_EVENT = "transfer-begun"
-SNAPSHOT_EVENTS = ("snapshot-begun", "snapshot-taken", "snapshot-installed")
+TRANSFER_EVENT = EventKind.TRANSFER_BEGUN
+SNAPSHOT_EVENTS = (EventKind.SNAPSHOT_BEGUN, EventKind.SNAPSHOT_TAKEN, EventKind.SNAPSHOT_INSTALLED)
 
 # A random run may get optional features, such as membership changes, only if one of these strategies generated it.
 STRATEGIES_WITH_EXTRAS = ("storm", "swarm")
@@ -154,7 +155,7 @@ def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     seconds = overrides.get("seconds", rng.uniform(3.0, 10.0))
     node_ids = _make_node_ids(node_count)
     faults = draw_background_packet_faults(rng, node_ids, seconds)
-    events = [event for event in TRIGGER_EVENT_STRIDES if event not in {"configured", *SNAPSHOT_EVENTS}]
+    events = [event for event in TRIGGER_EVENT_STRIDES if event not in {EventKind.CONFIGURED, *SNAPSHOT_EVENTS}]
     if rng.random() < STORM_TRANSFER_PROBABILITY and node_count > 1:
         faults += draw_timed_faults(rng, node_ids, seconds, ("transfer",), rng.uniform(0.5, 3.0))
         # Make leadership transfers a more likely trigger for faults. Triggers are picked at random from `events`, so
@@ -225,7 +226,7 @@ def _draw_lying_disk_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     lying_node = rng.choice(node_ids)
     faults = [Fault("lie", LYING_FSYNC.name, LYING_FSYNC.name, (lying_node,), {"order": node_ids}, 0, end_ns)]
     for number in range(1, FAULTS_PER_SERIES + 1):
-        at = Trigger(on="op-ok", nth=3 * number, within=end_ns)
+        at = Trigger(on=EventKind.OP_OK, nth=3 * number, within=end_ns)
         until = Trigger(on="installed", after=200 * MILLISECOND)
         parameters = {"order": shuffled_copy(rng, node_ids)}
         faults.append(Fault(f"power-{number}", "power", "power", ("all",), parameters, at, until))
@@ -251,7 +252,7 @@ def _add_membership_changes(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
     faults = [fault for fault in chaos.faults if fault.family != "rot"]
     faults += draw_timed_faults(rng, node_ids, chaos.seconds, (MEMBERS.name,), rng.uniform(0.5, 3.0))
     if rng.random() < 0.5:
-        faults += draw_event_triggered_faults(rng, "moved", node_ids, chaos.seconds, ("configured",))
+        faults += draw_event_triggered_faults(rng, "moved", node_ids, chaos.seconds, (EventKind.CONFIGURED,))
     if rng.random() < 0.3:
         all_events = list(TRIGGER_EVENT_STRIDES)
         faults += draw_event_triggered_faults(rng, "moving", node_ids, chaos.seconds, all_events, MEMBERS.name)

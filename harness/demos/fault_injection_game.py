@@ -14,6 +14,7 @@ from splitbrain.harness.adapters.builtin.dump_raft_logs import format_log_entry_
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_history_with_step_budget, check_workload_history
 from splitbrain.harness.cluster import ClusterReport, Completion, Fault, FaultProgress
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.reports.run_animation_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.sim.cluster import SimulatedCluster
@@ -156,7 +157,7 @@ class Game:
             return self._visualise_event(
                 VisualiserEvent(self.now_ns, "", "fault", self._build_fault_event_fields(report))
             )
-        if report.kind == "invariant-broken":
+        if report.kind == EventKind.INVARIANT_BROKEN:
             caption = f"An invariant is violated, and the simulation ends: {report.fields['sentence']}"
             return self._visualise_event(VisualiserEvent(report.at, report.node, "broken", {"says": caption}))
         self._label_new_log_entries()

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
-from splitbrain.harness.cluster import LEADER_POLL_FAILED, Cluster, NodeEvent, StartupError
+from splitbrain.harness.cluster import Cluster, NodeEvent, StartupError
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import SECOND
 
@@ -18,7 +19,9 @@ def await_first_leader(cluster: Cluster, plan: Plan, extra_ns: int = 0) -> tuple
     timeout_ns = round(FIRST_LEADER_TIMEOUT_SECONDS * plan.time_scale * SECOND) + extra_ns
     deadline_ns = cluster.now() + timeout_ns
     events: list[NodeEvent] = []
-    while _list_roles_without_leader(plan, events) and all(event.kind != "invariant-broken" for event in events):
+    while _list_roles_without_leader(plan, events) and all(
+        event.kind != EventKind.INVARIANT_BROKEN for event in events
+    ):
         if cluster.now() > deadline_ns:
             return events, _build_error(plan, events, timeout_ns)
         events += [report for report in cluster.poll(deadline_ns + 1) if isinstance(report, NodeEvent)]
@@ -28,7 +31,7 @@ def await_first_leader(cluster: Cluster, plan: Plan, extra_ns: int = 0) -> tuple
 def _list_roles_without_leader(plan: Plan, events: Sequence[NodeEvent]) -> list[str]:
     if not plan.has_leader:
         return []
-    leaders = {event.node for event in events if event.kind == "leader-elected"}
+    leaders = {event.node for event in events if event.kind == EventKind.LEADER_ELECTED}
     return [role.name for role in plan.topology.roles_with_leader if leaders.isdisjoint(role.nodes)]
 
 
@@ -39,6 +42,6 @@ def _build_error(plan: Plan, events: Sequence[NodeEvent], timeout_ns: int) -> St
     advice = ""
     if store_advice := get_store_specific_checks(plan.system).no_leader_advice:
         advice += f" ({store_advice})"
-    if failed_polls := [event for event in events if event.kind == LEADER_POLL_FAILED]:
+    if failed_polls := [event for event in events if event.kind == EventKind.LEADER_POLL_FAILED]:
         advice += f"; {failed_polls[-1].node}: {failed_polls[-1].fields['trouble']}"
     return StartupError(symptom, f"{advice}; see the nodes' logs in nodes/ of the run's folder")

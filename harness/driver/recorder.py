@@ -11,22 +11,23 @@ from splitbrain.harness.adapters.identify_responding_node import RESPONDERS_FILE
 from splitbrain.harness.analysis.raft.invariants import find_event_files
 from splitbrain.harness.analysis.resource_growth import should_check_resource_growth
 from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.run_dir import RunFolder
 
 # These kinds of node events are written to the run's timeline, cluster.jsonl.
 # Frequent events, such as appended and vote-granted, are stored only in nodes/<node>/events.jsonl.
-TIMELINE_EVENT_KINDS = frozenset(
+TIMELINE_EVENT_KINDS: frozenset[str] = frozenset(
     {
-        "leader-elected",
-        "leader-known",
-        "role",
-        "resigned",
-        "committed",
-        "started",
-        "ready",
-        "stopping",
-        "torn-tail",
-        "process-exited",
+        EventKind.LEADER_ELECTED,
+        EventKind.LEADER_KNOWN,
+        EventKind.ROLE_CHANGED,
+        EventKind.RESIGNED,
+        EventKind.COMMITTED,
+        EventKind.STARTED,
+        EventKind.READY,
+        EventKind.STOPPING,
+        EventKind.TORN_TAIL,
+        EventKind.PROCESS_EXITED,
     }
 )
 

@@ -18,6 +18,7 @@ from splitbrain.harness.analysis.recovery import is_normal_rejection, list_provi
 from splitbrain.harness.cluster import ANY_NODE, Completion
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, ReadId
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
@@ -51,7 +52,9 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
     _append_history_event(loop, worker, op, loop.elapsed_ns(), details)
     deadline_ns, attempt_timeout_ns = invocation.deadline_ms * MILLISECOND, invocation.attempt_ms * MILLISECOND
     loop.cluster.submit(build_request(worker, preferred_node, deadline_ns, attempt_timeout_ns))
-    loop.fault_scheduler.record_event("op-invoked", preferred_node or loop.home_node_of(worker), loop.elapsed_ns())
+    loop.fault_scheduler.record_event(
+        EventKind.OP_INVOKED, preferred_node or loop.home_node_of(worker), loop.elapsed_ns()
+    )
 
 
 def _is_known_to_be_healed(loop: LoopState, node: str) -> bool:
@@ -151,7 +154,7 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
         loop.convergence_results.setdefault(ReadId.from_op(invoked), set()).add(order_independent_repr(completed.value))
     if at_ns < loop.log.baseline_end_ns and completed.f == workload.final:
         loop.baseline_read_nodes.add(node)
-    loop.fault_scheduler.record_event("op-ok", node, at_ns)
+    loop.fault_scheduler.record_event(EventKind.OP_OK, node, at_ns)
 
 
 def _track_failed_update(loop: LoopState, op: Op, completion: Completion, at_ns: int) -> None:

@@ -17,6 +17,7 @@ import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
 from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count
@@ -30,7 +31,7 @@ MAX_PHRASES_PER_LINE = 3
 # The plural forms of irregular verbs in a failure summary. Other verbs just drop their final "s": "n1 votes" becomes
 # "n1 and n2 vote".
 IRREGULAR_PLURAL_VERBS = {"is": "are", "goes": "go"}
-TRIGGER_KIND_BY_HISTORY_TYPE = {"invoke": "op-invoked", "ok": "op-ok"}
+TRIGGER_KIND_BY_HISTORY_TYPE = {"invoke": EventKind.OP_INVOKED, "ok": EventKind.OP_OK}
 
 # A failure summary shows only the events with the highest scores. These bonuses are added to an event's score if it
 # mentions the same node, or the same term or index, as the violation.
@@ -89,7 +90,7 @@ def simulate_and_record_events(scenario: Scenario) -> TracedSimulation:
     events = [msgspec.json.decode(line) for line in lines]
     # The nodes measure time from when they started, but the history and the faults measure it from the first election.
     # Shift the nodes' timestamps to match.
-    start_ns = min((event["t"] for event in events if event["kind"] == "leader-elected"), default=0)
+    start_ns = min((event["t"] for event in events if event["kind"] == EventKind.LEADER_ELECTED), default=0)
     for event in events:
         event["t"] -= start_ns
     return TracedSimulation(run, sorted(events, key=lambda event: event["t"]))
@@ -167,7 +168,7 @@ def _merge_events_into_line(events: list[SummaryEvent]) -> str:
 
     Events that cannot share a phrase are separated by semicolons.
     """
-    if events[0].kind == "committed":
+    if events[0].kind == EventKind.COMMITTED:
         # Show only the last commit of each node, because it implies all earlier ones.
         events = list({event.subject: event for event in events}.values())
     details_by_actor: dict[tuple[str, str], list[str]] = {}
@@ -213,16 +214,16 @@ def _format_index_range(event: Mapping[str, Any]) -> str:
 
 
 _NODE_EVENT_TEMPLATES = {
-    "started": _NodeEventTemplate("starts", "again in term {term}, its log up to index {last}".format_map, 60),
-    "role": _NodeEventTemplate("stands", "for election in term {term}".format_map, 28),
-    "leader-elected": _NodeEventTemplate("is", "elected in term {term}".format_map, 70),
-    "vote-granted": _NodeEventTemplate("votes", "for {candidate} in term {term}".format_map, 30),
-    "resigned": _NodeEventTemplate("resigns", "from term {term}: {why}".format_map, 40),
-    "appended": _NodeEventTemplate(
+    EventKind.STARTED: _NodeEventTemplate("starts", "again in term {term}, its log up to index {last}".format_map, 60),
+    EventKind.ROLE_CHANGED: _NodeEventTemplate("stands", "for election in term {term}".format_map, 28),
+    EventKind.LEADER_ELECTED: _NodeEventTemplate("is", "elected in term {term}".format_map, 70),
+    EventKind.VOTE_GRANTED: _NodeEventTemplate("votes", "for {candidate} in term {term}".format_map, 30),
+    EventKind.RESIGNED: _NodeEventTemplate("resigns", "from term {term}: {why}".format_map, 40),
+    EventKind.APPENDED: _NodeEventTemplate(
         "appends", lambda event: f"{_format_index_range(event)} of term {event['term']}", 20
     ),
-    "cut": _NodeEventTemplate("truncates", "its log from index {from} on".format_map, 55),
-    "committed": _NodeEventTemplate("commits", "up to index {index}".format_map, 35),
+    EventKind.TRUNCATED: _NodeEventTemplate("truncates", "its log from index {from} on".format_map, 55),
+    EventKind.COMMITTED: _NodeEventTemplate("commits", "up to index {index}".format_map, 35),
 }
 
 
@@ -231,20 +232,20 @@ def _summarize_node_events(events: Sequence[Mapping[str, Any]]) -> Iterator[Summ
     term_by_leader: dict[str, int] = {}
     for event in events:
         node, kind = event["node"], event["kind"]
-        if kind == "started":
+        if kind == EventKind.STARTED:
             start_counts[node] += 1
             term_by_leader.pop(node, None)
             if start_counts[node] == 1:
                 continue
-        elif kind == "leader-elected":
+        elif kind == EventKind.LEADER_ELECTED:
             term_by_leader[node] = event["term"]
-        elif kind == "resigned":
+        elif kind == EventKind.RESIGNED:
             term_by_leader.pop(node, None)
-        elif kind == "role" and event["role"] != "candidate":
+        elif kind == EventKind.ROLE_CHANGED and event["role"] != "candidate":
             continue
         if template := _NODE_EVENT_TEMPLATES.get(kind):
             weight = template.weight
-            if kind == "appended" and term_by_leader.get(node) == event["term"]:
+            if kind == EventKind.APPENDED and term_by_leader.get(node) == event["term"]:
                 weight += LEADER_APPEND_BONUS
             details = template.format_details(event)
             yield SummaryEvent(event["t"], NODE_EVENT_RANK, kind, node, template.verb, details, weight)

@@ -17,20 +17,23 @@ from typing import NamedTuple
 import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.failures.failure_summary import TRIGGER_KIND_BY_HISTORY_TYPE, TracedSimulation
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.targets import affected_nodes
 from splitbrain.harness.util.units import MILLISECOND
 
 MAX_TRIGGER_DELAY_NS = 50 * MILLISECOND
-PORTABLE_NODE_EVENTS = frozenset({"leader-elected", "vote-granted", "started", "resigned", "cut"})
+PORTABLE_NODE_EVENTS = frozenset(
+    {EventKind.LEADER_ELECTED, EventKind.VOTE_GRANTED, EventKind.STARTED, EventKind.RESIGNED, EventKind.TRUNCATED}
+)
 # A fault can be triggered by an event, as in "after the 10th commit". On a real cluster, the events listed here are
 # unreliable triggers, because their number depends on batching and on when clients open their sessions. So a simulated
 # fault that waits for one of them gets a different trigger for real nodes.
 #
 # In measurements on local clusters, a fault that waited for the 10th commit never started. A fault that waited for the
 # 2nd leader started in every run.
-BATCH_DEPENDENT_EVENTS = frozenset({"appended", "committed", "durable"})
+BATCH_DEPENDENT_EVENTS = frozenset({EventKind.APPENDED, EventKind.COMMITTED, EventKind.DURABLE})
 
 
 class _ObservedFault(NamedTuple):
@@ -125,7 +128,7 @@ def _replace_actor_target(fault: Fault, observed: _ObservedFault, simulation: Tr
     leaders = [
         event["node"]
         for event in simulation.events
-        if event["kind"] == "leader-elected" and event["t"] <= observed.start_ns
+        if event["kind"] == EventKind.LEADER_ELECTED and event["t"] <= observed.start_ns
     ]
     if leaders and observed.nodes == (leaders[-1],):
         return ("leader",)

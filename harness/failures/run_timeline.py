@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from splitbrain.harness.driver.recorder import read_json_lines
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.util.units import SECOND
 
@@ -21,11 +22,11 @@ def format_run_timeline(run_folder: Path) -> list[str]:
                 text += f" ({', '.join(nodes)})"
             entries.append((step["t"], text))
     for event in read_json_lines(run_folder / "cluster.jsonl"):
-        if event["kind"] == "leader-elected":
+        if event["kind"] == EventKind.LEADER_ELECTED:
             entries.append((event["t"], f"{event['node']} is elected in term {event['term']}"))
-        elif event["kind"] == "started" and event["t"] > 0:
+        elif event["kind"] == EventKind.STARTED and event["t"] > 0:
             entries.append((event["t"], f"{event['node']} starts again"))
-        elif event["kind"] in {"process-exited", "invariant-broken"}:
+        elif event["kind"] in {EventKind.PROCESS_EXITED, EventKind.INVARIANT_BROKEN}:
             entries.append((event["t"], f"{event['node']}: {event.get('sentence') or event['kind']}"))
     entries.sort(key=lambda entry: entry[0])
     lines = [f"{at_ns / SECOND:9.4f} s  {text}" for at_ns, text in entries]

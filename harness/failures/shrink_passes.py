@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.replay_recorded_operations import PlannedOp
@@ -40,8 +41,8 @@ SINGLE_NODE_TARGETS = ("one", "leader")
 # The kinds of events that can start a fault, rarest first. They are tried in this order, because "after the 2nd
 # election" tells a reader more about a failure than "after the 93rd append".
 TRIGGER_EVENT_KINDS = (
-    *("leader-elected", "resigned", "started", "cut", "vote-granted"),
-    *("committed", "appended", "op-ok", "op-invoked"),
+    *(EventKind.LEADER_ELECTED, EventKind.RESIGNED, EventKind.STARTED, EventKind.TRUNCATED, EventKind.VOTE_GRANTED),
+    *(EventKind.COMMITTED, EventKind.APPENDED, EventKind.OP_OK, EventKind.OP_INVOKED),
 )
 # The shrinker may replace a fault's fixed start time with a delay after an event, such as "3 ms after the 2nd
 # election". This is the longest such delay. Earlier events are considered unrelated to the fault.

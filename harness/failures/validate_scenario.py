@@ -34,6 +34,7 @@ from splitbrain.harness.disk.file_damage import DamageKind
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.recorder import TIMELINE_EVENT_KINDS
 from splitbrain.harness.driver.scenario import MAX_KEY_BYTES, Scenario
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.faults.bitrot import BIT_ROT, can_corrupt_arbitrary_file
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
@@ -56,7 +57,7 @@ PARTS_PER_MILLION = 1_000_000
 MAX_DRIFT_PPM = 900_000
 MAX_INTEGER = 2**62
 
-TRIGGER_EVENTS = TIMELINE_EVENT_KINDS | CLIENT_EVENT_KINDS | set(TRIGGER_EVENT_STRIDES) | {"durable"}
+TRIGGER_EVENTS = TIMELINE_EVENT_KINDS | CLIENT_EVENT_KINDS | set(TRIGGER_EVENT_STRIDES) | {EventKind.DURABLE}
 # If a fault has one of these optional parameters, its value must be an integer in the range (minimum, maximum).
 INTEGER_PARAMETER_RANGES = {
     "effects": (0, MAX_INTEGER),

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultProgress, FaultTime, Trigger
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
 from splitbrain.harness.faults.format_fault_descriptions import describe_trigger
@@ -28,7 +29,7 @@ from splitbrain.harness.faults.prevent_fault_overlap import FaultSequencer
 from splitbrain.harness.faults.targets import affected_nodes, resolve_event_dependent_targets
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
-CLIENT_EVENT_KINDS = frozenset({"op-invoked", "op-ok"})
+CLIENT_EVENT_KINDS = frozenset({EventKind.OP_INVOKED, EventKind.OP_OK})
 # A fault can be set to end relative to its own start, as in "200 ms after it was injected". Its end then waits for the
 # event with this name.
 OWN_START_EVENT = FaultPhase.INSTALLED.value

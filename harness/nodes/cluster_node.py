@@ -18,6 +18,7 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.images import Image
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.extract_node_errors import NodeOutput
 
 Result = TypeVar("Result")
@@ -302,7 +303,7 @@ class ClusterNode:
         The event tells the later analysis that a fault, and not a bug, made the node lose data.
         """
         if (events_path := self.folder / EVENTS_FILE).exists():
-            event = {"v": 1, "t": time.monotonic_ns(), "node": self.name, "kind": "disk-replaced"}
+            event = {"v": 1, "t": time.monotonic_ns(), "node": self.name, "kind": EventKind.DISK_REPLACED}
             with events_path.open("ab") as file:
                 file.write(msgspec.json.encode(event) + b"\n")
 

@@ -23,9 +23,6 @@ from splitbrain.harness.util.units import SECOND
 # The file in each node's folder that records how the node's logs grew over time. Each line is [log path, cluster time
 # in ns, size in bytes].
 LOG_TIMES_FILE = "log-times.jsonl"
-# The harness learns when each log line was written by watching the log files grow. When it starts to watch, it emits an
-# event with this name. The event's field `clock` holds the start time.
-LOG_TIMES_START_EVENT = "notes-begin"
 
 LOG_FILE_NAME = re.compile(r"\blogs?\b|\.(log|out|err)$", re.IGNORECASE)
 # When `harness/run_dir.py` saves a log that is too long, it cuts out the middle, and inserts a line that matches this

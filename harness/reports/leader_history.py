@@ -9,12 +9,15 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.reports.history_and_fault_records import NodeInterval
 from splitbrain.harness.reports.node_outages import list_downtimes
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.topology import UNNAMED_ROLE
 
-EVENTS_THAT_END_LEADERSHIP = frozenset({"resigned", "process-exited", "started", "ready"})
+EVENTS_THAT_END_LEADERSHIP = frozenset(
+    {EventKind.RESIGNED, EventKind.PROCESS_EXITED, EventKind.STARTED, EventKind.READY}
+)
 
 
 def list_claimed_leaderships(run: RunFiles) -> list[NodeInterval]:
@@ -38,7 +41,7 @@ def list_claimed_leaderships(run: RunFiles) -> list[NodeInterval]:
 def _ends_leadership(event: dict[str, Any], election: NodeInterval) -> bool:
     if event.get("node") != election.node or event["t"] < election.start_ns:
         return False
-    if event.get("kind") == "role":
+    if event.get("kind") == EventKind.ROLE_CHANGED:
         return event.get("role") != "leader"
     return event.get("kind") in EVENTS_THAT_END_LEADERSHIP and event["t"] > election.start_ns
 

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
-from splitbrain.harness.cluster import SERVES_AGAIN
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.reports.history_and_fault_records import NodeInterval
 from splitbrain.harness.reports.run_loader import RunFiles
@@ -18,8 +18,8 @@ NODE_DOWN_FAMILIES = frozenset({"kill", "stop", "power", "rot", "memory", "point
 def list_downtimes(run: RunFiles) -> list[NodeInterval]:
     """Returns the intervals in which nodes were down, whether a fault killed them or they exited on their own."""
     downtimes = _list_fault_intervals(run, NODE_DOWN_FAMILIES) + _list_scripted_intervals(run, "killed", "started")
-    recoveries = run.events_of_kind(SERVES_AGAIN)
-    for exit_event in run.events_of_kind("process-exited"):
+    recoveries = run.events_of_kind(EventKind.SERVES_AGAIN)
+    for exit_event in run.events_of_kind(EventKind.PROCESS_EXITED):
         node, exit_ns = str(exit_event["node"]), exit_event["t"]
         recovery_times_ns = [event["t"] for event in recoveries if str(event["node"]) == node and event["t"] > exit_ns]
         downtimes.append(NodeInterval(node, exit_ns, min(recovery_times_ns, default=None)))

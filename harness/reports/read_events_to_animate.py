@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from splitbrain.harness.cluster import SERVES_AGAIN
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.reports.format_faults import format_fault_targets
 from splitbrain.harness.reports.history_and_fault_records import RecordedFault
@@ -27,21 +27,21 @@ REPLICATION_EVENT_PATTERN = re.compile(rb'"kind":"(appended|committed|durable)"'
 TIMESTAMP_PATTERN = re.compile(rb'"t":(\d+)')
 # The fields that the visualiser needs to describe each kind of event. An event that lacks one is skipped.
 REQUIRED_FIELDS_BY_KIND: dict[str, set[str]] = {
-    "leader-elected": {"term"},
-    "started": {"term"},
-    "leader-known": {"term", "leader"},
-    "role": {"role", "term"},
-    "vote-granted": {"term", "candidate"},
-    "appended": {"first", "last", "term"},
-    "cut": {"from"},
-    "committed": {"index"},
-    "snapshot-installed": {"index"},
-    "snapshot-taken": {"index"},
-    "compacted": {"index"},
+    EventKind.LEADER_ELECTED: {"term"},
+    EventKind.STARTED: {"term"},
+    EventKind.LEADER_KNOWN: {"term", "leader"},
+    EventKind.ROLE_CHANGED: {"role", "term"},
+    EventKind.VOTE_GRANTED: {"term", "candidate"},
+    EventKind.APPENDED: {"first", "last", "term"},
+    EventKind.TRUNCATED: {"from"},
+    EventKind.COMMITTED: {"index"},
+    EventKind.SNAPSHOT_INSTALLED: {"index"},
+    EventKind.SNAPSHOT_TAKEN: {"index"},
+    EventKind.COMPACTED: {"index"},
 }
 OBSERVED_EVENT_PHRASES = {
-    "resigned": "no longer claims to be the leader",
-    SERVES_AGAIN: "has restarted, and serves requests",
+    EventKind.RESIGNED: "no longer claims to be the leader",
+    EventKind.SERVES_AGAIN: "has restarted, and serves requests",
 }
 
 RawEvent = dict[str, Any]
@@ -69,7 +69,7 @@ def read_non_replication_events(run: RunFiles) -> tuple[list[VisualiserEvent], i
         events = [_to_visualiser_event(event, str(event.get("node"))) for event in complete_events]
     for fault in run.faults:
         events += _iter_fault_start_and_end(fault)
-    exits = [event for event in run.events_of_kind("process-exited") if event.get("node")]
+    exits = [event for event in run.events_of_kind(EventKind.PROCESS_EXITED) if event.get("node")]
     events += [_to_visualiser_event(event, str(event["node"])) for event in exits]
     if not run.has_raft_events:
         events += _iter_black_box_events(run)
@@ -107,12 +107,12 @@ def estimate_clock_offset_ns(run: RunFiles, events_by_node: Mapping[str, list[Ra
     Returns None if no election was recorded by both.
     """
     run_time_ns_by_election = {
-        (event.get("node"), event.get("term")): event["t"] for event in run.events_of_kind("leader-elected")
+        (event.get("node"), event.get("term")): event["t"] for event in run.events_of_kind(EventKind.LEADER_ELECTED)
     }
     offsets_ns: list[int] = []
     for node, events in events_by_node.items():
         for event in events:
-            if event.get("kind") == "leader-elected" and (node, event.get("term")) in run_time_ns_by_election:
+            if event.get("kind") == EventKind.LEADER_ELECTED and (node, event.get("term")) in run_time_ns_by_election:
                 offsets_ns.append(event["t"] - run_time_ns_by_election[node, event.get("term")])
     # Each offset is a node's timestamp of an election minus the harness's timestamp of the same election. The harness
     # may notice an election late, which makes the offset too small. So the largest offset is the most accurate.

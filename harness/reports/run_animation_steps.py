@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.util.text import format_count, join_with_and
 
 VISIBLE_LOG_ENTRIES = 12
@@ -138,21 +139,21 @@ class ClusterStateTracker:
         self._votes_by_term_and_candidate: dict[int, dict[str, set[str]]] = {}
         self._blocked_links_by_fault: dict[str, list[tuple[str, str]]] = {}
         self._handlers: dict[str, Callable[[DisplayedNode, EventFields], Narration]] = {
-            "appended": self._apply_log_append,
-            "cut": _apply_log_truncation,
-            "committed": _apply_commit,
-            "snapshot-taken": _narrate_snapshot_taken,
-            "compacted": _apply_log_compaction,
-            "snapshot-installed": _apply_snapshot_install,
-            "role": self._apply_role_change,
-            "vote-granted": self._apply_granted_vote,
-            "leader-elected": self._apply_election_win,
-            "leader-known": _apply_leader_discovery,
-            "resigned": _apply_step_down,
-            "started": _apply_node_start,
-            "disk-replaced": _apply_disk_replacement,
-            "process-exited": _apply_process_exit,
-            "configured": self._apply_configuration,
+            EventKind.APPENDED: self._apply_log_append,
+            EventKind.TRUNCATED: _apply_log_truncation,
+            EventKind.COMMITTED: _apply_commit,
+            EventKind.SNAPSHOT_TAKEN: _narrate_snapshot_taken,
+            EventKind.COMPACTED: _apply_log_compaction,
+            EventKind.SNAPSHOT_INSTALLED: _apply_snapshot_install,
+            EventKind.ROLE_CHANGED: self._apply_role_change,
+            EventKind.VOTE_GRANTED: self._apply_granted_vote,
+            EventKind.LEADER_ELECTED: self._apply_election_win,
+            EventKind.LEADER_KNOWN: _apply_leader_discovery,
+            EventKind.RESIGNED: _apply_step_down,
+            EventKind.STARTED: _apply_node_start,
+            EventKind.DISK_REPLACED: _apply_disk_replacement,
+            EventKind.PROCESS_EXITED: _apply_process_exit,
+            EventKind.CONFIGURED: self._apply_configuration,
             "fault": self._apply_fault_change,
             "message": _narrate_message,
             "lost": _narrate_message,
@@ -220,7 +221,7 @@ class ClusterStateTracker:
         )
 
     def _format_step_caption(self, event: VisualiserEvent) -> str:
-        is_election_event = event.kind in {"role", "vote-granted", "leader-elected"}
+        is_election_event = event.kind in {EventKind.ROLE_CHANGED, EventKind.VOTE_GRANTED, EventKind.LEADER_ELECTED}
         if not is_election_event or event.fields.get("role") == DisplayedRole.PRE_CANDIDATE:
             return str(event.fields.get("file", ""))
         term = event.fields.get("term", 0)

@@ -18,8 +18,8 @@ from splitbrain.harness.analysis.fault_counts_per_node_role import FaultsByRole
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.analysis.legacy_results import load_stored_findings, parse_legacy_failure_messages
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_START_EVENT
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.fault_coverage_grid import CoverageMap, build_fault_coverage_grid
 from splitbrain.harness.reports.history_and_fault_records import (
@@ -153,12 +153,12 @@ class RunFiles(msgspec.Struct):
 
         Without such events, reports do not show Raft term numbers.
         """
-        return any(event.get("kind") == "role" for event in self.cluster_events)
+        return any(event.get("kind") == EventKind.ROLE_CHANGED for event in self.cluster_events)
 
     @property
     def log_clock_start_ns(self) -> int | None:
         """Returns the run's start time on the clock that timestamps the nodes' logs, or None if logs have no times."""
-        return next((event["clock"] - event["t"] for event in self.events_of_kind(LOG_TIMES_START_EVENT)), None)
+        return next((event["clock"] - event["t"] for event in self.events_of_kind(EventKind.LOG_TIMES_START)), None)
 
     @property
     def invalid_verdict(self) -> dict[str, Any] | None:
@@ -236,7 +236,7 @@ def list_elections(run: RunFiles, node_group: str | None = None) -> list[NodeInt
     only at the next election in the same group. `node_group` names the group whose elections to return, or is None for
     all groups.
     """
-    wins = sorted(run.events_of_kind("leader-elected"), key=lambda event: (event["t"], event.get("term", 0)))
+    wins = sorted(run.events_of_kind(EventKind.LEADER_ELECTED), key=lambda event: (event["t"], event.get("term", 0)))
     role_by_node = run.role_by_node
     next_win_ns_by_role: dict[str, int] = {}
     elections = []
@@ -266,14 +266,14 @@ def _find_verdict_of_finding(verdicts: list[dict[str, Any]], finding: Finding) -
 def _parse_violation_event(event: dict[str, Any], crashed_nodes: Collection[str]) -> BrokenInvariantAt | None:
     """Returns the violation that a cluster event reports, or None if the event reports no violation."""
     node = str(event.get("node") or "")
-    if event.get("kind") == "invariant-broken":
+    if event.get("kind") == EventKind.INVARIANT_BROKEN:
         if "evidence" in event:
             return BrokenInvariantAt(event["t"], node, str(event["evidence"]), str(event.get("rule") or ""))
         if event.get("sentence"):
             # Earlier releases stored the name of the broken rule and the evidence together in one string. Split them.
             (finding,) = parse_legacy_failure_messages([f"safety: {event['sentence']}"])
             return BrokenInvariantAt(event["t"], node, finding.evidence, finding.rule)
-    elif event.get("kind") == "process-exited":
+    elif event.get("kind") == EventKind.PROCESS_EXITED:
         for line in map(str, event.get("last_lines") or []):
             if "assertion failed" in line:
                 return BrokenInvariantAt(event["t"], node, line)

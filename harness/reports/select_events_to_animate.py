@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.reports.counterexample import (
     find_dependency_cycle,
     find_violating_operation,
@@ -46,7 +47,9 @@ ELECTION_SETTLE_NS = 500 * MILLISECOND
 # viewer can then also see the fault that made the node fall behind.
 SNAPSHOT_LOOKBACK_NS = 3 * SECOND
 # These events do not change who the leader is or who may vote, so the animation of a violation usually omits them.
-ROUTINE_EVENT_KINDS = frozenset({"appended", "committed", "compacted", "snapshot-taken", "request"})
+ROUTINE_EVENT_KINDS = frozenset(
+    {EventKind.APPENDED, EventKind.COMMITTED, EventKind.COMPACTED, EventKind.SNAPSHOT_TAKEN, "request"}
+)
 # The label of a log entry has the form `key = value` for a write, and `key + value` for an append.
 LABEL_OPERATORS = {"write": "=", "append": "+"}
 
@@ -83,11 +86,11 @@ class _LogEntryFilter:
         For each node, only the first event that commits the entry matches. Later advances of the commit index say
         nothing new about this entry.
         """
-        if event.kind == "appended":
+        if event.kind == EventKind.APPENDED:
             return bool(event.fields["first"] <= self._index <= event.fields["last"])
-        if event.kind == "cut":
+        if event.kind == EventKind.TRUNCATED:
             return bool(event.fields["from"] <= self._index)
-        if event.kind != "committed" or event.fields["index"] < self._index:
+        if event.kind != EventKind.COMMITTED or event.fields["index"] < self._index:
             return False
         is_first_commit = event.node not in self._nodes_that_committed
         self._nodes_that_committed.add(event.node)
@@ -101,10 +104,10 @@ def build_animation_event_filters(
 
     `events` are all events of the run except those of log replication, sorted by time.
     """
-    elections = [event for event in events if event.kind == "leader-elected"]
-    truncations = [event for event in events if event.kind == "cut"]
-    snapshot_installs = [event for event in events if event.kind == "snapshot-installed"]
-    joint_configurations = [event for event in events if event.kind == "configured" and event.fields.get("old")]
+    elections = [event for event in events if event.kind == EventKind.LEADER_ELECTED]
+    truncations = [event for event in events if event.kind == EventKind.TRUNCATED]
+    snapshot_installs = [event for event in events if event.kind == EventKind.SNAPSHOT_INSTALLED]
+    joint_configurations = [event for event in events if event.kind == EventKind.CONFIGURED and event.fields.get("old")]
     startup_end_ns = elections[0].at_ns + ELECTION_SETTLE_NS if elections else 0
     queries = [_query_violation(run, startup_end_ns)]
     previous_term = 0
@@ -222,7 +225,7 @@ def _query_election(win: VisualiserEvent, previous_term: int, events: Iterable[V
     def is_part_of_election(event: VisualiserEvent) -> bool:
         # Count a change of Raft role, such as follower to candidate, as part of this election only if it happened at
         # most one second before the leader was elected.
-        if event.kind == "role" and not win.at_ns - SECOND <= event.at_ns <= win.at_ns:
+        if event.kind == EventKind.ROLE_CHANGED and not win.at_ns - SECOND <= event.at_ns <= win.at_ns:
             return False
         return any(_belongs_to_election_term(event, number) for number in range(first_term, term + 1))
 
@@ -247,8 +250,11 @@ def _query_election(win: VisualiserEvent, previous_term: int, events: Iterable[V
 
 def _belongs_to_election_term(event: VisualiserEvent, term: int) -> bool:
     event_term = event.fields.get("term")
-    if event.kind != "role":
-        return event.kind in {"vote-granted", "leader-elected", "leader-known"} and event_term == term
+    if event.kind != EventKind.ROLE_CHANGED:
+        return (
+            event.kind in {EventKind.VOTE_GRANTED, EventKind.LEADER_ELECTED, EventKind.LEADER_KNOWN}
+            and event_term == term
+        )
     if event.fields.get("role") == DisplayedRole.PRE_CANDIDATE:
         # A pre-candidate has not incremented its term yet.
         return event_term == term - 1
@@ -332,7 +338,8 @@ def _query_all_updates(run: RunFiles, labels: EntryLabels) -> ChapterQuery | Non
     def is_client_event_or_leader_write(event: VisualiserEvent, tracker: ClusterStateTracker) -> bool:
         if event in client_events:
             return True
-        index_field = {"appended": "last", "committed": "index"}.get(event.kind)
+        index_fields: dict[str, str] = {EventKind.APPENDED: "last", EventKind.COMMITTED: "index"}
+        index_field = index_fields.get(event.kind)
         if index_field is None or not event.node or tracker.nodes[event.node].role != DisplayedRole.LEADER:
             return False
         return any(" = " in label for label in labels.get(event.fields[index_field], {}).values())
@@ -355,7 +362,9 @@ def _query_log_repair(truncation: VisualiserEvent) -> ChapterQuery:
     def is_part_of_log_repair(event: VisualiserEvent, _tracker: ClusterStateTracker) -> bool:
         if event.node != truncation.node:
             return False
-        return event.kind == "leader-known" or (event.at_ns >= truncation.at_ns and entry_filter.matches_event(event))
+        return event.kind == EventKind.LEADER_KNOWN or (
+            event.at_ns >= truncation.at_ns and entry_filter.matches_event(event)
+        )
 
     return ChapterQuery(
         title=f"The log of {truncation.node} is repaired",
@@ -382,14 +391,14 @@ def _query_snapshot_install(install: VisualiserEvent) -> ChapterQuery:
             if event.fields["begins"]:
                 started_fault_ids.add(event.fields["fault"])
             return event.fields["fault"] in started_fault_ids
-        if event.kind in {"snapshot-taken", "compacted"}:
+        if event.kind in {EventKind.SNAPSHOT_TAKEN, EventKind.COMPACTED}:
             return tracker.nodes[event.node].role == DisplayedRole.LEADER and event.at_ns <= install.at_ns
         if event.node != install.node:
             return False
-        if event.kind == "appended" and event.at_ns > install.at_ns and not has_appended_again:
+        if event.kind == EventKind.APPENDED and event.at_ns > install.at_ns and not has_appended_again:
             has_appended_again = True
             return True
-        return event.kind in {"leader-known", "snapshot-installed"}
+        return event.kind in {EventKind.LEADER_KNOWN, EventKind.SNAPSHOT_INSTALLED}
 
     return ChapterQuery(
         title=f"A snapshot for {install.node}",
@@ -410,5 +419,5 @@ def _query_membership_change(joint_configuration: VisualiserEvent) -> ChapterQue
         description="For a while the old and the new majority must both agree.",
         start_ns=joint_configuration.at_ns - 100 * MILLISECOND,
         end_ns=joint_configuration.at_ns + 500 * MILLISECOND,
-        includes_event=lambda event, _tracker: event.kind in {"configured", "resigned"},
+        includes_event=lambda event, _tracker: event.kind in {EventKind.CONFIGURED, EventKind.RESIGNED},
     )

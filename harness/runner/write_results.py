@@ -18,6 +18,7 @@ from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, w
 from splitbrain.harness.analysis.raft.consensus_properties import PROPERTIES_FILE, ConsensusProperty
 from splitbrain.harness.analysis.run_log import RunLog, build_fault_schedule_for_replay
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.counterexample import find_violating_operation
 from splitbrain.harness.reports.export_csv_and_parquet import write_csv_and_parquet_tables
@@ -159,7 +160,7 @@ def _violation_timeline_line(at_ns: int, node: str, rule: str, evidence: str) ->
     return {
         "t": at_ns,
         "node": node,
-        "kind": "invariant-broken",
+        "kind": EventKind.INVARIANT_BROKEN,
         "sentence": f"{rule}: {evidence}",
         "rule": rule,
         "evidence": evidence,

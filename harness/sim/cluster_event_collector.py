@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import ClusterReport, Completion, NodeEvent
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.faults.kill import kill_node_within_raft_step
 from splitbrain.harness.sim.coverage.attach_coverage_counters import CoverageListener
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, kill_node
@@ -62,7 +63,7 @@ class SimulatedClusterListener:
         if self.event_logs:
             self.event_logs[host.id].add(kind, fields, self.ctx.scheduler.now_ns)
         self.coverage.on_protocol_event(host, kind, fields)
-        if kind == "leader-elected":
+        if kind == EventKind.LEADER_ELECTED:
             self.ctx.leaders = self.ctx.leaders.after_election(fields["term"], host.id)
         if self.subscribed_kinds is None or kind in self.subscribed_kinds:
             self._report_node_event(host.id, kind, fields)
@@ -92,7 +93,7 @@ class SimulatedClusterListener:
             self.coverage.record_hit("start-refused")
             # The node stays down for the rest of the run, because the simulator never repairs a disk.
             self.ctx.down_reasons.setdefault(host.id, []).append("refused")
-            self._report_node_event(host.id, "refused", {"why": message})
+            self._report_node_event(host.id, EventKind.START_REFUSED, {"why": message})
             return
         cause = explain_corrupt_log(host.disk.files.unsynced_appends)
         diagnosis, _, _advice_for_operators = message.partition("; bring it back")
@@ -141,10 +142,10 @@ class SimulatedClusterListener:
             "sentence": str(violation),
             "evidence": violation.message,
         }
-        self._report_node_event(violation.node, "invariant-broken", fields)
+        self._report_node_event(violation.node, EventKind.INVARIANT_BROKEN, fields)
 
     def _report_process_exit(self, host: SimulatedHost, exit_status: object, last_lines: list[str]) -> None:
-        self._report_node_event(host.id, "process-exited", {"code": exit_status, "last_lines": last_lines})
+        self._report_node_event(host.id, EventKind.PROCESS_EXITED, {"code": exit_status, "last_lines": last_lines})
 
     def _report_node_event(self, node: str, kind: str, fields: dict[str, Any]) -> None:
         self.reports.append(NodeEvent(node, kind, self.ctx.scheduler.now_ns, fields))

@@ -15,6 +15,7 @@ from splitbrain.harness.analysis.raft.reconstructed_cluster_state import (
     VoterGroups,
     remember_recent_log_prefix_hash,
 )
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.util.text import format_count
 
 LEADER, CANDIDATE, FOLLOWER = "leader", "candidate", "follower"
@@ -313,19 +314,19 @@ def _check_log_compaction(cluster: ReplayedCluster, node: ReplayedNode, event: E
 
 
 CHECKS_BY_EVENT_KIND: dict[str, Callable[[ReplayedCluster, ReplayedNode, EventLine], None]] = {
-    "started": _check_node_start,
-    "disk-replaced": _forget_replaced_node,
-    "durable": _check_durable_state,
-    "role": _check_role_change,
-    "vote-granted": _check_granted_vote,
-    "leader-elected": _check_elected_leader,
-    "leader-known": _check_followed_leader,
-    "appended": _check_appended_entries,
-    "cut": _check_log_truncation,
-    "configured": _check_configuration_change,
-    "committed": _check_commit_event,
-    "snapshot-taken": _check_stored_snapshot,
-    "snapshot-kept": _check_stored_snapshot,
-    "snapshot-installed": _check_installed_snapshot,
-    "compacted": _check_log_compaction,
+    EventKind.STARTED: _check_node_start,
+    EventKind.DISK_REPLACED: _forget_replaced_node,
+    EventKind.DURABLE: _check_durable_state,
+    EventKind.ROLE_CHANGED: _check_role_change,
+    EventKind.VOTE_GRANTED: _check_granted_vote,
+    EventKind.LEADER_ELECTED: _check_elected_leader,
+    EventKind.LEADER_KNOWN: _check_followed_leader,
+    EventKind.APPENDED: _check_appended_entries,
+    EventKind.TRUNCATED: _check_log_truncation,
+    EventKind.CONFIGURED: _check_configuration_change,
+    EventKind.COMMITTED: _check_commit_event,
+    EventKind.SNAPSHOT_TAKEN: _check_stored_snapshot,
+    EventKind.SNAPSHOT_KEPT: _check_stored_snapshot,
+    EventKind.SNAPSHOT_INSTALLED: _check_installed_snapshot,
+    EventKind.COMPACTED: _check_log_compaction,
 }

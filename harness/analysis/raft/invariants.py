@@ -51,6 +51,7 @@ from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft.event_checks import CHECKS_BY_EVENT_KIND
 from splitbrain.harness.analysis.raft.read_event_logs import EventSource, ReportedCommits, merge_events_by_time
 from splitbrain.harness.analysis.raft.reconstructed_cluster_state import RaftEventMarker, ReplayedCluster
+from splitbrain.harness.event_kinds import EventKind
 
 RULES_PROVED_BY_TWO_EVENTS = frozenset({"election-safety", "one-vote-a-term", "log-matching"})
 
@@ -109,7 +110,7 @@ def check_raft_events(sources: Mapping[str, EventSource]) -> RaftCheck:
         if check_event is None:
             continue
         checked_event_count += 1
-        if event.kind == "leader-elected" and first_election is None:
+        if event.kind == EventKind.LEADER_ELECTED and first_election is None:
             first_election = RaftEventMarker(time_ns, node, str(event.term))
         cluster.current_event = time_ns, node
         check_event(cluster, cluster.nodes[node], event)

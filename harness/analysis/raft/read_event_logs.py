@@ -16,13 +16,15 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.event_kinds import EventKind
+
 UNKNOWN = -1
 # These events reveal whether a node's event log may have gaps. A node writes its event log to a pipe.
 #
 # - "events-late": the pipe is almost full, so later events may be held in memory or dropped.
 # - "events-whole": the reader has caught up, and no events are held in memory any more.
 # - "ready": the node has started. Any events that its previous process held in memory are lost.
-BUFFERING_EVENT_KINDS = frozenset({"events-late", "events-whole", "ready"})
+BUFFERING_EVENT_KINDS = frozenset({EventKind.EVENTS_LATE, EventKind.EVENTS_WHOLE, EventKind.READY})
 
 EventSource = Path | bytes
 """An event source is the event log of one node, either as a file or in memory."""
@@ -104,16 +106,16 @@ class ReportedCommits:
         for node, source in sources.items():
             is_buffering = has_lost_events = False
             for event in read_event_lines(source):
-                if event.kind == "committed" and event.digest:
+                if event.kind == EventKind.COMMITTED and event.digest:
                     self._record_commit(node, event)
                     term = event.own_term
                     highest_commit_by_term[term] = max(event.index, highest_commit_by_term.get(term, 0))
                 elif event.kind in BUFFERING_EVENT_KINDS:
                     # A node that cannot write its events fast enough buffers them in memory. A "ready" event means that
                     # the node has restarted, so any events that were still buffered are lost.
-                    if event.lost > 0 or (is_buffering and event.kind == "ready"):
+                    if event.lost > 0 or (is_buffering and event.kind == EventKind.READY):
                         has_lost_events = True
-                    is_buffering = event.kind == "events-late"
+                    is_buffering = event.kind == EventKind.EVENTS_LATE
             if is_buffering or has_lost_events:
                 self.nodes_with_gaps.append(node)
         # Ignore commits with an unknown term. Old versions of the Raft node do not log the term of a commit.

@@ -11,6 +11,7 @@ import pandas as pd
 
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.recorder import read_json_lines
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.alternate_load_between_builds import LATENCY_PHASE_FRACTION
@@ -123,7 +124,7 @@ def _resource_use_per_operation(
     folder: Path, operation_starts_ns: pd.Series[int], start_ns: float, end_ns: float
 ) -> tuple[float, float]:
     """Returns the nodes' combined CPU time (ms) and data written (KiB) per operation, during the given period."""
-    events = [event for event in read_json_lines(folder / "cluster.jsonl") if event["kind"] == "resources"]
+    events = [event for event in read_json_lines(folder / "cluster.jsonl") if event["kind"] == EventKind.RESOURCES]
     samples = pd.DataFrame(events, columns=["t", "node", "cpu_seconds", "written_bytes"])
     by_node = samples[samples["t"].between(start_ns, end_ns)].groupby("node")
     if samples.empty or (by_node.size() < 2).any():

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from splitbrain.harness.cluster import Completion
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.sim.coverage import count_rare_failure_cases, count_rare_message_cases
 from splitbrain.harness.sim.coverage.count_rare_raft_events import PROBES_BY_EVENT_KIND, count_commit_for_coverage
 from splitbrain.harness.sim.coverage.counters import Coverage, CoverageCounter
@@ -170,7 +171,7 @@ class ClusterProbes(CoverageListener):
 
     def on_protocol_event(self, host: SimulatedHost, kind: str, fields: dict[str, Any]) -> None:
         cluster = self._cluster
-        if kind == "committed":
+        if kind == EventKind.COMMITTED:
             if fields["index"] > cluster.commit:
                 count_commit_for_coverage(cluster, host.core, fields["index"])
         elif kind in PROBES_BY_EVENT_KIND:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.sim.coverage.tracked_cluster_state import TrackedCluster, TrackedNode
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE, Core
 
@@ -141,15 +142,15 @@ def _probe_rejected_membership_change(cluster: TrackedCluster, _node: TrackedNod
 
 
 PROBES_BY_EVENT_KIND: dict[str, Callable[[TrackedCluster, TrackedNode, EventFields], None]] = {
-    "role": _probe_role_change,
-    "leader-elected": _probe_leader_election,
-    "resigned": _probe_leader_step_down,
-    "transfer-begun": _probe_transfer_start,
-    "transfer-given-up": lambda cluster, _node, _fields: cluster.record_hit("transfer-given-up"),
-    "cut": _probe_log_truncation,
-    "snapshot-taken": lambda cluster, _node, _fields: cluster.record_hit("snapshot-taken"),
-    "snapshot-kept": _probe_stored_leader_snapshot,
-    "snapshot-installed": _probe_installed_snapshot,
-    "configured": _probe_configuration_change,
-    "change-refused": _probe_rejected_membership_change,
+    EventKind.ROLE_CHANGED: _probe_role_change,
+    EventKind.LEADER_ELECTED: _probe_leader_election,
+    EventKind.RESIGNED: _probe_leader_step_down,
+    EventKind.TRANSFER_BEGUN: _probe_transfer_start,
+    EventKind.TRANSFER_GIVEN_UP: lambda cluster, _node, _fields: cluster.record_hit("transfer-given-up"),
+    EventKind.TRUNCATED: _probe_log_truncation,
+    EventKind.SNAPSHOT_TAKEN: lambda cluster, _node, _fields: cluster.record_hit("snapshot-taken"),
+    EventKind.SNAPSHOT_KEPT: _probe_stored_leader_snapshot,
+    EventKind.SNAPSHOT_INSTALLED: _probe_installed_snapshot,
+    EventKind.CONFIGURED: _probe_configuration_change,
+    EventKind.CHANGE_REFUSED: _probe_rejected_membership_change,
 }

@@ -11,6 +11,7 @@ from random import Random
 from typing import Any
 
 from splitbrain.harness.cluster import Edge, Fault, LeaderHistory
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.sim.env.clients import SimulatedClient
 from splitbrain.harness.sim.env.file_system import SimulatedFiles
 from splitbrain.harness.sim.env.host import SimulatedHost
@@ -202,7 +203,7 @@ def replace_disk(ctx: SimulatedFaultContext, node: str) -> None:
     host.start_count = 0
     host.initial_configuration = Configuration()
     host.observer.on_disk_replaced(host)
-    host.listener.on_protocol_event(host, "disk-replaced", {})
+    host.listener.on_protocol_event(host, EventKind.DISK_REPLACED, {})
 
 
 def list_corruptible_files(files: SimulatedFiles) -> list[tuple[str, int]]:

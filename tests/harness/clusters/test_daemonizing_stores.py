@@ -8,8 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from splitbrain.harness.cluster import SERVES_AGAIN
 from splitbrain.harness.clusters.local_cluster import LocalBackend
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.net.local_network import ProxyNetwork
 from splitbrain.harness.process.node_init_process import list_children
 from tests.support.harness.builtin_node_adapters import DAEMON_STYLE_BY_NODE
@@ -95,5 +95,5 @@ def test_store_that_exits_and_leaves_a_helper_process_counts_as_exited(cache, tm
         (store_pid,) = map(int, list_children(str(cluster.nodes["n1"].pid)))
         os.kill(store_pid, signal.SIGTERM)
         assert observer.await_event("process-exited").fields["code"] == 0
-        assert observer.await_event(SERVES_AGAIN)
+        assert observer.await_event(EventKind.SERVES_AGAIN)
     assert find_processes_using(tmp_path) == []

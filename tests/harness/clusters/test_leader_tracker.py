@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from splitbrain.harness.adapters.client_process_main import NodeState
-from splitbrain.harness.cluster import LEADER_POLL_FAILED, NodeEvent
+from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.leader_tracker import LeaderTracker
+from splitbrain.harness.event_kinds import EventKind
 
 NO_RESPONSE = None
 FOLLOWER = 0
@@ -18,7 +19,9 @@ def events_after_polls(*polls):
     for node, term in polls:
         tracker.record_poll_result(node, NodeState(term is not NO_RESPONSE, term or 0, reports.start_ns))
     events = [report for report in reports.poll(0) if isinstance(report, NodeEvent)]
-    return [(event.kind, event.node, event.fields["term"]) for event in events if event.kind != LEADER_POLL_FAILED]
+    return [
+        (event.kind, event.node, event.fields["term"]) for event in events if event.kind != EventKind.LEADER_POLL_FAILED
+    ]
 
 
 def test_unresponsive_leader_that_returns_as_a_follower_has_resigned():

@@ -12,8 +12,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from splitbrain.harness.cluster import SERVES_AGAIN, ClusterError
+from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.process.clean_up_orphan_processes import kill_orphaned_processes
@@ -180,7 +181,7 @@ def test_exited_node_is_restarted_and_counts_as_crashed_unless_the_store_fails_f
         os.kill(observer.cluster.nodes["n3"].pid, signal.SIGTERM)
         fields = observer.await_event("process-exited", since, "n3").fields
         assert (fields["starts_again"], fields["crashed"]) == (True, not fails_fast)
-        observer.await_event(SERVES_AGAIN, since, "n3")
+        observer.await_event(EventKind.SERVES_AGAIN, since, "n3")
 
 
 def test_event_line_torn_by_a_kill_does_not_hide_the_next_event(observer):

@@ -10,8 +10,9 @@ from pathlib import Path
 from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.log_tailer import LogTailer
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_FILE, LOG_TIMES_START_EVENT, read_timestamped_lines
+from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_FILE, read_timestamped_lines
 
 
 class AlwaysRunningRuntime:
@@ -41,7 +42,7 @@ def test_log_lines_get_timestamps_from_the_clusters_clock(tmp_path: Path) -> Non
     assert lines[0][0] <= between_lines_ns <= lines[1][0]
     (start_event,) = reports.poll(0)
     assert isinstance(start_event, NodeEvent)
-    assert (start_event.kind, start_event.fields) == (LOG_TIMES_START_EVENT, {"clock": start_event.at})
+    assert (start_event.kind, start_event.fields) == (EventKind.LOG_TIMES_START, {"clock": start_event.at})
 
 
 class ControlledExitRuntime:

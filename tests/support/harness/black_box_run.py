@@ -12,8 +12,9 @@ from typing import Any
 
 from splitbrain.checker import Budget, History, check
 from splitbrain.checker.models.catalog import make_model
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_FILE, LOG_TIMES_START_EVENT
+from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_FILE
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.run_file_edits import write_jsonl
 
@@ -49,7 +50,7 @@ def write_black_box_run(
     write_jsonl(folder / "faults.jsonl", _build_fault_lines(faults))
     cluster_events: list[dict[str, Any]] = []
     if logs is not None:
-        cluster_events.append({"t": 0, "node": "", "kind": LOG_TIMES_START_EVENT, "clock": LOG_CLOCK_AT_START_NS})
+        cluster_events.append({"t": 0, "node": "", "kind": EventKind.LOG_TIMES_START, "clock": LOG_CLOCK_AT_START_NS})
         for node, lines in logs.items():
             _write_timestamped_log(folder / "nodes" / node, lines)
     for term, (seconds, node) in enumerate(leaders, start=1):
