@@ -19,6 +19,7 @@ from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.bitrot import BIT_ROT
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 
@@ -40,7 +41,7 @@ def find_corrupted_nodes(log: RunLog, at_ns: float = math.inf) -> set[str]:
     """
     if log.capabilities.reports_corrupted_nodes:
         return set(log.refused_starts)
-    bit_rot_ids = {fault.id for fault in log.schedule if fault.family == BIT_ROT.name}
+    bit_rot_ids = {fault.id for fault in log.schedule if FAULT_TYPES[fault.family].damages_files}
     return {
         node
         for step in log.fault_steps

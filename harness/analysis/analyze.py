@@ -62,6 +62,7 @@ from splitbrain.harness.analysis.run_log import (
 from splitbrain.harness.analysis.scan_node_logs import find_logged_errors
 from splitbrain.harness.analysis.verdict_to_findings import convert_verdict_to_findings
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
@@ -70,10 +71,6 @@ from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.invariant_evaluation import InvariantError
 
 logger = logging.getLogger("splitbrain")
-
-# This fault makes the disk acknowledge an fsync without storing the data. Even a correct store then loses data, so the
-# fault is used only to prove that the checks notice such a loss.
-LYING_FSYNC_FAULT_TYPE = "lie"
 
 
 class RunAnalysis(msgspec.Struct):
@@ -307,7 +304,7 @@ def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding
     - A node's files are corrupted.
     - A power cut discards data that ext4 would have kept, or the interception refuses io_uring.
     """
-    if any(fault.family == LYING_FSYNC_FAULT_TYPE for fault in log.schedule):
+    if any(FAULT_TYPES[fault.family].is_control for fault in log.schedule):
         findings = [Finding(Outcome.VIOLATION, Check.CONTROL), *findings]
     if _has_lost_unsynced_names(log):
         findings = [*findings, Finding(Outcome.VIOLATION, Check.CONTROL, subject=UNSYNCED_NAMES)]

@@ -14,16 +14,8 @@ import msgspec
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES
-from splitbrain.harness.faults.partition import PARTITION
-from splitbrain.harness.faults.pause import PAUSE
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.topology import RoleLayout
-
-LEADER_ISOLATING_KINDS = {
-    PAUSE.name: frozenset({PAUSE.name}),
-    PARTITION.name: frozenset({"halves", "isolate-leader", "leader-unheard"}),
-}
-"""Maps a fault type to its variants (kinds) that cut off a targeted leader from the majority without killing it."""
 
 
 class LeaderAbsence(msgspec.Struct, frozen=True):
@@ -35,7 +27,7 @@ class LeaderAbsence(msgspec.Struct, frozen=True):
 
 def isolates_leader(fault: Fault) -> bool:
     """Returns whether a fault is meant to isolate the leader without killing it."""
-    return fault.kind in LEADER_ISOLATING_KINDS.get(fault.family, ()) and "leader" in fault.targets
+    return fault.kind in FAULT_TYPES[fault.family].leader_isolating_kinds and "leader" in fault.targets
 
 
 def find_leader_isolation_period(fault: Fault, log: RunLog) -> LeaderAbsence | None:
@@ -45,7 +37,8 @@ def find_leader_isolation_period(fault: Fault, log: RunLog) -> LeaderAbsence | N
     """
     steps = log.steps_by_phase(fault.id)
     installed, healed = steps.get(FaultPhase.INSTALLED), steps.get(FaultPhase.HEALED)
-    can_remove_leader = fault.family in LEADER_ISOLATING_KINDS or fault.family in NODE_KILLING_TYPES
+    fault_type = FAULT_TYPES[fault.family]
+    can_remove_leader = fault_type.kills_nodes or bool(fault_type.leader_isolating_kinds)
     if installed is None or not can_remove_leader or fault.kind == "clients-cut":
         return None
     role = log.role_of_fault(fault)

@@ -127,7 +127,7 @@ def _find_tested_nodes(log: RunLog) -> set[str]:
 def _list_losses_of_power_faults(log: RunLog) -> list[dict[str, PowerCutLosses]]:
     if not log.disks.power_cuts:  # The simulator records other evidence.
         return []
-    fault_ids = {fault.id for fault in log.schedule if fault.family == POWER.name}
+    fault_ids = {fault.id for fault in log.schedule if FAULT_TYPES[fault.family].cuts_power}
     steps = [step for step in log.fault_steps if step.fault in fault_ids and "lost" in step.evidence]
     return [msgspec.convert(step.evidence["lost"], dict[str, PowerCutLosses]) for step in steps]
 

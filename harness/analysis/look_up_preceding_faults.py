@@ -11,7 +11,6 @@ from typing import Any
 
 from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import find_corrupted_nodes
 from splitbrain.harness.analysis.run_log import (
-    MEMBERSHIP_FAULT_TYPES,
     RunLog,
     describe_fault_with_actual_target,
     find_last_crash_fault,
@@ -19,14 +18,12 @@ from splitbrain.harness.analysis.run_log import (
 )
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.clock_skew import CLOCK
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.describe_crash import describe_crashes
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 
-EXCUSING_FAULT_TYPES = MEMBERSHIP_FAULT_TYPES | {CLOCK.name}
-"""A correct node may exit under these faults: it was removed from the cluster, or it cannot trust its clock."""
 # Some faults can cause even a correct node to exit. This is the grace period after such a fault ends, during which an
 # exit is still not a violation. For example, ending a clock fault resets the clock, and that jump can also cause a node
 # to exit.
@@ -57,12 +54,12 @@ def is_exit_justified_by_fault(log: RunLog, node: str, at_ns: int) -> bool:
 
 def _can_excuse_exit(fault: Fault, steps: list[FaultProgress], node: str) -> bool:
     if fault.family != COMPOUND.name:
-        return fault.family in EXCUSING_FAULT_TYPES and any(_step_targets_node(step, node) for step in steps)
+        return FAULT_TYPES[fault.family].excuses_exit and any(_step_targets_node(step, node) for step in steps)
     if not steps or fault.kind not in COMPOUND_FAULTS:
         return False
     # A compound fault is a sequence of simpler faults. It excuses the node's exit if one of those faults can make a
     # correct node exit. Assume that they hit this node, because their targets are not known in advance.
-    return not EXCUSING_FAULT_TYPES.isdisjoint(COMPOUND_FAULTS[fault.kind].fault_types)
+    return any(FAULT_TYPES[name].excuses_exit for name in COMPOUND_FAULTS[fault.kind].fault_types)
 
 
 def describe_last_crash(log: RunLog, node: str, at_ns: float = math.inf) -> str | None:

@@ -35,7 +35,6 @@ from splitbrain.harness.analysis.custom_fault_outcomes import (
     find_interrupted_custom_faults,
 )
 from splitbrain.harness.analysis.detect_leader_failover import (
-    LEADER_ISOLATING_KINDS,
     find_leader_isolation_period,
     isolates_leader,
 )
@@ -49,8 +48,7 @@ from splitbrain.harness.analysis.run_log import (
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.bitrot import BIT_ROT
-from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, parse_fault_type_from_name
+from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.kill import KILL
@@ -146,8 +144,8 @@ def find_criteria_needing_longer_run(log: RunLog) -> dict[PassCriterion, str]:
     """
     if not log.fault_types or not _can_still_pass(log):
         return {}
-    killing_type = next((name for name in log.fault_types if name in NODE_KILLING_TYPES), KILL.name)
-    isolating_type = next((name for name in log.fault_types if name in LEADER_ISOLATING_KINDS), "")
+    killing_type = next((name for name in log.fault_types if FAULT_TYPES[name].kills_nodes), KILL.name)
+    isolating_type = next((name for name in log.fault_types if FAULT_TYPES[name].leader_isolating_kinds), "")
     needed_types = {criterion: name for name, criterion in _aimed_fault_criteria(log).items()}
     needed_types |= dict.fromkeys(_load_criteria(log), log.fault_types[0])
     needed_types |= {criterion: name for name, criterion in _unscheduled_type_criteria(log).items()}
@@ -230,7 +228,7 @@ def _explain_skipped_fault(log: RunLog, fault: Fault) -> str | None:
     function returns a reason only in that case, and otherwise None.
     """
     steps = log.steps_by_phase(fault.id)
-    depends_on_store = fault.family not in FAULT_TYPES or fault.family == BIT_ROT.name
+    depends_on_store = fault.family not in FAULT_TYPES or FAULT_TYPES[fault.family].damages_files
     if not depends_on_store or not {FaultPhase.REQUESTED, FaultPhase.INSTALLED} & steps.keys():
         return None
     skipped = steps.get(FaultPhase.NOT_REACHED)
@@ -561,7 +559,7 @@ def _election_criteria(log: RunLog) -> list[PassCriterion]:
     kills = [
         fault
         for fault in log.schedule
-        if fault.family in NODE_KILLING_TYPES
+        if FAULT_TYPES[fault.family].kills_nodes
         and "leader" in fault.targets
         and _can_replace_leader(log, fault)
         and (fault.id in started_ids or not isinstance(fault.at, Trigger))
@@ -615,7 +613,7 @@ def _failover_criteria(log: RunLog) -> list[PassCriterion]:
     absences = [
         absence
         for fault in log.schedule
-        if fault.family in LEADER_ISOLATING_KINDS and (absence := find_leader_isolation_period(fault, log))
+        if FAULT_TYPES[fault.family].leader_isolating_kinds and (absence := find_leader_isolation_period(fault, log))
     ]
     name = "leaders replaced while they slept or were cut off"
     if not absences:

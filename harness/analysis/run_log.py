@@ -25,7 +25,11 @@ from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSummary
 from splitbrain.harness.disk.disk_fault_interface import DiskObservations
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, describe_fault, parse_fault_type_from_name
+from splitbrain.harness.faults.catalog import (
+    FAULT_TYPES,
+    describe_fault,
+    parse_fault_type_from_name,
+)
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.schedule import postpone_faults, update_fault_parameters
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
@@ -35,7 +39,6 @@ from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
-MEMBERSHIP_FAULT_TYPES = frozenset({"members", "replace"})
 CRASH_LOOP_EXITS = 3
 MIN_BASELINE_NS = 1500 * MILLISECOND
 # How many recent operations to search when looking for the last successful one. The limit keeps the search fast.
@@ -314,7 +317,8 @@ def build_fault_schedule_for_replay(log: RunLog) -> tuple[Fault, ...]:
 
 def is_node_killing_fault(fault: Fault) -> bool:
     """Returns whether a fault kills the processes of its target nodes."""
-    return fault.family in NODE_KILLING_TYPES and (fault.family, fault.kind) != (CRASH.name, "stall")
+    fault_type = FAULT_TYPES[fault.family]
+    return fault_type.kills_nodes and fault.kind not in fault_type.non_killing_kinds
 
 
 def describe_fault_with_actual_target(log: RunLog, fault: Fault) -> str:
@@ -397,7 +401,7 @@ def is_membership_restored(log: RunLog) -> bool:
     phases = phases_reached_by_each_fault(log)
     for fault in log.schedule:
         reached = phases.get(fault.id, set())
-        was_installed = fault.family in MEMBERSHIP_FAULT_TYPES and FaultPhase.INSTALLED in reached
+        was_installed = FAULT_TYPES[fault.family].changes_membership and FaultPhase.INSTALLED in reached
         if was_installed and FaultPhase.HEAL_CONFIRMED not in reached:
             return False
     return True

@@ -20,7 +20,6 @@ from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.validate_custom_fault_names import validate_custom_fault_names
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
-    NODE_KILLING_TYPES,
     SCHEDULABLE_TYPES,
     expand_short_fault_name,
     list_all_fault_variants,
@@ -292,7 +291,7 @@ def _is_suitable_fault(fault_type: str, cluster: str, capabilities: AdapterCapab
     """
     if fault_type == MAINTENANCE.name:
         return bool(capabilities.maintenance)
-    if fault_type in {*NODE_KILLING_TYPES, DISK.name} and not capabilities.durable:
+    if FAULT_TYPES[fault_type].needs_durable_store and not capabilities.durable:
         return False
     required_methods = _required_adapter_methods(fault_type, cluster)
     return required_methods is not None and required_methods <= set(capabilities.methods)

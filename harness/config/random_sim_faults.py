@@ -218,7 +218,8 @@ def draw_timed_faults(
         fault_type = rng.choice(fault_types)
         # Bit rot can take a node down permanently, and the remaining nodes must still form a majority. So a run gets at
         # most one such fault, and only if it has at least three nodes.
-        if fault_type == "rot" and (len(node_ids) < 3 or any(fault.family == "rot" for fault in faults)):
+        has_spare_node = len(node_ids) >= 3 and not any(FAULT_TYPES[fault.family].damages_files for fault in faults)
+        if FAULT_TYPES[fault_type].damages_files and not has_spare_node:
             fault_type = "power"
         sampler = partial(_sample_fault_of_type, fault_type)
         fault_id = f"{fault_type}-{len(faults) + 1}"

@@ -249,7 +249,7 @@ def _add_membership_changes(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
     node_ids = _make_node_ids(chaos.nodes)
     # A run with membership changes gets no bit rot faults. Bit rot can take a node down for good. Once other members
     # have been removed, the cluster may need that node for its majority.
-    faults = [fault for fault in chaos.faults if fault.family != "rot"]
+    faults = [fault for fault in chaos.faults if not FAULT_TYPES[fault.family].damages_files]
     faults += draw_timed_faults(rng, node_ids, chaos.seconds, (MEMBERS.name,), rng.uniform(0.5, 3.0))
     if rng.random() < 0.5:
         faults += draw_event_triggered_faults(rng, "moved", node_ids, chaos.seconds, (EventKind.CONFIGURED,))
@@ -292,7 +292,7 @@ def _adapt_faults_to_leases(rng: Random, chaos: ChaosConfig, lease_drift: int) -
     """
     node_ids = _make_node_ids(chaos.nodes)
     end_ns = compute_fault_end_deadline_ns(chaos.seconds)
-    faults = [fault for fault in chaos.faults if fault.family != "clock"]
+    faults = [fault for fault in chaos.faults if not FAULT_TYPES[fault.family].skews_clocks]
     for node in node_ids:
         if rng.random() < CLOCK_RATE_FAULT_PROBABILITY:
             parameters = {"order": node_ids, "rate_ppm": rng.choice(CLOCK_RATES_BY_LEASE_DRIFT[lease_drift])}

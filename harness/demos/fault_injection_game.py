@@ -16,6 +16,7 @@ from splitbrain.harness.cluster import ClusterReport, Completion, Fault, FaultPr
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.reports.run_animation_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.cluster_factory import look_up_node_build_by_name
@@ -176,9 +177,9 @@ class Game:
         (node,) = fault.targets
         is_start = progress.phase == FaultPhase.INSTALLED
         fields = {"fault": fault.id, "begins": is_start, "down": [], "cut": []}
-        if fault.family == "kill" and is_start:
+        if FAULT_TYPES[fault.family].kills_nodes and is_start:
             return fields | {"says": f"{node} is killed.", "down": progress.resolved.get("nodes", [])}
-        if fault.family == "kill":
+        if FAULT_TYPES[fault.family].kills_nodes:
             return fields | {"says": f"{node} is started again."}
         caption = f"{node} is cut off from all others." if is_start else f"{node} is connected to the others again."
         return fields | {"says": caption, "cut": progress.resolved.get("edges", [])}

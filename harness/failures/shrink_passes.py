@@ -18,6 +18,7 @@ from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.replay_recorded_operations import PlannedOp
@@ -323,7 +324,7 @@ def _remove_parameter(name: str, fault: Fault) -> Fault:
 
 
 def _replace_power_cut_with_kill(fault: Fault) -> Fault:
-    if fault.family != "power":
+    if not FAULT_TYPES[fault.family].cuts_power:
         return fault
     return replace(fault, family="kill", kind="kill")
 

@@ -47,8 +47,7 @@ from splitbrain.harness.failures.shrink_metrics import FailureRate, scenario_dig
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields, restrict_scenario_to_nodes
 from splitbrain.harness.failures.shrink_simulated_failure import ShrinkBudgetExceeded, ShrinkEnd, ShrinkResult
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.bitrot import BIT_ROT
-from splitbrain.harness.faults.catalog import describe_fault
+from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_loader import read_run
@@ -345,8 +344,8 @@ class _RealShrinker:
 
         The fault times and the load stay as in the failed run, so that the corrupted file grows to the same size.
         """
-        damage_faults = [fault for fault in self._suspects if fault.family == BIT_ROT.name]
-        other_faults = [fault for fault in self._suspects if fault.family != BIT_ROT.name]
+        damage_faults = [fault for fault in self._suspects if FAULT_TYPES[fault.family].damages_files]
+        other_faults = [fault for fault in self._suspects if fault not in damage_faults]
         for companions in ([], other_faults[:1]):
             for fault in damage_faults[:MAX_TOP_SUSPECTS]:
                 faults = [fault, *companions]

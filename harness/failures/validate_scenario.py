@@ -37,11 +37,9 @@ from splitbrain.harness.driver.scenario import MAX_KEY_BYTES, Scenario
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.faults.bitrot import BIT_ROT, can_corrupt_arbitrary_file
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
-from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.fault_type import FaultType, NumberParameter
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.faults.triggers import CLIENT_EVENT_KINDS, OWN_START_EVENT, TRIGGERING_FAULT_PHASES
-from splitbrain.harness.faults.validate_crash_parameters import find_invalid_crash_parameters
 from splitbrain.harness.topology import MULTI_NODE_TARGETS, SYMBOLIC_TARGETS
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
@@ -122,7 +120,7 @@ def explain_unsurvivable_faults(scenario: Scenario) -> str | None:
     """
     if not _are_clocks_safe_for_leases(scenario):
         return "lease reads are on, and clocks jump, stop or drift by more than lease_drift"
-    rot_faults = [fault for fault in scenario.faults if fault.family == "rot"]
+    rot_faults = [fault for fault in scenario.faults if FAULT_TYPES[fault.family].damages_files]
     if rot_faults and scenario.plan.nodes < 3:
         return f"bits rot on one of {format_count(scenario.plan.nodes, 'node')}, which is not a minority"
     rot_targets = [target for fault in rot_faults for target in fault.targets or ("all",)]
@@ -142,7 +140,7 @@ def _are_clocks_safe_for_leases(scenario: Scenario) -> bool:
     allowed_drifts_ppm = [limits.lease_drift for limits in node_limits if limits.lease_drift]
     if not allowed_drifts_ppm:
         return True
-    clock_faults = [fault for fault in scenario.faults if fault.family == "clock"]
+    clock_faults = [fault for fault in scenario.faults if FAULT_TYPES[fault.family].skews_clocks]
     if any(fault.kind != "rate" for fault in clock_faults):
         return False
     drifts_ppm = [-conditions.host.drift_ppm, conditions.host.drift_ppm]
@@ -292,9 +290,8 @@ def _find_common_parameter_problems(path: str, fault: Fault, nodes: Collection[s
 
 
 def _find_type_specific_parameter_problems(path: str, fault: Fault, fault_type: FaultType) -> Iterator[ScenarioProblem]:
-    if fault_type is CRASH:
-        for name, value, expected in find_invalid_crash_parameters(fault):
-            yield ScenarioProblem(f"{path}.{name}", value, expected)
+    for name, value, expected in fault_type.find_invalid_parameters(fault):
+        yield ScenarioProblem(f"{path}.{name}", value, expected)
     for parameter in fault_type.parameters:
         if parameter.kind and parameter.kind != fault.kind:
             continue

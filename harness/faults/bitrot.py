@@ -158,6 +158,8 @@ BIT_ROT = FaultType(
     name="rot",
     description="a file of one node is damaged: a bit flips, its end is cut off, or an old block comes back",
     kills_nodes=True,
+    damages_files=True,
+    needs_spare_node=True,
     real=RealImplementation(_run_real_bit_rot, can_target=lambda node: not node.is_down),
     simulated=SimulatedImplementation(_inject_simulated_bit_rot, _heal_simulated_bit_rot),
     schedule_policy=SchedulePolicy(

@@ -87,10 +87,10 @@ OPT_IN_VARIANTS = tuple(
 
 NODE_KILLING_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() if fault_type.kills_nodes)
 
-SIMULTANEOUS_OUTAGE_TYPES = NODE_KILLING_TYPES - {RESTART.name, VERSION.name, CRASH.name}
-"""A fault of these types keeps all of its target nodes down at the same time, until it is healed."""
 
-OUTAGE_TYPES = NODE_KILLING_TYPES | {PAUSE.name, DISK.name, REPLACE.name}
+DATA_LOSING_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() if fault_type.needs_durable_store)
+
+OUTAGE_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() if fault_type.can_cause_outage)
 """Faults of these types can take nodes down.
 
 They must respect `at_most_down`, the adapter's limit on how many nodes of one group (role) may be down at once.

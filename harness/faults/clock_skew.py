@@ -286,6 +286,7 @@ def _describe_clock_skew(fault: Fault, nodes: Sequence[str], _resolved: Mapping[
 CLOCK = FaultType(
     name="clock",
     description="a clock runs fast or slow, jumps, stops, or alternates between running fast and standing still",
+    skews_clocks=True,
     real=RealImplementation(_run_real_clock_skew, unsupported_reason=_check_clocks_can_be_skewed),
     simulated=SimulatedImplementation(_inject_simulated_clock_skew, _heal_simulated_clock_skew),
     schedule_policy=SchedulePolicy(

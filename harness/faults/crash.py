@@ -60,7 +60,7 @@ from splitbrain.harness.faults.power_cut import (
     mark_all_data_durable,
 )
 from splitbrain.harness.faults.prepare_node_for_crash import CrashScript, list_node_states_to_crash_in
-from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
+from splitbrain.harness.faults.validate_crash_parameters import find_invalid_crash_parameters, validate_crash_parameters
 
 # Maps each kind of crash to the fault types that it involves. Excluding one of those types also excludes that kind of
 # crash. For example, `crash:error` fails a disk call and then drops unsynced writes, so it involves `disk` and `power`.
@@ -273,6 +273,8 @@ CRASH = FaultType(
     kills_nodes=True,
     sequential=True,
     exclusive=True,
+    non_killing_kinds=("stall",),
+    find_invalid_parameters=find_invalid_crash_parameters,
     real=RealImplementation(
         _run_real_crash,
         unsupported_reason=check_node_files_readable,

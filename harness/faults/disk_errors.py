@@ -143,6 +143,7 @@ def _describe_disk_error(fault: Fault, nodes: Sequence[str], _resolved: Mapping[
 DISK = FaultType(
     name="disk",
     description="a disk is full, or its next sync fails",
+    fails_disks=True,
     real=RealImplementation(
         _run_real_disk_error,
         unsupported_reason=check_node_files_readable,

@@ -152,6 +152,8 @@ FAILPOINT = FaultType(
     name="point",
     description="a node crashes, stalls or fails at a named point of its own work",
     kills_nodes=True,
+    fails_disks=True,
+    needs_spare_node=True,
     real=RealImplementation(
         _run_real_failpoint,
         unsupported_reason=_failpoint_unsupported_reason,

@@ -5,7 +5,7 @@ Each fault type fills in this record in its own module, and has an entry in `cat
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import Any, NamedTuple
 
@@ -149,6 +149,12 @@ class ChoiceParameter(msgspec.Struct, frozen=True):
     kind: str = ""
 
 
+class InvalidParameter(NamedTuple):
+    name: str
+    value: object
+    expected: str
+
+
 class RealImplementation(msgspec.Struct, frozen=True):
     """Says how a fault is injected into processes and containers.
 
@@ -199,7 +205,7 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     # `sample_for_chaos(rng, node_ids)` generates one random fault for `--faults chaos` in the simulator. The function
     # need not set the parameter `order` (the shuffled node list), because the caller adds that.
     #
-    # Chaos runs never use a fault type that lacks this function.
+    # Simulated chaos runs never use a fault type that lacks this function.
     sample_for_chaos: Callable[[Random, tuple[str, ...]], SampledFault] | None = None
     # `select_edges` returns the network links that a fault affects. It is None if the fault leaves the network alone.
     select_edges: EdgeSelector | None = None
@@ -209,7 +215,28 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     parameters: tuple[NumberParameter | ChoiceParameter, ...] = ()
     # If `valid_kinds` is not empty, a scenario file may use only these subtypes of the fault.
     valid_kinds: tuple[str, ...] = ()
+    # `find_invalid_parameters` checks what `parameters` cannot express.
+    find_invalid_parameters: Callable[[Fault], Iterable[InvalidParameter]] = lambda _fault: ()
+
+    # What the fault does. Planners, the analysis and reports ask for these properties, and keep no lists of types.
     kills_nodes: bool = False
+    non_killing_kinds: tuple[str, ...] = ()  # the exceptions to `kills_nodes`
+    rolling: bool = False  # It takes its targets down one at a time.
+    pauses_nodes: bool = False
+    wipes_nodes: bool = False  # Its target comes back with an empty disk.
+    cuts_power: bool = False  # Its targets lose their unsynced writes.
+    fails_disks: bool = False  # Disk calls may return errors, and a correct node may then exit.
+    damages_files: bool = False  # It corrupts synced data, so its target may be lost for the rest of the run.
+    skews_clocks: bool = False
+    changes_membership: bool = False
+    stops_messages: bool = False  # It drops or holds back all messages on its links.
+    # If aimed at the leader, these kinds cut it off from the majority without killing it.
+    leader_isolating_kinds: tuple[str, ...] = ()
+    # Most bugs show only if the leader changes, so chaos puts one such fault into each group of overlapping faults.
+    causes_failover: bool = False
+    is_control: bool = False  # It breaks even a correct store, to show that the checks notice.
+
+    needs_spare_node: bool = False  # It relies on a majority that keeps working without its targets.
     # If `needs_other_nodes` is set, the fault type makes no sense in a cluster of one node.
     needs_other_nodes: bool = False
     # If `sequential` is set, the cluster must recover from one fault of this type before the next one starts.
@@ -223,6 +250,27 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     format_label: Callable[[Fault], str] = lambda fault: fault.kind
     describe_start: FaultDescriber = lambda _fault, _nodes, _resolved: None
     describe_end: FaultDescriber = lambda _fault, _nodes, _resolved: None
+    # These replace the generic wording in "n1 went down" and "n1 had restarted, after it had been down".
+    down_phrase: str | None = None
+    restart_phrase: str | None = None
+
+    @property
+    def keeps_nodes_down(self) -> bool:
+        """Returns whether all targets are down from the start of the fault until it is healed."""
+        return self.kills_nodes and not self.rolling and not self.exclusive
+
+    @property
+    def can_cause_outage(self) -> bool:
+        return self.kills_nodes or self.pauses_nodes or self.fails_disks or self.wipes_nodes
+
+    @property
+    def needs_durable_store(self) -> bool:
+        return self.kills_nodes or self.fails_disks
+
+    @property
+    def excuses_exit(self) -> bool:
+        """Returns whether a correct target may exit, because it was removed or cannot trust its clock."""
+        return self.changes_membership or self.skews_clocks
 
     @property
     def single_node_unsupported_reason(self) -> str | None:

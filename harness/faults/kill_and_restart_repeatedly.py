@@ -183,6 +183,7 @@ RESTART = FaultType(
     name="restart",
     description="processes are killed and started again: all in turn, one again and again, or each new leader",
     kills_nodes=True,
+    rolling=True,
     real=RealImplementation(_run_real_restarts, external_methods=frozenset({"kill", "start"})),
     simulated=SimulatedImplementation(_inject_simulated_restarts, _heal_simulated_restarts),
     schedule_policy=SchedulePolicy(

@@ -36,6 +36,7 @@ LYING_FSYNC = FaultType(
         "a disk reports syncs that it never did, which no store survives; only `--strategy lying-disk` has it, as a"
         " control"
     ),
+    is_control=True,
     simulated=SimulatedImplementation(_inject_simulated_lying_fsync, _heal_simulated_lying_fsync),
     to_real_fault=lambda _fault: (None, "sim only"),
 )

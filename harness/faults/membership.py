@@ -240,6 +240,8 @@ MEMBERS = FaultType(
     description=(
         "nodes are removed from the cluster and added again; chaos also changes which nodes are voters and learners"
     ),
+    changes_membership=True,
+    needs_spare_node=True,
     real=RealImplementation(
         _run_real_membership_change,
         unsupported_reason=explain_why_membership_changes_are_unsupported,

@@ -7,15 +7,13 @@ from __future__ import annotations
 
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 
-# These fault types rely on a majority that keeps working without the target nodes.
-TYPES_NEEDING_SPARE_NODE = frozenset({"partition", "rot", "members", "replace", "point", "compound"})
 FOLLOWER_VARIANTS = frozenset({"follower", "followers"})
 
 
 def min_nodes_for_fault(name: str) -> int:
     """Returns the smallest cluster size for a fault type such as `kill`, or a variant such as `kill:followers`."""
     fault_type, _, variant = name.partition(":")
-    if fault_type in TYPES_NEEDING_SPARE_NODE:
+    if FAULT_TYPES[fault_type].needs_spare_node:
         return 3
     if FAULT_TYPES[fault_type].single_node_unsupported_reason or variant in FOLLOWER_VARIANTS:
         return 2

@@ -18,20 +18,18 @@ from random import Random
 from typing import NamedTuple
 
 from splitbrain.harness.faults.catalog import (
+    DATA_LOSING_TYPES,
     FAULT_TYPES,
-    NODE_KILLING_TYPES,
     OUTAGE_TYPES,
     list_all_fault_variants,
     list_default_fault_variants,
 )
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
-from splitbrain.harness.faults.disk_errors import DISK
 from splitbrain.harness.faults.kill_and_restart_repeatedly import RESTART, SUCCESSION
 from splitbrain.harness.faults.membership import MEMBERS, SHRINK
 from splitbrain.harness.faults.min_nodes_per_fault import fault_fits_cluster
 from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.targets import resolve_targets
-from splitbrain.harness.faults.version_change import VERSION
 from splitbrain.harness.topology import RoleLayout, Topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import format_count
@@ -43,9 +41,6 @@ KINDS_BETWEEN_SIDES = ("all", "one")
 # The `isolate-*` partitions cut their targets off from the whole cluster. For example, `partition:db:isolate-one` cuts
 # one db node off from all other nodes. In contrast, `partition:db:halves` cuts only links between db nodes.
 TARGET_BY_ISOLATION_KIND = {"isolate-leader": "leader", "isolate-one": "one", "isolate-all": "all"}
-# These fault types have several targets, but take only one of them down at a time.
-ROLLING_TYPES = frozenset({RESTART.name, VERSION.name})
-DATA_LOSING_TYPES = NODE_KILLING_TYPES | {DISK.name}
 LEADER_WORDS = frozenset({"leader", "leaders", "follower", "followers"})
 # Faults whose targets depend on which node is the leader, even though their names do not contain "leader".
 KINDS_FOLLOWING_LEADER = frozenset({(RESTART.name, SUCCESSION), (MEMBERS.name, SHRINK)})
@@ -256,7 +251,8 @@ def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> 
         return f"{aim} has only {format_count(node_count, 'node')}"
     if fault_type == COMPOUND.name:
         return _find_obstacle_to_compound_fault(kind, role)
-    down_count = 1 if fault_type in ROLLING_TYPES else _predict_effect(fault_type, kind, aim, topology).node_count
+    is_rolling = FAULT_TYPES[fault_type].rolling
+    down_count = 1 if is_rolling else _predict_effect(fault_type, kind, aim, topology).node_count
     if fault_type in OUTAGE_TYPES and down_count > role.max_nodes_down:
         return _describe_outage_limit(role)
     return None

@@ -426,6 +426,10 @@ def _describe_partition_end(fault: Fault, _nodes: Sequence[str], _resolved: Mapp
 PARTITION = FaultType(
     name="partition",
     description="cuts the network between nodes, and between clients and nodes",
+    stops_messages=True,
+    leader_isolating_kinds=("halves", "isolate-leader", "leader-unheard"),
+    causes_failover=True,
+    needs_spare_node=True,
     real=RealImplementation(
         _run_real_partition,
         unsupported_reason=explain_why_partitions_are_unsupported,

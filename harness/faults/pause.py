@@ -92,6 +92,9 @@ def _heal_simulated_pause(ctx: SimulatedFaultContext, active: SimulatedFault) ->
 PAUSE = FaultType(
     name="pause",
     description="SIGSTOP, then SIGCONT: the node freezes for a while",
+    pauses_nodes=True,
+    leader_isolating_kinds=("pause",),
+    causes_failover=True,
     real=RealImplementation(
         _run_real_pause,
         can_target=lambda node: node.is_serving,

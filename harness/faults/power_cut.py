@@ -174,6 +174,10 @@ POWER = FaultType(
     name="power",
     description="a machine loses power; any part of the unsynced data may survive",
     kills_nodes=True,
+    cuts_power=True,
+    causes_failover=True,
+    down_phrase="lost power",
+    restart_phrase="after a power cut",
     real=RealImplementation(
         _run_real_power_cut,
         unsupported_reason=check_node_files_readable,

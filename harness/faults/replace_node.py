@@ -110,6 +110,9 @@ def _heal_simulated_replacement(ctx: SimulatedFaultContext, active: SimulatedFau
 REPLACE = FaultType(
     name="replace",
     description="a node leaves the cluster, loses its disk, and joins again",
+    wipes_nodes=True,
+    changes_membership=True,
+    needs_spare_node=True,
     real=RealImplementation(
         _run_real_replacement,
         unsupported_reason=explain_why_membership_changes_are_unsupported,

@@ -157,6 +157,7 @@ VERSION = FaultType(
     name="version",
     description="nodes change to another build while the cluster serves, and back",
     kills_nodes=True,
+    rolling=True,
     real=RealImplementation(_run_real_version_change, unsupported_reason=_check_other_build_exists),
     simulated=SimulatedImplementation(_inject_simulated_version_change, _heal_simulated_version_change),
     schedule_policy=SchedulePolicy(

@@ -17,7 +17,6 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from splitbrain.harness.reports.history_and_fault_records import RecordedFault
-from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.topology import NO_PORT, RoleLayout
 
@@ -54,7 +53,7 @@ def find_fault_that_took_backend_down(run: RunFiles, start_ns: int, end_ns: int)
     """Returns the first fault between `start_ns` and `end_ns` that took down a backend node, such as a database."""
     backend_nodes = {node for role in run.roles if _is_backend(role) for node in role.nodes}
     for fault in run.faults:
-        if fault.family not in NODE_DOWN_FAMILIES or not fault.took_effect:
+        if not fault.type.keeps_nodes_down or not fault.took_effect:
             continue
         nodes = [node for node in fault.nodes if node in backend_nodes]
         if nodes and start_ns <= fault.start_ns < end_ns:

@@ -7,6 +7,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.fault_type import FaultType
 from splitbrain.workloads.generator import READS
 
 COMPLETION_TYPES = ("ok", "fail", "info")
@@ -132,6 +134,10 @@ class RecordedFault(msgspec.Struct):
     description: str
     phases: list[FaultPhaseRecord] = []
     resolved: dict[str, Any] = {}
+
+    @property
+    def type(self) -> FaultType:
+        return FAULT_TYPES[self.family]
 
     def phase_time_ns(self, *phases: str) -> int | None:
         """Returns the time at which the fault reached a stage, such as healed, or None if it never did.

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
 import msgspec
 
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.reports.history_and_fault_records import NodeInterval
+from splitbrain.harness.reports.history_and_fault_records import NodeInterval, RecordedFault
 from splitbrain.harness.reports.run_loader import RunFiles
-
-NODE_DOWN_FAMILIES = frozenset({"kill", "stop", "power", "rot", "memory", "point"})
-"""A fault of one of these types keeps its target nodes down until the fault ends."""
 
 
 def list_downtimes(run: RunFiles) -> list[NodeInterval]:
     """Returns the intervals in which nodes were down, whether a fault killed them or they exited on their own."""
-    downtimes = _list_fault_intervals(run, NODE_DOWN_FAMILIES) + _list_scripted_intervals(run, "killed", "started")
+    downtimes = _list_fault_intervals(fault for fault in run.faults if fault.type.keeps_nodes_down)
+    downtimes += _list_scripted_intervals(run, "killed", "started")
     recoveries = run.events_of_kind(EventKind.SERVES_AGAIN)
     for exit_event in run.events_of_kind(EventKind.PROCESS_EXITED):
         node, exit_ns = str(exit_event["node"]), exit_event["t"]
@@ -29,16 +27,17 @@ def list_downtimes(run: RunFiles) -> list[NodeInterval]:
 def list_pauses(run: RunFiles) -> list[NodeInterval]:
     """Returns the intervals in which nodes were paused. A pause ends early if its node is killed."""
     downtimes = list_downtimes(run)
-    pauses = _list_fault_intervals(run, {"pause"}) + _list_scripted_intervals(run, "paused", "resumed")
+    pauses = _list_fault_intervals(fault for fault in run.faults if fault.type.pauses_nodes)
+    pauses += _list_scripted_intervals(run, "paused", "resumed")
     pauses = [_end_pause_at_downtime(pause, downtimes) for pause in pauses]
     return [pause for pause in pauses if pause.end_ns is None or pause.end_ns > pause.start_ns]
 
 
-def _list_fault_intervals(run: RunFiles, families: Collection[str]) -> list[NodeInterval]:
+def _list_fault_intervals(faults: Iterable[RecordedFault]) -> list[NodeInterval]:
     return [
         NodeInterval(node, fault.start_ns, fault.end_ns)
-        for fault in run.faults
-        if fault.family in families and fault.phase_time_ns(FaultPhase.INSTALLED) is not None
+        for fault in faults
+        if fault.phase_time_ns(FaultPhase.INSTALLED) is not None
         for node in fault.nodes
     ]
 

@@ -18,7 +18,6 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.reports.format_faults import format_fault_targets
 from splitbrain.harness.reports.history_and_fault_records import RecordedFault
 from splitbrain.harness.reports.jsonl_files import iter_jsonl_records, read_gzipped_jsonl
-from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES
 from splitbrain.harness.reports.run_animation_steps import EntryLabels, VisualiserEvent, make_animation_event_from_text
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 
@@ -150,8 +149,8 @@ def _iter_fault_start_and_end(fault: RecordedFault) -> Iterator[VisualiserEvent]
     description = f"{fault.display_name}, {format_fault_targets(fault)}"
     fields = {
         "fault": fault.id,
-        "down": fault.nodes if fault.family in NODE_DOWN_FAMILIES else [],
-        "paused": fault.nodes if fault.family == "pause" else [],
+        "down": fault.nodes if fault.type.keeps_nodes_down else [],
+        "paused": fault.nodes if fault.type.pauses_nodes else [],
     }
     if (start_ns := fault.phase_time_ns(FaultPhase.INSTALLED)) is not None:
         text = f"A fault begins: {description}."

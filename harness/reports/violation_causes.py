@@ -48,7 +48,7 @@ from splitbrain.harness.reports.log_excerpts import (
     score_log_line_distance_from_violation,
     select_violation_log_lines,
 )
-from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES, list_downtimes, list_pauses
+from splitbrain.harness.reports.node_outages import list_downtimes, list_pauses
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -59,8 +59,6 @@ MAX_VALUE_LENGTH = 40
 # The maximum time between an operation and a log line that a report quotes to explain it. A line that is further away
 # is probably unrelated.
 MAX_LOG_LINE_DISTANCE_NS = 2 * SECOND
-NODE_DOWN_PHRASES = {"kill": "was killed", "stop": "was shut down", "power": "lost power"}
-RESTART_PHRASES = {"kill": "after it had been killed", "stop": "after a shutdown", "power": "after a power cut"}
 
 
 class _CauseOfOperation(NamedTuple):
@@ -316,7 +314,7 @@ def _explain_recent_restart(run: RunFiles, impossible: RecordedOperation, not_be
             faults = [fault for fault in run.faults if fault.start_ns == downtime.start_ns and node in fault.nodes]
             reason = f"after it had been down since {downtime.start_ns / SECOND:.3f} s"
             if faults:
-                reason = RESTART_PHRASES.get(faults[0].family, reason)
+                reason = faults[0].type.restart_phrase or reason
             yield f"{node} had restarted {_format_delay(response_ns - restart_ns)} earlier, {reason}."
 
 
@@ -396,13 +394,13 @@ def _explain_events_after_acknowledgement(
     node, acknowledged_ns = update.node, update.last_event_ns
     catch_up_ns = CATCH_UP_AFTER_RESTART_NS * _read_time_scale(run)
     for fault in run.faults:
-        took_node_down = fault.family in NODE_DOWN_FAMILIES and fault.took_effect and node in fault.nodes
+        took_node_down = fault.type.keeps_nodes_down and fault.took_effect and node in fault.nodes
         if not took_node_down or not acknowledged_ns <= fault.start_ns < impossible.start_ns:
             continue
         # A power cut discards all data that was never synced, so it can explain the loss of an update of any age. Any
         # other crash is a plausible cause only if it came shortly after the acknowledgement.
-        if fault.family == "power" or fault.start_ns - acknowledged_ns <= catch_up_ns:
-            crash = NODE_DOWN_PHRASES.get(fault.family, f"went down ({fault.description})")
+        if fault.type.cuts_power or fault.start_ns - acknowledged_ns <= catch_up_ns:
+            crash = fault.type.down_phrase or f"went down ({fault.description})"
             delay = _format_delay(fault.start_ns - acknowledged_ns)
             yield f"{node} {crash} {delay} after it had acknowledged {_name_operation(update)}."
             break
@@ -425,7 +423,7 @@ def _explain_backend_outage(
     """
     for update in reversed(_filter_acknowledged_before(missing_updates, impossible)):
         if outage := find_fault_that_took_backend_down(run, update.last_event_ns, impossible.last_event_ns):
-            crash = NODE_DOWN_PHRASES.get(outage.fault.family, f"went down ({outage.fault.description})")
+            crash = outage.fault.type.down_phrase or f"went down ({outage.fault.description})"
             if len(outage.nodes) > 1:
                 crash = crash.replace("was ", "were ", 1)
             delay = _format_delay(outage.fault.start_ns - update.last_event_ns)

@@ -11,7 +11,6 @@ from collections.abc import Collection, Sequence
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.disk.crash_point_coverage import NodePhase
-from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     OPT_IN_VARIANTS,
@@ -45,7 +44,7 @@ def should_track_faults_across_runs(plan: Plan) -> bool:
     if CHAOS in plan.faults:
         return True
     fault_types = [FAULT_TYPES[parse_fault_type_from_name(name)] for name in plan.faults]
-    return any(fault_type.exclusive or fault_type is BIT_ROT for fault_type in fault_types)
+    return any(fault_type.exclusive or fault_type.damages_files for fault_type in fault_types)
 
 
 def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) -> set[str]:

@@ -25,7 +25,6 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
-    NODE_KILLING_TYPES,
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.crash import CRASH
@@ -54,12 +53,6 @@ SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "m
 # earlier runs excluded it. A run then spends at most this fraction of its duration on letting that type catch up.
 MAX_CATCH_UP_SHARE = 0.3
 
-# These fault types can cause a leader change. A fault usually exposes a bug only if the leader changes or data moves
-# during that fault. So each group of overlapping faults includes one of these types, if possible.
-FAILOVER_FAULT_TYPES = ("partition", "kill", "power", "pause")
-# Fault types that a run injects at most once. `rot` corrupts a node's data, and corrupting a second node could leave
-# the cluster without a healthy majority.
-ONCE_PER_RUN_FAULT_TYPES = frozenset({"rot"})
 FAULTS_PER_MIXTURE = 3
 # The penalty factor for a fault type that has never had any effect. With a factor of 10, the planner picks that type
 # one tenth as often as the others. For example, stalling the disk has no effect on a store that never calls fsync.
@@ -207,19 +200,20 @@ class _EpisodePlanner:
             # Exactly one of the overlapping faults should be able to cause a leader change, as a kill can. So prefer
             # such a type for the first fault, and avoid such types for the remaining faults.
             wants_failover = not faults
-            preferred = [name for name in candidates if (name in FAILOVER_FAULT_TYPES) == wants_failover]
+            preferred = [name for name in candidates if FAULT_TYPES[name].causes_failover == wants_failover]
             fault_type = self._pick_lowest_scoring(preferred or candidates, self._weighted_attempts_by_type())
             delay_ns = self._to_scaled_ns(self._rng.uniform(0.0, 1.0))
             faults.append(self._plan_least_tried_kind(fault_type, start_ns + delay_ns))
             candidates.remove(fault_type)
-            if fault_type in NODE_KILLING_TYPES:
+            if FAULT_TYPES[fault_type].kills_nodes:
                 # Allow only one fault that kills nodes, because a second one might target a node that is already down.
-                candidates = [name for name in candidates if name not in NODE_KILLING_TYPES]
+                candidates = [name for name in candidates if not FAULT_TYPES[name].kills_nodes]
         first_start_ns = min((fault.at for fault in faults if isinstance(fault.at, int)), default=start_ns)
         return list(postpone_faults(faults, start_ns - first_start_ns))
 
     def _can_join_mixture(self, fault_type: str) -> bool:
-        is_used_up = fault_type in ONCE_PER_RUN_FAULT_TYPES and self._planned_count_by_type[fault_type] > 0
+        # Damage to a second node could leave the cluster without a healthy majority.
+        is_used_up = FAULT_TYPES[fault_type].damages_files and self._planned_count_by_type[fault_type] > 0
         return not FAULT_TYPES[fault_type].exclusive and not is_used_up
 
     def _plan_least_tried_kind(self, fault_type: str, start_ns: int) -> Fault:

@@ -10,6 +10,7 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterReport, Completion, NodeEvent
 from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.kill import kill_node_within_raft_step
 from splitbrain.harness.sim.coverage.attach_coverage_counters import CoverageListener
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, kill_node
@@ -23,7 +24,6 @@ from splitbrain.raftnode.events import EventLog
 # ones.
 DISK_FAILURE_EXIT_STATUS = 5
 INTERNAL_ERROR_EXIT_STATUS = 70
-FAULT_TYPES_THAT_FAIL_DISKS = frozenset({"disk", "point"})
 
 _encode_msgpack = msgspec.msgpack.Encoder().encode
 
@@ -77,7 +77,7 @@ class SimulatedClusterListener:
         if host.up:
             kill_node(self.ctx, host.id, power_cut=False)
         is_expected = any(
-            active.fault.family in FAULT_TYPES_THAT_FAIL_DISKS and host.id in active.nodes
+            FAULT_TYPES[active.fault.family].fails_disks and host.id in active.nodes
             for active in self.active_faults.values()
         )
         if not is_expected:

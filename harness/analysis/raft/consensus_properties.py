@@ -19,7 +19,7 @@ from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, SIMULTANEOUS_OUTAGE_TYPES
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.membership import MEMBERS
 from splitbrain.harness.faults.partition import PARTITION, SYMMETRIC_PARTITION_KINDS
@@ -404,7 +404,7 @@ def _count_total_outages(log: RunLog) -> int:
     node_count = len(log.plan.node_ids)
     if node_count <= 1:
         return 0
-    outage_ids = {fault.id for fault in log.schedule if fault.family in SIMULTANEOUS_OUTAGE_TYPES}
+    outage_ids = {fault.id for fault in log.schedule if FAULT_TYPES[fault.family].keeps_nodes_down}
     return sum(
         len(step.resolved.get("nodes", ())) == node_count
         for step in log.fault_steps
@@ -463,7 +463,7 @@ def _evaluate_bounded_recovery(log: RunLog) -> ConsensusProperty:
     recovery_seconds = []
     for fault in log.schedule:
         times_ns = {step.phase: step.at for step in log.fault_steps if step.fault == fault.id}
-        if fault.family in NODE_KILLING_TYPES and {FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED} <= times_ns.keys():
+        if FAULT_TYPES[fault.family].kills_nodes and {FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED} <= times_ns.keys():
             recovery_seconds.append((times_ns[FaultPhase.HEAL_CONFIRMED] - times_ns[FaultPhase.HEALED]) / SECOND)
     if not recovery_seconds:
         return ConsensusProperty(name, description, holds=None, evidence="no node was down")

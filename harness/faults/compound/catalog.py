@@ -91,6 +91,7 @@ COMPOUND = FaultType(
     needs_other_nodes=True,
     sequential=True,
     exclusive=True,
+    needs_spare_node=True,
     real=RealImplementation(
         lambda lifecycle, ctx, _targets: run_real_compound_fault(COMPOUND_FAULTS[lifecycle.fault.kind], lifecycle, ctx),
         unsupported_reason=explain_why_partitions_are_unsupported,

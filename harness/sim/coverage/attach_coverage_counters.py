@@ -13,6 +13,8 @@ from typing import Any
 
 from splitbrain.harness.cluster import Completion
 from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.fault_type import FaultType
 from splitbrain.harness.sim.coverage import count_rare_failure_cases, count_rare_message_cases
 from splitbrain.harness.sim.coverage.count_rare_raft_events import PROBES_BY_EVENT_KIND, count_commit_for_coverage
 from splitbrain.harness.sim.coverage.counters import Coverage, CoverageCounter
@@ -27,10 +29,6 @@ from splitbrain.raftnode.replica import FOLLOWER, LEADER, LIFE
 from splitbrain.raftnode.storage import Recovered
 
 MIN_LARGE_CLUSTER_NODES = 7
-# To measure test coverage, the simulator counts the distinct states that the cluster reaches. It records the current
-# state whenever a fault of one of these types starts or ends. Crashes and restarts are not listed, because `on_crash`
-# and `on_restart` record the state themselves.
-STATE_CHANGING_FAULT_TYPES = ("partition", "clog", "pause")
 
 
 @dataclass(slots=True)
@@ -178,16 +176,15 @@ class ClusterProbes(CoverageListener):
             PROBES_BY_EVENT_KIND[kind](cluster, cluster.nodes[host.id], fields)
 
     def on_fault_injected(self, injected: SimulatedFault) -> None:
-        cluster, fault_type = self._cluster, injected.fault.family
+        cluster, fault_type = self._cluster, FAULT_TYPES[injected.fault.family]
         if cluster.active_fault_types:
             cluster.record_hit("faults-overlap")
-        cluster.active_fault_types.append(fault_type)
-        if fault_type == "pause" and any(is_leader(cluster.hosts[node]) for node in injected.nodes):
+        cluster.active_fault_types.append(fault_type.name)
+        if fault_type.pauses_nodes and any(is_leader(cluster.hosts[node]) for node in injected.nodes):
             cluster.record_hit("leader-paused")
-        if fault_type in {"partition", "clog"}:
+        if fault_type.stops_messages:
             count_rare_failure_cases.count_partition_for_coverage(cluster)
-        if fault_type in STATE_CHANGING_FAULT_TYPES:
-            cluster.record_abstract_state()
+        self._record_state_changed_by(fault_type)
 
     def on_fault_healed(self, healed: SimulatedFault, evidence: dict[str, Any]) -> None:
         cluster, fault = self._cluster, healed.fault
@@ -196,8 +193,12 @@ class ClusterProbes(CoverageListener):
             cluster.record_hit(f"fault-{fault.family}")
             if fault.parameters.get("hold", False):
                 cluster.record_hit("held-released")
-        if fault.family in STATE_CHANGING_FAULT_TYPES:
-            cluster.record_abstract_state()
+        self._record_state_changed_by(FAULT_TYPES[fault.family])
+
+    def _record_state_changed_by(self, fault_type: FaultType) -> None:
+        # Kills need no case here, because `on_crash` and `on_restart` record the state themselves.
+        if fault_type.stops_messages or fault_type.pauses_nodes:
+            self._cluster.record_abstract_state()
 
     def on_operation_completed(self, completion: Completion) -> None:
         count_rare_failure_cases.count_client_errors_and_retries(self._cluster, completion.attempts)

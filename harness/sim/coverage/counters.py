@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.sim.coverage.state_hash import HASH_MODULUS
 
 # The multiplier for hashing a transition between two cluster states, as `old_hash * multiplier + new_hash`. It must
@@ -153,6 +154,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "leader-hung-up": "a follower's connection to its leader breaks, and it starts an election sooner",
     "read-before-noop": "a read reaches a leader that has committed nothing in its term yet",
     # The following entries count injected faults. A fault counts only if there is evidence that it took effect.
+    # A fault type without an entry is listed with its own description.
     "fault-partition": "a partition stops messages",
     "fault-clog": "messages are held and delivered at once",
     "fault-delay": "messages are slowed",
@@ -183,6 +185,8 @@ COVERAGE_PROBES: dict[str, str] = {
     "crash-while-cut": "a process dies while a partition is under way",
     "held-released": "messages that were held back arrive after a fault has ended",
 }
+for _fault_type in FAULT_TYPES.values():
+    COVERAGE_PROBES.setdefault(f"fault-{_fault_type.name}", _fault_type.description)
 
 
 class ProbeCoverageRow(msgspec.Struct, frozen=True):

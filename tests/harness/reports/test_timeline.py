@@ -7,10 +7,9 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import SIMULTANEOUS_OUTAGE_TYPES
 from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
 from splitbrain.harness.reports.leader_history import list_claimed_leaderships
-from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES, list_pauses
+from splitbrain.harness.reports.node_outages import list_pauses
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.timeline import (
     TimelineInvariantMarker,
@@ -123,10 +122,6 @@ def test_claimed_leadership_lasts_until_the_node_steps_down_or_is_killed(violati
 def test_cluster_has_no_leader_between_a_leader_kill_and_the_next_election(violation_run: Path) -> None:
     leaders = build_timeline_data(read_run(violation_run)).current_leaders
     assert {leader.node: (leader.start, leader.end) for leader in leaders}["n5"] == (4_600_000, 8_004_000)
-
-
-def test_reports_agree_with_the_fault_catalog_on_which_faults_take_nodes_down() -> None:
-    assert NODE_DOWN_FAMILIES == SIMULTANEOUS_OUTAGE_TYPES
 
 
 def test_timeline_opens_on_the_missed_write_however_old_it_is(
