@@ -20,6 +20,7 @@ from splitbrain.harness.cluster import FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.storage_records import DamageEvidence
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 
@@ -51,11 +52,8 @@ def find_corrupted_nodes(log: RunLog, at_ns: float = math.inf) -> set[str]:
 
 
 def is_file_damage_event(log: RunLog, step: FaultProgress) -> bool:
-    """Returns whether this entry of the fault log reports damage to a real node's file.
-
-    If so, `step.evidence["damage"]` describes the damage.
-    """
-    return "damage" in step.evidence and log.fault_by_id(step.fault).family == BIT_ROT.name
+    """Returns whether this entry of the fault log reports damage to a real node's file."""
+    return DamageEvidence.is_in(step) and FAULT_TYPES[log.fault_by_id(step.fault).family].damages_files
 
 
 def list_file_damage_events(log: RunLog) -> list[FaultProgress]:
@@ -63,7 +61,8 @@ def list_file_damage_events(log: RunLog) -> list[FaultProgress]:
 
 
 def describe_file_damage(step: FaultProgress) -> str:
-    return f"on {step.resolved['nodes'][0]} at {step.at / SECOND:.1f} s, {step.fault} {step.evidence['damage']}"
+    damage = DamageEvidence.from_step(step)
+    return f"on {step.resolved['nodes'][0]} at {step.at / SECOND:.1f} s, {step.fault} {damage.description}"
 
 
 def make_note_about_file_damage(steps: Sequence[FaultProgress]) -> Finding:
@@ -73,7 +72,7 @@ def make_note_about_file_damage(steps: Sequence[FaultProgress]) -> Finding:
     if len(steps) > MAX_LISTED_DAMAGE:
         lines.append(f"faults.jsonl lists {len(steps) - MAX_LISTED_DAMAGE} more")
     lines.append(MISLEADING_NODE_CAVEAT)
-    if any(step.evidence["resembles_lost_write"] for step in steps):
+    if any(DamageEvidence.from_step(step).resembles_lost_write for step in steps):
         lines.append(LOST_WRITE_CAVEAT)
     return Finding(Outcome.VIOLATION, Check.CONTROL, subject=BIT_ROT.name, evidence="\n".join(lines))
 

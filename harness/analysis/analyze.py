@@ -64,6 +64,7 @@ from splitbrain.harness.analysis.verdict_to_findings import convert_verdict_to_f
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
+from splitbrain.harness.faults.storage_records import PowerCutEvidence
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
@@ -317,7 +318,7 @@ def _has_lost_unsynced_names(log: RunLog) -> bool:
     """Returns whether a simulated power cut has undone a file creation, rename or removal that was not synced."""
     strict_cuts = {fault.id for fault in log.schedule if fault.kind == UNSYNCED_NAMES}
     steps = [step for step in log.fault_steps if step.fault in strict_cuts and step.phase == FaultPhase.TOOK_EFFECT]
-    return any(lost["names"] for step in steps for lost in step.evidence.get("lost", {}).values())
+    return any(lost.reverted_name_count for step in steps for lost in PowerCutEvidence.from_step(step).lost.values())
 
 
 def _pass_finding(log: RunLog) -> Finding:

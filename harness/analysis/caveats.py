@@ -11,7 +11,7 @@ from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.describe_crash import CrashEvidence, CrashParameters
 from splitbrain.harness.util.text import format_count, join_with_and
 
 
@@ -58,5 +58,5 @@ def _has_taken_effect(log: RunLog, fault: Fault) -> bool:
     """A crash that only restarted its node, and missed its crash point, does not count."""
     step = log.steps_by_phase(fault.id).get(FaultPhase.TOOK_EFFECT)
     return step is not None and (
-        "point" not in fault.parameters or fault.family != CRASH.name or "point" in step.evidence
+        CrashParameters.from_fault(fault).point is None or CrashEvidence.from_step(fault, step) is not None
     )

@@ -9,8 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 
-import msgspec
-
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LONGER_RUN, PassCriterion
 from splitbrain.harness.analysis.run_log import RunLog
@@ -19,6 +17,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard, PowerCutLosses
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.power_cut import POWER
+from splitbrain.harness.faults.storage_records import PowerCutEvidence
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import join_with_and
 
@@ -128,8 +127,8 @@ def _list_losses_of_power_faults(log: RunLog) -> list[dict[str, PowerCutLosses]]
     if not log.disks.power_cuts:  # The simulator records other evidence.
         return []
     fault_ids = {fault.id for fault in log.schedule if FAULT_TYPES[fault.family].cuts_power}
-    steps = [step for step in log.fault_steps if step.fault in fault_ids and "lost" in step.evidence]
-    return [msgspec.convert(step.evidence["lost"], dict[str, PowerCutLosses]) for step in steps]
+    cuts = [PowerCutEvidence.from_step(step) for step in log.fault_steps if step.fault in fault_ids]
+    return [cut.lost for cut in cuts if cut.lost]
 
 
 def _explain_untested_cuts(cuts: list[tuple[str, PowerCutLosses]]) -> str:

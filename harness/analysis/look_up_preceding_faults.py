@@ -7,7 +7,6 @@ files had lost data in a power cut? All times are in nanoseconds since the start
 from __future__ import annotations
 
 import math
-from typing import Any
 
 from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import find_corrupted_nodes
 from splitbrain.harness.analysis.run_log import (
@@ -17,10 +16,12 @@ from splitbrain.harness.analysis.run_log import (
     is_node_killing_fault,
 )
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
+from splitbrain.harness.disk.disk_fault_interface import PowerCutLosses
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
-from splitbrain.harness.faults.describe_crash import describe_crashes
+from splitbrain.harness.faults.describe_crash import CrashEvidence, describe_crashes
+from splitbrain.harness.faults.storage_records import NO_LOSSES, PowerCutEvidence
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 
@@ -112,26 +113,20 @@ def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
     ]
     # Collect the files that lost data in the last fault that killed this node. That one fault may have cut the power
     # several times, for example again during the node's restart, so include all of its power cuts.
-    losses = [_data_lost_by_node(step, node) for step in kills if step.fault == kills[-1].fault]
-    paths = sorted({path for loss in losses for path in loss.get("paths", ())})
+    losses = [_read_losses(log, step, node) for step in kills if step.fault == kills[-1].fault]
+    paths = sorted({path for loss in losses for path in loss.damaged_paths})
     if not paths:
         return []
     names = paths[:MAX_NAMED_FILES]
-    if unnamed_count := max(len(paths), *(loss.get("files", 0) for loss in losses)) - len(names):
+    if unnamed_count := max(len(paths), *(loss.damaged_file_count for loss in losses)) - len(names):
         names.append(format_count(unnamed_count, "other file"))
     return [f"the power cut lost unsynced data in {join_with_and(names)}"]
 
 
-def _data_lost_by_node(step: FaultProgress, node: str) -> dict[str, Any]:
-    """Returns a record of a node's files that lost unsynced data in a power cut.
-
-    In the record, `files` is the number of these files. `paths` names them, but is truncated if there are many.
-    """
-    lost: dict[str, Any] = step.evidence.get("lost") or {}
-    # `lost` says which files lost data, in one of two formats. For a `crash` fault, which hits one node, it is
-    # {"files": ..., "paths": ...}. For a `power` fault, which can hit several nodes, it maps each node to such a dict.
-    is_crash_fault = "point" in step.evidence  # Only a `crash` fault records the system call at which the node died.
-    return lost if is_crash_fault else lost.get(node, {})
+def _read_losses(log: RunLog, step: FaultProgress, node: str) -> PowerCutLosses:
+    if crash := CrashEvidence.from_step(log.fault_by_id(step.fault), step):
+        return crash.lost or NO_LOSSES
+    return PowerCutEvidence.from_step(step).lost.get(node, NO_LOSSES)
 
 
 def _fault_steps_until(log: RunLog, fault: Fault, at_ns: int) -> list[FaultProgress]:

@@ -29,8 +29,7 @@ from splitbrain.harness.analysis.look_up_preceding_faults import (
 )
 from splitbrain.harness.analysis.run_log import NodeExit, RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import NodeEvent
-from splitbrain.harness.disk.crash_point_coverage import NodePhase
-from splitbrain.harness.faults.describe_crash import FIRST_START_FACTS
+from splitbrain.harness.faults.describe_crash import FIRST_START_FACTS, is_first_start_crash
 from splitbrain.harness.nodes.extract_node_errors import CRASH_LINE, summarize_node_output
 from splitbrain.harness.nodes.log_patterns import HOST_ERROR, NETWORK_ERROR
 from splitbrain.harness.outcome import Check, Outcome
@@ -96,7 +95,7 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
     if crash_description is None:
         lines += describe_faults_before(log, node, at_ns)
     crash = find_last_crash_fault(log, node, at_ns)
-    if stayed_down and crash is not None and crash.parameters.get("phase") == NodePhase.FIRST_START:
+    if stayed_down and crash is not None and is_first_start_crash(crash):
         lines += FIRST_START_FACTS
     if node in find_corrupted_nodes(log, at_ns):
         return make_finding_for_corrupted_node(node, lines, at_ns)

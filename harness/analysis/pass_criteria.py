@@ -50,6 +50,7 @@ from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.describe_crash import CrashEvidence
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.parse_targeted_fault_names import (
@@ -301,8 +302,9 @@ def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
     is_like_chaos = CHAOS in log.plan.faults or (not log.baseline_end_ns and len(log.fault_types) > 1)
     if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or is_like_chaos:
         return []
-    crash_ids = {fault.id for fault in log.schedule if fault.family == CRASH.name}
-    count = sum(step.fault in crash_ids and "point" in step.evidence for step in log.fault_steps)
+    faults = {fault.id: fault for fault in log.schedule}
+    steps = [step for step in log.fault_steps if step.fault in faults]
+    count = sum(CrashEvidence.from_step(faults[step.fault], step) is not None for step in steps)
     advice = ADVICE_LONGER_RUN
     if not any(visit.seen for visit in log.crash_visits):
         advice = "the nodes changed no file in `node.data`; let the store keep its data there"

@@ -31,6 +31,7 @@ from splitbrain.harness.faults.catalog import (
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.describe_crash import CrashEvidence
 from splitbrain.harness.faults.schedule import postpone_faults, update_fault_parameters
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.nodes.extract_node_errors import OutputSpan
@@ -338,7 +339,7 @@ def find_last_crash_fault(log: RunLog, node: str, until_ns: float = math.inf) ->
         fault = log.fault_by_id(step.fault)
         if fault.family != CRASH.name:
             return None
-        if "point" in step.evidence:
+        if CrashEvidence.from_step(fault, step):
             return fault
     return None
 

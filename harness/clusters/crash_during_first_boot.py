@@ -41,8 +41,10 @@ from splitbrain.harness.faults.crash_at_syscall import (
 from splitbrain.harness.faults.describe_crash import (
     FIRST_START_ADVICE,
     Crash,
+    CrashParameters,
     describe_crashes,
     encode_crashes_as_fault_parameters,
+    is_first_start_crash,
 )
 from splitbrain.harness.faults.fault_type import shuffled_copy
 from splitbrain.harness.faults.targets import resolve_targets
@@ -237,7 +239,7 @@ def plan_crash_during_first_boot(log: RunLog, earlier_runs: CoverageRecord | Non
     killed.
     """
     for fault in log.schedule:
-        if fault.family == CRASH.name and fault.parameters.get("phase") == NodePhase.FIRST_START:
+        if is_first_start_crash(fault):
             return _plan_scheduled_crash(fault, log.plan)
     if earlier_runs is None:
         return FirstStart()
@@ -257,9 +259,10 @@ def plan_crash_during_first_boot(log: RunLog, earlier_runs: CoverageRecord | Non
 
 def _plan_scheduled_crash(fault: Fault, plan: Plan) -> FirstStartCrash:
     validate_crash_parameters(fault)
-    method = fault.parameters.get("method", next(iter(CRASH_METHODS[CRASH_KIND])))
-    if "point" in fault.parameters:
-        choice = CrashChoice(NodePhase.FIRST_START, {fault.parameters["point"]: method})
+    parameters = CrashParameters.from_fault(fault)
+    method = parameters.method or next(iter(CRASH_METHODS[CRASH_KIND]))
+    if parameters.point:
+        choice = CrashChoice(NodePhase.FIRST_START, {parameters.point: method})
     else:
         choice = CrashCoverage().choose_next_crash([NodePhase.FIRST_START], [method])
     return FirstStartCrash(fault, choice, plan, is_scheduled=True)

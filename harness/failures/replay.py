@@ -38,7 +38,7 @@ from splitbrain.harness.failures.replay_scenario_loader import (
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
-from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.describe_crash import CrashParameters
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.export_csv_and_parquet import write_csv_and_parquet_tables
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
@@ -322,8 +322,7 @@ def assert_scenario_passes(
     scenario = _configure_replay(original, original.plan.cluster, folder, build)
     if skip_adapter_check:
         scenario = replace_scenario_fields(scenario, skip_adapter_check=True)
-    crash_parameters = [fault.parameters for fault in scenario.faults if fault.family == CRASH.name]
-    missed_points = {str(parameters["point"]) for parameters in crash_parameters if parameters.get("point")}
+    missed_points = {point for fault in scenario.faults if (point := CrashParameters.from_fault(fault).point)}
     has_tested_anything = False
     explanation = ""
     with open_series(seconds) as series:

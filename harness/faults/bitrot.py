@@ -23,7 +23,6 @@ from splitbrain.harness.disk.file_damage import DamageKind, FileDamage, file_siz
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.damage_node_files import (
-    DEFAULT_PLACE,
     await_start_or_exit,
     damage_node_files,
     record_node_files_as_synced,
@@ -39,6 +38,7 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.kill import heal_simulated_kill
 from splitbrain.harness.faults.power_cut import describe_power_loss
+from splitbrain.harness.faults.storage_records import DamageParameters
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.sim.env.fault_injection_primitives import (
     SimulatedFault,
@@ -86,7 +86,7 @@ def _flip_bit_in_largest_file(lifecycle: FaultLifecycle, ctx: FaultContext, node
         if not lifecycle.poll_until(lambda: bool(node.kill_if_running())):
             raise ClusterError("its node stayed down until the fault ended")
         node.await_exit()
-        bit_flip = _plan_flip_in_largest_file(node, lifecycle.fault.parameters.get("place", DEFAULT_PLACE))
+        bit_flip = _plan_flip_in_largest_file(node, DamageParameters.from_fault(lifecycle.fault).place)
         if bit_flip is None:
             lifecycle.report_phase(FaultPhase.NO_EFFECT, reason="the node has almost no data on its disk")
         else:

@@ -39,6 +39,8 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.crash_at_syscall import CRASH_METHODS, TRAP_MECHANISM, CrashSeries
 from splitbrain.harness.faults.describe_crash import (
+    CRASH_TYPE_NAME,
+    CrashParameters,
     encode_crashes_as_fault_parameters,
     format_crash_label,
     parse_crashes_from_fault_parameters,
@@ -86,12 +88,13 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     """
     fault = lifecycle.fault
     validate_crash_parameters(fault)
-    if fault.parameters.get("phase") == NodePhase.FIRST_START:
+    parameters = CrashParameters.from_fault(fault)
+    if parameters.phase is NodePhase.FIRST_START:
         _report_first_start_crash(lifecycle, ctx, targets)
         return
     choice = _choose_phase_and_points(lifecycle, ctx)
     if choice is None:
-        reason = f"no node can be in the phase {fault.parameters['phase']} now"
+        reason = f"no node can be in the phase {parameters.phase} now"
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
         return
     script = CrashScript(lifecycle, ctx, choice.phase, preferred=targets.nodes[0])
@@ -106,7 +109,7 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     # Before the crash, the node is put into a chosen state, such as catching up. That setup alone may trigger a bug. So
     # record the state now: a replay then repeats the setup even if the crash never happens.
     lifecycle.resolved["parameters"] = {"phase": choice.phase.value}
-    if "point" not in fault.parameters:
+    if parameters.point is None:
         # Keep the saved crash count at 0 until the node really crashes, so that a replay crashes it only if this run
         # did.
         lifecycle.resolved["parameters"]["crashes"] = 0
@@ -156,7 +159,7 @@ def _report_effect_without_crash(lifecycle: FaultLifecycle, script: CrashScript)
 
 def _report_first_start_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     """Reports the crash that `crash_during_first_boot.py` has caused while the cluster was starting."""
-    point = lifecycle.fault.parameters.get("point")
+    point = CrashParameters.from_fault(lifecycle.fault).point
     attempts = ctx.crash_coverage.attempts
     crashed_at = [attempt.fired_at for attempt in attempts if attempt.phase is NodePhase.FIRST_START]
     if point is None or point not in crashed_at:
@@ -176,28 +179,26 @@ def _choose_phase_and_points(lifecycle: FaultLifecycle, ctx: FaultContext) -> Cr
     picks those that have been tried least often. Returns None if the specified phase cannot occur in this cluster.
     """
     fault = lifecycle.fault
-    parameters = fault.parameters
-    has_leader, spares_majority = bool(lifecycle.resolved["leader"]), bool(parameters.get("spares_majority"))
+    parameters = CrashParameters.from_fault(fault)
+    has_leader, spares_majority = bool(lifecycle.resolved["leader"]), parameters.spares_majority
     phases = list_node_states_to_crash_in(ctx, has_leader=has_leader, spares_majority=spares_majority)
-    if "phase" in parameters:
-        phases = [phase for phase in phases if phase == parameters["phase"]]
+    if parameters.phase:
+        phases = [phase for phase in phases if phase is parameters.phase]
     elif _uses_write_points(fault) and len(ctx.nodes) > 1:
         # Do not plan to crash a leader at a write. Intercepting writes requires restarting the node with a new seccomp
         # filter, and that restart would end its leadership.
         phases = [phase for phase in phases if phase is not NodePhase.LEADER]
     if not phases:
         return None
-    methods = [parameters["method"]] if "method" in parameters else list(CRASH_METHODS[fault.kind])
-    if "point" in parameters:
-        return CrashChoice(phases[0], {parameters["point"]: methods[0]})
+    methods = [parameters.method] if parameters.method else list(CRASH_METHODS[fault.kind])
+    if parameters.point:
+        return CrashChoice(phases[0], {parameters.point: methods[0]})
     return ctx.crash_coverage.choose_next_crash(phases, methods, writes=_uses_write_points(fault))
 
 
 def _uses_write_points(fault: Fault) -> bool:
-    return (
-        bool(fault.parameters.get("writes"))
-        or parse_syscall_from_crash_point(str(fault.parameters.get("point"))) == WRITE_CALL
-    )
+    parameters = CrashParameters.from_fault(fault)
+    return parameters.writes or parse_syscall_from_crash_point(parameters.point or "") == WRITE_CALL
 
 
 def _prepare_victim(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
@@ -222,13 +223,13 @@ def _expose_damage_on_victim(lifecycle: FaultLifecycle, script: CrashScript, ser
 
     Depending on the fault, the node repeats an action such as a compaction, restarts once more, or becomes the leader.
     """
-    parameters, in_maintenance = lifecycle.fault.parameters, script.phase is NodePhase.MAINTENANCE
+    parameters, in_maintenance = CrashParameters.from_fault(lifecycle.fault), script.phase is NodePhase.MAINTENANCE
     script.start_all_killed_nodes()
     if in_maintenance and script.is_worth_continuing():
         series.repeat_maintenance()
-    if (in_maintenance or parameters.get("restart_again")) and script.is_worth_continuing():
+    if (in_maintenance or parameters.restart_again) and script.is_worth_continuing():
         script.restart_victim()
-    if parameters.get("promote") and script.phase is not NodePhase.QUORUM:
+    if parameters.promote and script.phase is not NodePhase.QUORUM:
         script.promote_victim()
 
 
@@ -266,7 +267,7 @@ def list_weighted_crash_fault_names(excluded_types: Collection[str]) -> list[str
 
 
 CRASH = FaultType(
-    name="crash",
+    name=CRASH_TYPE_NAME,
     description=(
         "a node crashes, stalls or gets an error at one of its file system calls; the least tried points come first"
     ),

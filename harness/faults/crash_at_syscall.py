@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from functools import partial
 
+import msgspec
+
 from splitbrain.harness.disk.crash_point_coverage import (
     RESTART_PHASES,
     CrashAttempt,
@@ -17,21 +19,24 @@ from splitbrain.harness.disk.crash_point_coverage import (
     NodePhase,
     choose_crash_at_next_syscall,
 )
-from splitbrain.harness.disk.disk_fault_interface import TrapMode, TrapSpec, TrapState
+from splitbrain.harness.disk.disk_fault_interface import PowerCutLosses, TrapMode, TrapSpec, TrapState
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
 from splitbrain.harness.faults.describe_crash import (
     Crash,
+    CrashEvidence,
+    CrashParameters,
     encode_crashes_as_fault_parameters,
     parse_crashes_from_fault_parameters,
 )
-from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.faults.kill import SIGKILL_EXIT_STATUS
 from splitbrain.harness.faults.prepare_node_for_crash import (
     MANY_UPDATES_TIMEOUT_SECONDS,
     STEP_TIMEOUT_SECONDS,
     CrashScript,
 )
+from splitbrain.harness.faults.storage_records import PowerCutParameters, parse_losses
 
 CRASH_METHODS = {
     "kill": {"kill before": TrapMode.BEFORE, "kill after": TrapMode.AFTER},
@@ -108,8 +113,9 @@ class CrashSeries:
         self.crashes: list[Crash] = []
         self._lifecycle, self._ctx, self._script = lifecycle, ctx, script
         self._victim, self._disks = script.victim, ctx.disks
-        self._kind, self._parameters = lifecycle.fault.kind, lifecycle.fault.parameters
-        self._is_pinned = "point" in self._parameters
+        self._kind, self._parameters = lifecycle.fault.kind, CrashParameters.from_fault(lifecycle.fault)
+        self._is_pinned = self._parameters.point is not None
+        self._pinned_crashes = parse_crashes_from_fault_parameters(lifecycle.fault.parameters)
         self._methods = list(CRASH_METHODS[self._kind])
         self._last_maintenance_action: str | None = None
         # The file system calls that the node makes during a normal startup. They do not trigger a crash until the node
@@ -122,14 +128,14 @@ class CrashSeries:
         If the crash is to happen during a restart, the node must be down when this method is called.
         """
         phase = choice.phase
-        if not self._is_pinned and self._parameters.get("crashes") == 0:
+        if not self._is_pinned and self._parameters.max_crashes == 0:
             self._run_phase_under_trap(_observe_without_crashing(phase))
             return False
         if self._kind in {"power", "error"}:
             self._disks.prepare_power_cut(self._victim.name)
         if self._kind == "error":
             self._victim.allow_exit(self._lifecycle.fault.id)
-        first_choice = _observe_without_crashing(phase) if self._parameters.get("late") else choice
+        first_choice = _observe_without_crashing(phase) if self._parameters.late else choice
         point, passed_points = self._run_phase_under_trap(first_choice)
         missed_points = choice.wanted if point is None else ()
         is_late = point is None and self._script.is_worth_continuing()
@@ -208,11 +214,10 @@ class CrashSeries:
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return _observe_without_crashing(phase)
         if self._is_pinned:
-            pinned_crashes = parse_crashes_from_fault_parameters(self._parameters)
-            if crash_count < len(pinned_crashes):
-                crash = pinned_crashes[crash_count]
+            if crash_count < len(self._pinned_crashes):
+                crash = self._pinned_crashes[crash_count]
                 return CrashChoice(crash.phase, {crash.point: crash.method})
-        elif crash_count < self._parameters.get("crashes", 1):
+        elif crash_count < self._parameters.max_crashes:
             return self._ctx.crash_coverage.choose_next_crash([phase], self._methods)
         return _observe_without_crashing(phase)
 
@@ -252,7 +257,7 @@ class CrashSeries:
         if phase is not NodePhase.CATCH_UP:
             return frozenset()
         if self._is_pinned:
-            upcoming = parse_crashes_from_fault_parameters(self._parameters)[len(self.crashes) :]
+            upcoming = self._pinned_crashes[len(self.crashes) :]
             return frozenset(crash.point for crash in upcoming[:1] if crash.listening)
         return self._ctx.crash_coverage.typical_points(NodePhase.RESTART)
 
@@ -325,15 +330,15 @@ class CrashSeries:
             **encode_crashes_as_fault_parameters(self.crashes),
             "crashes": len(self.crashes),
         }
-        evidence: Evidence = {}
+        lost = None
         if self._kind == "stall":
             self._script.sleep(STALL_DURATION_SECONDS)
             self._disks.release_trap(self._victim.name)
         else:
             self._kill_trapped_victim(CRASH_METHODS[self._kind][crash.method])
             if self._kind != "kill":
-                evidence["lost"] = self._drop_unsynced_writes()
-        self._lifecycle.report_phase(FaultPhase.TOOK_EFFECT, point=crash.point, **evidence)
+                lost = self._drop_unsynced_writes()
+        self._lifecycle.report_phase(FaultPhase.TOOK_EFFECT, **msgspec.to_builtins(CrashEvidence(crash.point, lost)))
 
     def _kill_trapped_victim(self, mode: TrapMode) -> None:
         script, victim = self._script, self._victim
@@ -351,11 +356,12 @@ class CrashSeries:
         victim.forbid_exit(self._lifecycle.fault.id)
         self._disks.intercept_writes(victim.name, enabled=False)
 
-    def _drop_unsynced_writes(self) -> Evidence | None:
+    def _drop_unsynced_writes(self) -> PowerCutLosses | None:
         """Removes the unsynced writes from the killed node's files, as a power cut would, and returns what was lost."""
         victim = self._victim
-        lost = victim.call_while_down(partial(self._disks.cut_power, victim.name, self._parameters.get("survives", 0)))
+        seed = PowerCutParameters.from_fault(self._lifecycle.fault).survival_seed
+        lost = victim.call_while_down(partial(self._disks.cut_power, victim.name, seed))
         if self._kind == "power":
             # The node may lose power again while it recovers. `cut_power` needs a new `prepare_power_cut` each time.
             self._disks.prepare_power_cut(victim.name)
-        return lost
+        return parse_losses(lost) if lost else None

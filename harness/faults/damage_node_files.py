@@ -21,6 +21,8 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import msgspec
+
 from splitbrain.harness.disk.choose_file_to_damage import (
     ANY_FILE,
     ChosenDamage,
@@ -40,12 +42,11 @@ from splitbrain.harness.faults.fault_lifecycle import (
 )
 from splitbrain.harness.faults.kill import SIGKILL_EXIT_STATUS
 from splitbrain.harness.faults.limit_data_loss_to_one_node import ONLY_ONE_DAMAGED_NODE, select_node_to_lose_data
+from splitbrain.harness.faults.storage_records import DamageEvidence, DamageParameters
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-# The default position at which a file is corrupted: 0 is the start of the file's data, and 1 is the end.
-DEFAULT_PLACE = 0.3
 # How long to wait for a node that was restarted with a corrupted file to either exit or start serving.
 START_TIMEOUT_SECONDS = 15.0
 START_POLL_INTERVAL_NS = 50 * MILLISECOND
@@ -99,12 +100,12 @@ class _DamageScript:
         self._lifecycle, self._ctx, self._node = lifecycle, ctx, node
         self._data_folder = node.folder / "data"
         self._copies_folder = copies_folder
-        parameters = lifecycle.fault.parameters
+        parameters = DamageParameters.from_fault(lifecycle.fault)
         self._request = DamageRequest(
             DamageKind(lifecycle.fault.kind),
-            file=parameters.get("file", ANY_FILE),
-            place=parameters.get("place", DEFAULT_PLACE),
-            seed=parameters.get("seed", 0),
+            file=parameters.file,
+            place=parameters.place,
+            seed=parameters.seed,
         )
         self._start_count_at_kill = 0
         self._damage: FileDamage | None = None
@@ -199,17 +200,12 @@ class _DamageScript:
         file_name = str(damage.path.relative_to(self._data_folder))
         lifecycle.resolved["parameters"] = {"file": request.file, "place": request.place}
         lifecycle.resolved["kinds_of_file"] = list(chosen.candidate_kinds)
-        lifecycle.resolved["damage"] = damage.describe(file_name)
+        description = lifecycle.resolved["damage"] = damage.describe(file_name)
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism="SIGKILL, then damage to a file of the node")
         if damage.has_changed_file():
             self._ctx.crash_coverage.add_damaged_file(request.kind, request.file)
-            lifecycle.report_phase(
-                FaultPhase.TOOK_EFFECT,
-                damage=lifecycle.resolved["damage"],
-                file=file_name,
-                byte=damage.offset,
-                resembles_lost_write=chosen.resembles_lost_write,
-            )
+            evidence = DamageEvidence(description, file_name, damage.offset, chosen.resembles_lost_write)
+            lifecycle.report_phase(FaultPhase.TOOK_EFFECT, **msgspec.to_builtins(evidence))
         else:
             lifecycle.report_phase(FaultPhase.NO_EFFECT, reason=f"{file_name} still has its old content")
         return True

@@ -1,4 +1,4 @@
-"""Converts between crashes and the parameters of a crash fault, and describes crashes for verdicts and reports."""
+"""Types the parameters and the evidence of a crash fault, and describes crashes for verdicts and reports."""
 
 from __future__ import annotations
 
@@ -7,8 +7,13 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.disk.crash_point_coverage import NodePhase, parse_fault_kind_from_crash_method
+from splitbrain.harness.disk.disk_fault_interface import PowerCutLosses
+from splitbrain.harness.faults.storage_records import parse_losses
 from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
+
+CRASH_TYPE_NAME = "crash"
 
 
 @make_struct_decoding_thread_safe
@@ -24,6 +29,51 @@ class Crash(msgspec.Struct, frozen=True, omit_defaults=True):
     listening: bool = False
     # If the node was crashed during a maintenance action, such as a compaction, this is the name of that action.
     action: str | None = None
+
+
+@make_struct_decoding_thread_safe
+class CrashParameters(msgspec.Struct, frozen=True):
+    """The parameters of a `crash` fault. The run chooses the phase, method and point if they are not set."""
+
+    phase: NodePhase | None = None
+    method: str | None = None
+    point: str | None = None
+    late: bool = False
+    # The most crashes in a row, if no point is set. With 0, the node is only brought into its phase.
+    max_crashes: int = msgspec.field(default=1, name="crashes")
+    writes: bool = False  # whether to crash at a write(2)
+    spares_majority: bool = False
+    restart_again: bool = False  # whether the node restarts once more after it has recovered
+    promote: bool = False  # whether it is then made the leader
+
+    @classmethod
+    def from_fault(cls, fault: Fault) -> CrashParameters:
+        """Returns the defaults for other fault types, and for a crash that `validate_crash_parameters` rejects."""
+        if fault.family != CRASH_TYPE_NAME:
+            return cls()
+        try:
+            return msgspec.convert(fault.parameters, cls)
+        except msgspec.ValidationError:
+            return cls()
+
+
+class CrashEvidence(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Shows that a real node has reached its crash point."""
+
+    point: str
+    lost: PowerCutLosses | None = None
+
+    @classmethod
+    def from_step(cls, fault: Fault, step: FaultProgress) -> CrashEvidence | None:
+        """Returns None unless this step of the fault reports a crash."""
+        if fault.family != CRASH_TYPE_NAME or "point" not in step.evidence:
+            return None
+        lost = step.evidence.get("lost")
+        return cls(step.evidence["point"], parse_losses(lost) if lost else None)
+
+
+def is_first_start_crash(fault: Fault) -> bool:
+    return fault.family == CRASH_TYPE_NAME and fault.parameters.get("phase") == NodePhase.FIRST_START
 
 
 CALL_DESCRIPTIONS = {

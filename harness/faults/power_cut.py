@@ -36,6 +36,7 @@ from splitbrain.harness.faults.kill import (
     inject_simulated_kill,
     kill_and_restart_nodes,
 )
+from splitbrain.harness.faults.storage_records import PowerCutEvidence, PowerCutParameters, parse_losses
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import SECOND
@@ -115,8 +116,7 @@ def _run_real_power_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
     """Cuts the nodes' power while they serve clients, so that a store that syncs too late loses updates."""
 
     def drop_unsynced_writes(name: str) -> Evidence | None:
-        # This random seed decides which unsynced writes survive, whole or torn. With 0, none of them survives.
-        survival_seed = lifecycle.fault.parameters.get("survives", 0)
+        survival_seed = PowerCutParameters.from_fault(lifecycle.fault).survival_seed
         strict_names = lifecycle.fault.kind == UNSYNCED_NAMES
         zero_tails = lifecycle.fault.kind == ZERO_TAILS
         return ctx.nodes[name].call_while_down(
@@ -125,10 +125,10 @@ def _run_real_power_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
 
     def drop_unsynced_writes_of_all(exited: Collection[str]) -> Evidence:
         losses = map_in_threads(drop_unsynced_writes, list(exited))
-        loss_by_node = {name: loss for name, loss in zip(exited, losses, strict=True) if loss}
+        loss_by_node = {name: parse_losses(loss) for name, loss in zip(exited, losses, strict=True) if loss}
         if not loss_by_node:
             raise ClusterError("its nodes were restarted before their unsynced writes could be removed")
-        return {"lost": loss_by_node}
+        return dict(msgspec.to_builtins(PowerCutEvidence(loss_by_node)))
 
     updates_before = ctx.acknowledged_updates()
     map_in_threads(ctx.disks.prepare_power_cut, targets.nodes)

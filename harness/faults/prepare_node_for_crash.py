@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 
 from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
+from splitbrain.harness.faults.describe_crash import CrashParameters
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_and_log_event
 from splitbrain.harness.nodes.cluster_node import ClusterNode
@@ -106,7 +107,7 @@ class CrashScript:
             return
         if self.phase is NodePhase.CATCH_UP:
             self.await_many_updates()
-            if not self._lifecycle.fault.parameters.get("spares_majority"):
+            if not CrashParameters.from_fault(self._lifecycle.fault).spares_majority:
                 # We want the lagging node to catch up from a snapshot. But a leader may keep the missing entries in
                 # memory, and send those instead. So restart every node except the lagging one, which clears their
                 # memory.

@@ -10,7 +10,6 @@ from collections.abc import Collection, Sequence
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS, Plan
-from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     OPT_IN_VARIANTS,
@@ -21,6 +20,7 @@ from splitbrain.harness.faults.catalog import (
 )
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS, list_supported_compound_faults
 from splitbrain.harness.faults.crash import CRASH, MINORITY_VARIANT, list_weighted_crash_fault_names
+from splitbrain.harness.faults.describe_crash import CrashParameters, is_first_start_crash
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.min_nodes_per_fault import fault_fits_cluster
 from splitbrain.harness.faults.parse_targeted_fault_names import (
@@ -172,14 +172,14 @@ def list_equivalent_fault_names(kind: str, node_count: int) -> list[str]:
 
 def format_fault_type_and_variant(fault: Fault) -> str:
     """Returns a fault's name such as `kill:leader`, or only its type such as `kill` if the variant is unknown."""
-    if fault.parameters.get("phase") == NodePhase.FIRST_START:
+    if is_first_start_crash(fault):
         # The returned name is used to count which faults have been tried. A crash during the cluster's first startup
         # must not count as a try of the regular `crash:kill` fault, which hits a running cluster. So name it just
         # "crash".
         return fault.family
     if variant := fault.parameters.get(VARIANT_PARAMETER):
         return f"{fault.family}:{variant}"
-    if fault.parameters.get("spares_majority"):
+    if CrashParameters.from_fault(fault).spares_majority:
         return f"{CRASH.name}:{MINORITY_VARIANT}"
     for variant in (fault.kind, *fault.targets[:1]):
         if variant in list_all_fault_variants(fault.family):

@@ -12,9 +12,10 @@ from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import FINAL_PHASES, Fault
-from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, DamagedFile, NodePhase
+from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, DamagedFile
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.describe_crash import parse_crashes_from_fault_parameters
+from splitbrain.harness.faults.describe_crash import CrashParameters, parse_crashes_from_fault_parameters
+from splitbrain.harness.faults.storage_records import DamageParameters
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
@@ -38,9 +39,9 @@ def summarize_faults_tried_in_run(log: RunLog, analysis: RunAnalysis, fingerprin
         restarts=log.restarts,
     )
     failed_point = None
-    if culprit is not None and {"phase", "point"} <= culprit.parameters.keys():
+    if culprit is not None and (crash := CrashParameters.from_fault(culprit)).phase and crash.point:
         role = log.role_of_fault(culprit).name
-        failed_point = FailedCrashPoint(NodePhase(culprit.parameters["phase"]), culprit.parameters["point"], role)
+        failed_point = FailedCrashPoint(crash.phase, crash.point, role)
     if is_checked:
         # Find the injected crash that probably caused the violation. Later runs avoid that crash, so that they can find
         # other bugs. Ignore violations that are just error messages in a node's log, because they do not end a run and
@@ -57,7 +58,7 @@ def _list_damaged_files(log: RunLog) -> list[DamagedFile]:
     for step in list_file_damage_events(log):
         fault = log.fault_by_id(step.fault)
         role, seen = fault.parameters.get(ROLE_PARAMETER, ""), tuple(step.resolved["kinds_of_file"])
-        damaged_files.append(DamagedFile(fault.kind, fault.parameters["file"], role, seen))
+        damaged_files.append(DamagedFile(fault.kind, DamageParameters.from_fault(fault).file, role, seen))
     return damaged_files
 
 
