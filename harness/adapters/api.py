@@ -242,7 +242,7 @@ class System:
     survives_first_start_crash: bool = True
     """Whether a node that is killed during its very first start comes up without an operator's help."""
     recovery_timeout_seconds: float | None = None
-    """How long the healed store may take to serve again at the end of a run. None means 20 s times `time_scale`."""
+    """How long the store may take to serve again after the last fault. None means 20 s times `time_scale`."""
     fails_fast: bool = False
     """Whether a node may exit when it cannot continue safely, and expects a restart. If not, an exit is a violation."""
     events: bool = False

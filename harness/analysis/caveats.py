@@ -11,7 +11,9 @@ from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.describe_crash import CrashEvidence, CrashParameters
+from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.describe_crash import CrashEvidence
 from splitbrain.harness.util.text import format_count, join_with_and
 
 
@@ -56,7 +58,6 @@ def _describe_missing_faults(log: RunLog) -> Iterator[str]:
 
 def _has_taken_effect(log: RunLog, fault: Fault) -> bool:
     """A crash that only restarted its node, and missed its crash point, does not count."""
+    needs_point = FAULT_TYPES[fault.family] is CRASH and log.capabilities.has_crash_points
     step = log.steps_by_phase(fault.id).get(FaultPhase.TOOK_EFFECT)
-    return step is not None and (
-        CrashParameters.from_fault(fault).point is None or CrashEvidence.from_step(fault, step) is not None
-    )
+    return step is not None and (not needs_point or CrashEvidence.from_step(fault, step) is not None)

@@ -46,7 +46,6 @@ from splitbrain.harness.analysis.run_log import (
     phases_reached_by_each_fault,
 )
 from splitbrain.harness.cluster import Fault, Trigger
-from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
@@ -299,14 +298,13 @@ def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
     Some `crash` faults aim at a call that a node makes during startup, so they first kill and restart the node. That
     first kill does not count, because it tests no more than an ordinary `kill` fault does.
     """
-    is_like_chaos = CHAOS in log.plan.faults or (not log.baseline_end_ns and len(log.fault_types) > 1)
-    if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or is_like_chaos:
+    if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or not log.baseline_end_ns:
         return []
     faults = {fault.id: fault for fault in log.schedule}
     steps = [step for step in log.fault_steps if step.fault in faults]
     count = sum(CrashEvidence.from_step(faults[step.fault], step) is not None for step in steps)
     advice = ADVICE_LONGER_RUN
-    if not any(visit.seen for visit in log.crash_visits):
+    if log.crash_visits and not any(visit.seen for visit in log.crash_visits):
         advice = "the nodes changed no file in `node.data`; let the store keep its data there"
     return [_minimum_count_criterion("crashes at crash points", 1, count, advice)]
 

@@ -36,7 +36,30 @@ def list_workloads_without_final_update(log: RunLog) -> list[str]:
 
 def find_slow_recoveries(log: RunLog) -> dict[str, int]:
     """Returns the outages of "reads" and "updates" that ended, but too late."""
-    return {operations: ns for operations, ns in log.recovery.outage_ns.items() if ns > log.max_outage_ns}
+    outages_ns = dict(log.recovery.outage_ns)
+    if log.recovery.stuck_workloads == []:
+        for name in log.plan.workloads:
+            workload = WORKLOADS[name]
+            reads = [kind for kind in workload.kinds if workload.is_read(kind, ())]
+            for operations, kinds in (("updates", list_proving_updates(workload)), ("reads", reads)):
+                outages_ns[operations] = max(outages_ns.get(operations, 0), _measure_outage_ns(log, name, kinds))
+    return {operations: ns for operations, ns in outages_ns.items() if ns > log.max_outage_ns}
+
+
+def _measure_outage_ns(log: RunLog, workload: str, kinds: list[str]) -> int:
+    """Returns the time from the last heal to the last failure that preceded the first success."""
+    heal_ns = log.last_heal_ns
+    successes_ns = (at for at, name, f, type_ in log.completions if (name, type_) == (workload, "ok") and f in kinds)
+    success_ns = next((at for at in successes_ns if at > heal_ns), heal_ns)
+    failures_ns = [
+        op.at_ns - heal_ns
+        for op in log.failed
+        if op.workload == workload
+        and op.f in kinds
+        and heal_ns < op.at_ns < success_ns
+        and not is_normal_rejection(WORKLOADS[workload], op.attempts)
+    ]
+    return max(failures_ns, default=0)
 
 
 def is_normal_rejection(workload: Workload, attempts: Sequence[OperationAttempt]) -> bool:

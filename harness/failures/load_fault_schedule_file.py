@@ -16,7 +16,7 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.adapt_plan_to_store import apply_adapter_node_roles_to_plan
 from splitbrain.harness.config.parse_fault_from_name import build_fault_from_name
 from splitbrain.harness.config.parse_nodes_option import MAX_NODES, parse_node_count_per_role
-from splitbrain.harness.config.plan import Plan, parse_cluster_type
+from splitbrain.harness.config.plan import MIN_RUN_SECONDS, Plan, parse_cluster_type
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.prepare_scripted_faults_for_replay import extra_run_time_for_slow_faults_ns
 from splitbrain.harness.failures.replay_scenario_loader import decode_json_file
@@ -94,7 +94,7 @@ def _read_run_of_schedule(file: Path) -> Plan | None:
 
 def _adopt_size_of_run(plan: Plan, earlier: Plan, given_options: Collection[str]) -> Plan:
     if "seconds" not in given_options:
-        plan = msgspec.structs.replace(plan, seconds=max(plan.seconds, earlier.seconds))
+        plan = msgspec.structs.replace(plan, seconds=max(MIN_RUN_SECONDS, earlier.seconds))
     if "nodes" in given_options or plan.at:
         return plan
     if not earlier.roles:

@@ -111,3 +111,10 @@ def test_time_that_the_harness_needs_is_no_slow_recovery(make_run, tmp_path, mon
     (tmp_path / "store.py").write_text(ADAPTER.format(1))
     result = make_run(FakeCluster(), system=str(tmp_path / "store.py"), skip_adapter_check=True, **options)
     assert result.outcome == "pass", result.reasons
+
+
+@pytest.mark.parametrize("failing", [READS, UPDATES], ids=["reads", "updates"])
+def test_declared_timeout_counts_from_the_heal(make_run, tmp_path, failing):
+    (tmp_path / "store.py").write_text(ADAPTER.format(1))
+    result = make_run(make_cluster(failing, -1), system=str(tmp_path / "store.py"), skip_adapter_check=True, **FAULTS)
+    assert compute_violation_signatures(result.findings) == ("liveness/slow",)
