@@ -23,11 +23,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.analysis.adaptive_fault_timing import FaultTiming
 from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import Cluster, ClusterTiming
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
+from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.final_phases import run_phases_after_final_reads, run_phases_before_final_reads
 from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, run_final_reads
 from splitbrain.harness.driver.final_updates import await_final_updates

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from splitbrain.harness.analysis.adaptive_fault_timing import FaultTiming
 from splitbrain.harness.analysis.replica_comparison import ReadReplica
 from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import Cluster, Fault, Introspection
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
+from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.recorder import Recording
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.triggers import FaultScheduler

@@ -7,7 +7,7 @@ series that must not start another run.
 from __future__ import annotations
 
 import math
-import time  # noqa: TID251 - The budget is real time, and no run sees it.
+import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -7,7 +7,6 @@ from itertools import combinations
 import pytest
 
 from splitbrain.harness.adapters.declare_node_roles import Role
-from splitbrain.harness.analysis.adaptive_fault_timing import FaultTiming
 from splitbrain.harness.analysis.classify_stale_reads_by_node_role import LEADER, NodeRoles
 from splitbrain.harness.analysis.fault_counts_per_node_role import count_faults_by_role, describe_roles_missed_by_faults
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
@@ -23,6 +22,7 @@ from splitbrain.harness.disk.crash_point_coverage import (
     NodePhase,
     count_crashes_per_crash_point,
 )
+from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.validate_scenario import find_scenario_problems
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase

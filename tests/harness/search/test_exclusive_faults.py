@@ -1,9 +1,9 @@
 """Tests that an exclusive fault on real nodes never overlaps another fault, however long either of them takes."""
 
-from splitbrain.harness.analysis.adaptive_fault_timing import FaultTiming
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.triggers import FaultScheduler, MissedFault, StartFault
 from splitbrain.harness.util.units import SECOND

@@ -1,7 +1,7 @@
 """Adapts the timing of faults to the speed of the store, by delaying new faults and prolonging active ones.
 
-- A fault that removes the leader is prolonged until another node is elected (`detect_leader_failover.py`). The limit
-  is normally half of the time that the run has planned for all faults.
+- A fault that removes the leader is prolonged until another node is elected. The limit is normally half of the time
+  that the run has planned for all faults.
 - No new fault starts while such an election is pending.
 - No new fault starts while the cluster is still recovering (`harness/faults/delay_faults_until_recovery.py`).
 - Some faults must run alone. Such a fault waits until all other faults are over, and later faults wait for it.
