@@ -103,6 +103,9 @@ if __name__ == "__main__":
 '''
 
 
+LOSSES = {"files": 1, "blocks": 1, "synced": 0, "names": 0, "paths": ["wal"]}
+
+
 class RecordingDisks:
     """Implements `Disks`, and records the state of the node at each call."""
 
@@ -133,7 +136,7 @@ class RecordingDisks:
         self, node: str, _seed: int, *, strict_names: bool = False, zero_tails: bool = False
     ) -> dict[str, Any]:
         self._record_call("strict " * strict_names + "zeroing " * zero_tails + "cut", node)
-        return {"blocks": 1}
+        return LOSSES
 
     def has_unseen_writes(self, _node: str) -> bool:
         return False
@@ -164,7 +167,7 @@ def test_nodes_keep_serving_until_their_power_is_cut(fake_nodes: FaultFixture, d
     assert sorted(disks.calls[:2]) == [("track", "n1", "serving"), ("track", "n2", "serving")]
     assert sorted(disks.calls[2:4]) == [("prepare", "n1", "serving"), ("prepare", "n2", "serving")]
     assert sorted(disks.calls[4:]) == [("cut", "n1", "exited"), ("cut", "n2", "exited")]
-    assert dict(fake_nodes.progress)[FaultPhase.TOOK_EFFECT]["lost"] == {"n1": {"blocks": 1}, "n2": {"blocks": 1}}
+    assert dict(fake_nodes.progress)[FaultPhase.TOOK_EFFECT]["lost"] == {"n1": LOSSES, "n2": LOSSES}
 
 
 def scheduled_kinds(*faults):
