@@ -29,6 +29,7 @@ from splitbrain.harness.disk.sparse_files import (
     replace_byte_range,
 )
 from splitbrain.harness.disk.syscall_arguments import iter_flags_of_writers
+from splitbrain.harness.disk.truncation_probe import TruncationProbe
 
 # To simulate power cuts, the harness backs up a file when the store syncs it. The store is blocked in the meantime, so
 # the backups of one file may take at most this fraction of the wall-clock time.
@@ -78,6 +79,7 @@ class DurableFile:
         self._aio_ranges: set[tuple[int, int]] = set()
         self._committed_resizes: list[Resize] = []
         self._uncommitted_resizes: list[Resize] = []
+        self._truncation_probe: TruncationProbe | None = None  # for the last uncommitted resize
         self._copied_mtime_ns: int | None = None
         self._is_copy_exact = False  # The copy was made at a sync, and not later.
         self._next_copy_time = -math.inf
@@ -121,6 +123,7 @@ class DurableFile:
         self._is_copy_exact = False
         self._committed_resizes.clear()
         self._uncommitted_resizes.clear()
+        self._truncation_probe = None
         interval_seconds = max(MIN_COPY_INTERVAL_SECONDS, (time.monotonic() - start_time) / MAX_COPY_TIME_FRACTION)
         allowance_start_time = min(start_time, max(self._next_copy_time, start_time - COPY_BURST_SECONDS))
         self._next_copy_time = allowance_start_time + interval_seconds
@@ -175,12 +178,21 @@ class DurableFile:
 
     def record_resize(self, size: int, thread_id: int) -> None:
         """Records that a thread is about to set the file's size."""
+        self._forget_failed_truncation()
         status = os.fstat(self.fd)
         if size != status.st_size or self.has_unsynced_writes:
             self._uncommitted_resizes.append(Resize(size, thread_id, (status.st_ctime_ns, status.st_size)))
+        if size < status.st_size:
+            self._truncation_probe = TruncationProbe(self.fd, status.st_size, size)
+
+    def _forget_failed_truncation(self) -> None:
+        if self._truncation_probe and not self._truncation_probe.has_truncated():
+            self._uncommitted_resizes.pop()
+        self._truncation_probe = None
 
     def commit_resizes(self) -> None:
         """Makes the recorded sizes durable, but not the data that was written in between."""
+        self._forget_failed_truncation()
         if self._uncommitted_resizes:
             status = os.fstat(self.fd)
             state = status.st_ctime_ns, status.st_size
@@ -194,6 +206,7 @@ class DurableFile:
 
         The new content still counts as unsynced.
         """
+        self._forget_failed_truncation()
         resizes = self._uncommitted_resizes or self._committed_resizes
         if not resizes or resizes[-1].size or not os.fstat(self.fd).st_size:
             return
@@ -229,6 +242,7 @@ class DurableFile:
         Afterwards, the backup holds the data that survives. That always includes synced data and synchronous writes. If
         `rng` is given, it also includes a random part of the unsynced data.
         """
+        self._forget_failed_truncation()
         if self.has_deferred_sync or self.are_all_writes_synchronous:
             self.update_copy()
         for byte_range in (*self._running_writes.values(), *self._aio_ranges):

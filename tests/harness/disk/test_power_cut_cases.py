@@ -63,6 +63,9 @@ CONTENT_AFTER_CALLS = {
     "rename('f', '../t'); sync_directory(); rename('../t', 'f'); sync_directory()": b"old",
     "fd = open('f', RW | O_TRUNC); write(fd, b'new'); sync_directory()": b"",
     "fd = open('f', RW | O_TRUNC); write(fd, b'new')": b"old",
+    "fd = open('f', RW | O_TRUNC); write(fd, b'older'); sync_directory()": b"",
+    "truncate('f', 1); sync_directory()": b"o",
+    "with suppress(OSError): truncate('f/', 1)\npwrite(open('f', RW), b'x', 3); sync_directory()": b"old",
     "with suppress(OSError): ftruncate(open('f', O_RDONLY), 0)\nutime('f'); sync_directory()": b"old",
     "with suppress(OSError): open('f', RW | O_TRUNC | O_EXCL)\nutime('f'); sync_directory()": b"old",
     "fd = open('f', RW); ftruncate(fd, 1 << 17); m = mmap(fd, 0); m[:3] = b'new'; m.flush(1 << 16, 1)": b"old",
@@ -75,6 +78,23 @@ def test_content_is_as_on_ext4(node: Node) -> None:
     for calls, content in CONTENT_AFTER_CALLS.items():
         node.run_and_cut_power(calls)
         assert node.file.read_bytes().rstrip(b"\0") == content, calls
+
+
+@pytest.mark.parametrize(
+    "failing_call",
+    [
+        "setrlimit(RLIMIT_NOFILE, (fd + 1, fd + 1)); open('f', O_WRONLY | O_TRUNC)",
+        "symlink('f', 'l'); open('l', O_WRONLY | O_TRUNC | O_NOFOLLOW)",
+        "truncate('f/', 0)",
+    ],
+)
+def test_failed_truncation_loses_no_synced_data(node: Node, failing_call: str) -> None:
+    for later_call in ("pwrite(fd, b'x', 3)", "write(fd, b'newer')", "ftruncate(fd, 9)"):
+        node.run_and_cut_power(
+            "from resource import *; d = open('.', O_RDONLY); fd = open('f', RW)\n"
+            f"with suppress(OSError): {failing_call}\n{later_call}; fsync(d)"
+        )
+        assert node.file.read_bytes().rstrip(b"\0") == b"old", later_call
 
 
 def test_synced_attributes_survive_and_a_later_xattr_does_not(node: Node) -> None:
