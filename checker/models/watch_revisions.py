@@ -6,8 +6,11 @@ something else counts as no revision, because it could accuse a correct store.
 
 from __future__ import annotations
 
+import math
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Any
 
 from ..history import FAIL, OK, Op, freeze
@@ -31,6 +34,10 @@ def parse_updates(operations: Sequence[Op], delivered: set[KeyChange]) -> list[K
     deletes = _parse_function([op for op in operations if op.f == "delete"], delivered)
     if any(_find_named_revision(delete.op) is not None for delete in deletes):
         return _forget_revisions_of_idle_deletes([*writes, *deletes])
+    if all(delete.revision is None for delete in deletes):
+        bare = [_create_update(delete.op, _parse_revision(delete.op.result)) for delete in deletes]
+        if _do_deletes_fill_gaps(bare, writes):
+            return _forget_revisions_of_idle_deletes([*writes, *bare])
     return [*writes, *deletes]
 
 
@@ -79,6 +86,20 @@ def _do_watches_confirm(updates: Sequence[KeyUpdate], delivered: set[KeyChange])
     return bool(comparable) and comparable <= supposed
 
 
+def _do_deletes_fill_gaps(deletes: Sequence[KeyUpdate], writes: Sequence[KeyUpdate]) -> bool:
+    """Returns whether each supposed revision is the only possible one, as 200 is between updates at 199 and 201."""
+    ops_by_revision = {update.revision: update.op for update in (*deletes, *writes)}
+    for _, _, revision, op in deletes:
+        if revision is None:
+            continue
+        previous, following = ops_by_revision.get(revision - 1), ops_by_revision.get(revision + 1)
+        if previous is None or following is None or ops_by_revision[revision] is not op:
+            return False
+        if (previous.returned or 0) > op.invoked or (op.returned or 0) > following.invoked:
+            return False
+    return True
+
+
 def _forget_revisions_of_idle_deletes(updates: Sequence[KeyUpdate]) -> list[KeyUpdate]:
     """Keeps the revision of a delete only if its key certainly existed.
 
@@ -90,11 +111,17 @@ def _forget_revisions_of_idle_deletes(updates: Sequence[KeyUpdate]) -> list[KeyU
             by_key[update.key].append(update)
     effective = set()
     for ordered in by_key.values():
-        if any(update.value is None and update.revision is None for update in ordered):
-            continue
+        # A delete without a revision is a rival: it may have removed the key between a write and the next delete.
+        rivals = sorted(
+            (op.invoked, op.returned or math.inf)
+            for _, value, revision, op in ordered
+            if value is None and revision is None
+        )
+        latest_returns = [-math.inf, *accumulate((returned for _, returned in rivals), max)]
         for previous, update, following in zip(ordered, ordered[1:], [*ordered[2:], None], strict=False):
             is_tied = following is not None and following.revision == update.revision
-            if previous.value is not None and previous.revision is not None and not is_tied:
+            has_rival = latest_returns[bisect_left(rivals, (update.op.returned or 0,))] > previous.op.invoked
+            if previous.value is not None and previous.revision is not None and not is_tied and not has_rival:
                 effective.add(update.op.invoked)
     return [
         update if update.value is not None or update.op.invoked in effective else update._replace(revision=None)

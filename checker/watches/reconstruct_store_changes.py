@@ -136,6 +136,11 @@ class ChangeLog:
         first = bisect_left(changes, first_revision, key=_get_revision)
         return changes[first : bisect_left(changes, end_revision, key=_get_revision)]
 
+    def iter_numbered_updates(self) -> Iterator[tuple[int, Op]]:
+        """Yields each update that has a revision from its response or from a watch, with that revision."""
+        for updates in self._revisions_by_key.values():
+            yield from ((revision, op) for revision, op in updates if revision is not None)
+
     def _find_changes_of_keys(self, stream: Stream) -> list[KeyChange]:
         changes = self._changes_sorted_by_key
         first = bisect_left(changes, stream.key, key=_get_key)

@@ -2,6 +2,9 @@
 
 If a write of the key had completed before the delete began, the key was deleted after that write's revision, and before
 the revision of any update that began after the delete. So a watch that covers this span should have a delete in it.
+
+The span may have no known end. A watch also seems to have passed the delete once it is beyond the delete's *horizon*:
+the highest revision of the updates that had begun, and of the events that had arrived, when the delete completed.
 """
 
 from __future__ import annotations
@@ -22,6 +25,10 @@ def find_passed_delete(
 ) -> KeyUpdate | None:
     invocations = sorted((op.invoked, revision) for _, _, revision, op in updates if revision is not None)
     lowest_from = list(accumulate((revision for _, revision in reversed(invocations)), min))[::-1]
+    sightings = [(op.invoked, revision) for revision, op in log.iter_numbered_updates()]
+    sightings += [(op.returned or 0, revision) for stream in streams for revision, _, op in stream.deliveries]
+    sightings.sort()
+    horizons = list(accumulate((revision for _, revision in sightings), max))
     completions_by_key: dict[str, list[tuple[int, int]]] = defaultdict(list)
     for key, value, revision, op in sorted(updates, key=lambda update: update.op.returned or 0):
         if value is not None and revision is not None:
@@ -31,21 +38,24 @@ def find_passed_delete(
             continue
         writes = completions_by_key[delete.key]
         earlier_count = bisect_left(writes, (delete.op.invoked,))
+        if not earlier_count:
+            continue
         first_later = bisect_left(invocations, (delete.op.returned or 0,))
-        if earlier_count and first_later < len(invocations):
-            span = range(writes[earlier_count - 1][1] + 1, lowest_from[first_later])
-            if _is_passed_without_delete(delete.key, span, streams, log):
-                return delete
+        end = lowest_from[first_later] if first_later < len(invocations) else horizons[-1] + 1
+        span = range(writes[earlier_count - 1][1] + 1, end)
+        horizon = horizons[bisect_left(sightings, (delete.op.returned or 0,)) - 1]
+        if _is_passed_without_delete(delete.key, span, horizon, streams, log):
+            return delete
     return None
 
 
-def _is_passed_without_delete(key: str, span: range, streams: Sequence[Stream], log: ChangeLog) -> bool:
+def _is_passed_without_delete(key: str, span: range, horizon: int, streams: Sequence[Stream], log: ChangeLog) -> bool:
     only_key = Stream("", key, is_prefix=False, start=None, deliveries=())
     if any(change.value is None for change in log.list_changes(only_key, span.start, span.stop)):
         return False
     for stream in streams:
         if stream.deliveries and stream.covers_key(key) and not log.may_have_replaced(key, span.start, stream):
             start = stream.deliveries[0].revision if stream.start is None else stream.start
-            if start <= span.start and stream.deliveries[-1].revision >= span.stop:
+            if start <= span.start and stream.deliveries[-1].revision >= min(span.stop, horizon + 1):
                 return True
     return False

@@ -363,3 +363,31 @@ def test_skipped_delete_is_never_valid(result: Any, expected: str, kept_versions
 def test_delete_of_a_missing_key_may_name_the_current_revision() -> None:
     deletes = [("delete", key, None, "ok", {"revision": 6}) for key in ("k1", "k1", "k7")]
     assert check_steps([write("k1", 1, 2), *deletes, write("k2", 4, 9), watch(A, C, D)]).verdict == "valid"
+
+
+@pytest.mark.parametrize(
+    "steps, expected",
+    [
+        ([delete("k1"), watch(A, B, progress(9))], "unknown"),
+        ([delete("k1"), delete("k2"), watch(A, B, [7, "k2", None])], "unknown"),
+        ([delete("k1"), watch(A, B, C, progress(9))], "valid"),
+        ([delete("k1"), watch(A, B, progress(5))], "valid"),
+        ([delete("k1"), delete("k2"), watch(A, B, C)], "valid"),
+        ([watch(A, B, progress(9)), delete("k1"), watch(progress(9))], "valid"),
+    ],
+)
+def test_watch_may_lag_behind_a_last_delete_but_not_pass_it(steps: list[Step], expected: str) -> None:
+    assert check_steps([*UPDATES[:2], *steps]).verdict == expected
+
+
+@pytest.mark.parametrize("key, last, expected", [("k1", 201, "invalid"), ("k7", 201, "valid"), ("k1", 300, "unknown")])
+def test_200_is_a_revision_if_the_delete_can_have_no_other(key: str, last: int, expected: str) -> None:
+    updates = [write("k1", 1, 199), delete(key, 200), write("k2", 2, last)]
+    assert check_steps([*updates, watch([199, "k1", 1], [last, "k2", 2])]).verdict == expected
+
+
+def test_timed_out_delete_casts_doubt_only_on_later_deletes() -> None:
+    first, last = write("k1", 1, 2), write("k2", 4, 9)
+    named, timed_out = ("delete", "k1", None, "ok", {"revision": 6}), delete("k1", outcome="info")
+    assert check_steps([first, named, last, timed_out, watch(A, D)]).verdict == "invalid"
+    assert check_steps([timed_out, first, named, last, watch(A, [4, "k1", None], D)]).verdict == "valid"
