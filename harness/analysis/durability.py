@@ -67,6 +67,10 @@ def describe_untested_durability(log: RunLog) -> Iterator[str]:
         if cuts and tested_nodes.isdisjoint(role.nodes):
             yield f"not tested: {subject}, since {_explain_untested_cuts(cuts)}"
             continue
+        if cuts and not any(
+            losses.has_recent_syncs for node in role.nodes for losses in _list_best_evidence(log, node)
+        ):
+            yield f"possibly not tested: {subject}, since {_explain_untested_cuts(cuts)}"
         if paths := _format_paths(path for _, losses in cuts for path in losses.outside_paths):
             yield f"not tested: the durability of {paths}, which the store syncs outside its data folder or volumes"
         if paths := _format_paths(path for _, losses in cuts for path in losses.mixed_paths):
@@ -114,13 +118,18 @@ def _find_tested_nodes(log: RunLog) -> set[str]:
         for lost in power_faults
     )
     tested_nodes = set()
-    for node, other_losses in _list_cuts_of_durable_nodes(log):
-        # `power` faults are the best evidence. The cuts of other faults may see only the syncs of the node's start.
-        for losses in [lost[node] for lost in power_faults if node in lost] or [other_losses]:
+    for node in {node for node, _ in _list_cuts_of_durable_nodes(log)}:
+        for losses in _list_best_evidence(log, node):
             has_lost_data = losses.damaged_file_count and not losses.outside_paths and not must_have_synced
             if (losses.has_recent_syncs or has_lost_data) and not losses.mixed_paths:
                 tested_nodes.add(node)
     return tested_nodes
+
+
+def _list_best_evidence(log: RunLog, node: str) -> list[PowerCutLosses]:
+    """Prefers a node's losses in `power` faults. The cuts of other faults may see only the syncs of its start."""
+    of_power_faults = [lost[node] for lost in _list_losses_of_power_faults(log) if node in lost]
+    return of_power_faults or [losses for cut_node, losses in log.disks.power_cuts if cut_node == node]
 
 
 def _list_losses_of_power_faults(log: RunLog) -> list[dict[str, PowerCutLosses]]:

@@ -120,3 +120,11 @@ def test_mere_probe_for_io_uring_does_not_excuse_an_exit() -> None:
     for line, note_count in (("panic during recovery", 0), ("io_uring_setup failed", 1)):
         log.crashes["n1"] = NodeExit(0, {"stderr": line})
         assert len(make_notes_about_disk_model(log)) == note_count
+
+
+def test_cut_of_one_node_that_synced_nothing_gets_a_caveat() -> None:
+    log = create_empty_run_log(Plan(nodes=3, faults=("power:leader",)), ())
+    log.disks.power_cuts.append(("n1", PowerCutLosses(1, 1, 0, 1, ["trace"])))
+    [caveat] = list_caveats(log, {})
+    assert "not tested: durability" in caveat
+    assert "reached only trace" in caveat
