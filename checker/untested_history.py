@@ -8,6 +8,8 @@ import msgspec
 
 from .history import FAIL, OK, Op
 from .models.base import Model
+from .models.check_values_returned_by_updates import ResultCheckingModel
+from .models.infer_meaning_of_update_results import get_possible_return_value_meanings
 from .models.user_model_validation import is_builtin_model
 from .verdict import UNKNOWN, VALID, Verdict
 
@@ -22,7 +24,11 @@ def can_reveal_state(op: Op, model: Model) -> bool:
         return op.type == FAIL and model.observes(op)
     if op.f not in _UNCONDITIONAL_UPDATES or not is_builtin_model(model):
         return True
-    return bool(model.fields or model.meanings) or op.result not in (None, op.value, "OK", "ok")
+    if isinstance(model, ResultCheckingModel):
+        return model.checks_result(op) and op.result not in (True, "OK", "ok")
+    if op.f in get_possible_return_value_meanings(model):
+        return False  # Only a `ResultCheckingModel` checks these results.
+    return bool(model.fields) or op.result not in (None, op.value, True, "OK", "ok")
 
 
 def downgrade_if_untested(verdict: Verdict, operations: Iterable[Op], model: Model) -> Verdict:
@@ -33,7 +39,8 @@ def downgrade_if_untested(verdict: Verdict, operations: Iterable[Op], model: Mod
     reads = set()
     for op in operations:
         if can_reveal_state(op, model):
-            return verdict
+            warnings = [warning.replace(NOTHING_TESTED, "so only updates were tested") for warning in verdict.warnings]
+            return msgspec.structs.replace(verdict, warnings=warnings)
         outcomes.add(op.type)
         if op.f in _READS:
             reads.add(op.f)
