@@ -36,6 +36,7 @@ from .tabular.cell_parsing import normalize_event_type, strip_and_lowercase_cell
 from .tabular.infer_column_roles import (
     OUTCOME_PLACEHOLDER_PREFIX,
     PLACEHOLDER_PREFIX,
+    RESULT_OR_STATUS,
     is_start_time_column_name,
     parse_column_name,
 )
@@ -45,6 +46,7 @@ ENTRY_PREFIX = "value."
 _STANDARD_NAMES = {
     **{role: role for role in ("process", "value", "result", "status", "error", "time", "start", "end")},
     "function": "f",
+    RESULT_OR_STATUS: RESULT_OR_STATUS,
 }
 _VERSION_ROLES = ("version", "revision", "etag", "if-match", "if-none-match")
 _OUTCOME_ROLES = ("fail-if-set", "info-if-set", "fail-unless-ok", "info-unless-ok")
@@ -128,6 +130,8 @@ class FieldRoles:
         renamed = {normalize_field_name(name): content for name, content in renamed.items()}
         if any(map(is_start_time_column_name, renamed)):
             return renamed
+        if RESULT_OR_STATUS in renamed:
+            raise HistoryError(f"--field: {RESULT_OR_STATUS} needs operations with a start and an end; use result")
         if "status" in self.roles.values() and "status" in renamed:
             renamed["type"] = _parse_status(renamed.pop("status"))
         is_completion = _parse_status(renamed.get("type")) in (OK, FAIL, INFO)

@@ -21,6 +21,8 @@ from .timestamps import UNITS
 PLACEHOLDER_PREFIX = "(declared) "
 """Marks a column whose role the user has declared, and that `field_roles` handles after reading."""
 OUTCOME_PLACEHOLDER_PREFIX = f"{PLACEHOLDER_PREFIX}(outcome) "
+RESULT_OR_STATUS = "result-or-status"
+"""The name of a column of results in which a word such as "timeout" is the operation's outcome."""
 _ALIASES_BY_ROLE: Mapping[str, str] = {
     "process": (
         "process processid pid client clientid thread threadid worker workerid session sessionid user actor connection"
@@ -30,7 +32,7 @@ _ALIASES_BY_ROLE: Mapping[str, str] = {
     "object": "k queue lock mutex topic table account",
     "value": "value val input argument arguments arg args written newvalue",
     "content": "v data payload",
-    "result": "result output response answer reply returned returnvalue readvalue ret retval res",
+    "result": "result output response answer reply returned returnvalue readvalue ret retval res resultorstatus",
     "type": "type status outcome event eventtype success successful succeeded ok",
     "start": (
         "start starttime started startedat begin begintime began invoke invoked invoketime invocation call calltime "

@@ -12,6 +12,7 @@ from itertools import chain
 from typing import Any, NamedTuple, TypeVar
 
 from ...history import (
+    FAIL,
     INFO,
     INVOKE,
     OK,
@@ -43,6 +44,7 @@ from .cell_parsing import (
 from .infer_column_roles import (
     OUTCOME_PLACEHOLDER_PREFIX,
     PLACEHOLDER_PREFIX,
+    RESULT_OR_STATUS,
     Column,
     is_header_row,
     is_known_column_name,
@@ -492,6 +494,14 @@ class _TableReader:
         """
         if status == OK and is_never_returned_sentinel(row.cells[self._columns["end"].position]):
             return INFO
+        result_column = self._columns.get("result")
+        if (
+            result_column
+            and result_column.name == RESULT_OR_STATUS
+            and status in {None, OK}
+            and is_failure_word(result)
+        ):
+            return FAIL if normalize_event_type(result) == FAIL else INFO
         if status is not None:
             return status
         if end is None:
@@ -505,7 +515,8 @@ class _TableReader:
             answers = make_failure_answers(self._columns["error"].name, holds_errors=True)
         elif is_failure_word(result):
             evidence = f"the result {result!r}"
-            answers = []
+            condition = "if such words are outcomes, and not stored values"
+            answers = [make_field_answer(condition, RESULT_OR_STATUS, result_column.name)] if result_column else []
         else:
             return OK
         raise HistoryError(

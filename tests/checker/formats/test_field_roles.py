@@ -75,3 +75,13 @@ def test_wrong_roles_are_rejected(options: str, message: str, tmp_path: Path) ->
     path = save_events(tmp_path, ({"f": "put", "value": 1, "bucket": "b"}, {}))
     with pytest.raises(HistoryError, match=message):
         check_file(path, fields=parse_field_options(options.split()))
+
+
+def test_timeout_among_results_is_a_question_with_an_answer(tmp_path: Path) -> None:
+    path = tmp_path / "history.csv"
+    path.write_text("process,f,value,Reply,start,end\n0,write,2,timeout,1,2\n1,write,3,fail,3,4\n2,read,,2,5,6\n")
+    with pytest.raises(HistoryError) as question:
+        History.open(path)
+    [(_, arguments)] = question.value.answers
+    history = History.open(path, fields=parse_field_options(arguments[1:]))
+    assert [(op.type, op.result) for op in history] == [("info", None), ("fail", None), ("ok", 2)]
