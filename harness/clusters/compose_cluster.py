@@ -41,6 +41,7 @@ class ComposeBackend(DockerBackend):
     """A Docker backend whose commands, containers and start order come from a Compose file, not the adapter."""
 
     starts_all_nodes_itself = True
+    needs_client_routes = True  # Otherwise, a published port would lead to the user's own server.
 
     def __init__(
         self,

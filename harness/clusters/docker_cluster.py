@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 
 import msgspec
@@ -55,6 +56,7 @@ from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.threads import map_in_threads
 
 ROUTER_MODULE = "splitbrain.harness.net.proxy.client_router"
+SECCOMP_PROBE = "from splitbrain.harness.process import seccomp; seccomp.intercept_syscalls({'connect': None})"
 HOST_CONNECTIONS_FILE = "host-connections.jsonl"
 MAX_NAMED_ENDPOINTS = 5
 
@@ -64,6 +66,7 @@ class DockerBackend(ClusterBackend):
 
     network: BridgeNetwork | SidecarNetwork | None = None
     disks: DiskDaemonClient | None = None
+    needs_client_routes = False
 
     def __init__(
         self,
@@ -88,6 +91,7 @@ class DockerBackend(ClusterBackend):
         # Podman deletes a network's bridge when no container uses it. An idle placeholder container prevents that.
         self._placeholder_id: str | None = None
         self._routes: ClientRoutes | None = None
+        self._has_unrouted_clients = False
 
     def set_up_infrastructure(self, node_count: int) -> None:
         """Creates the Docker network, and sets up fault injection on its bridge if the privileges allow that.
@@ -194,6 +198,9 @@ class DockerBackend(ClusterBackend):
 
     def _wrap_client_module(self, address: str, client_module: str) -> Sequence[str]:
         """Returns the arguments of `python -m` that start a client process."""
+        if not (self.network or self.needs_client_routes or self._can_intercept_connects):
+            self._has_unrouted_clients = True
+            return (client_module,)
         routes_file = self._temporary_folder / "routes.json"
         if self._routes is None:
             self._routes = self._build_client_routes()
@@ -201,10 +208,18 @@ class DockerBackend(ClusterBackend):
         # The client's own address exists only if the harness controls the bridge.
         return (ROUTER_MODULE, str(routes_file), address if self.network else "", client_module)
 
+    @cached_property
+    def _can_intercept_connects(self) -> bool:
+        """Tries it in a new process, since a seccomp filter cannot be removed."""
+        probe = subprocess.run([sys.executable, "-P", "-c", SECCOMP_PROBE], capture_output=True, check=False)
+        return probe.returncode == 0
+
     def _build_client_routes(self) -> ClientRoutes:
         return ClientRoutes(self.bridge.subnet, str(self.folder / HOST_CONNECTIONS_FILE))
 
     def list_caveats(self) -> list[str]:
+        if self._has_unrouted_clients:
+            return ["not checked: whether clients connected to servers on this machine, since seccomp is unavailable"]
         endpoints = self._routes.read_host_connections() if self._routes else []
         if not endpoints:
             return []

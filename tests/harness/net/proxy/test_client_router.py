@@ -70,6 +70,16 @@ program = f"import socket, sys; sys.exit(socket.socket().connect_ex(('127.0.0.1'
 results.append(subprocess.call([sys.executable, "-c", program]))
 print(*results, flush=True)
 """
+BACKEND_MODULE = """
+from pathlib import Path
+from splitbrain.harness.clusters.docker_cluster import DockerBackend
+
+backend = DockerBackend(None, None, Path(__file__).parent, None, print)
+try:
+    print(*backend._wrap_client_module("", "worker"), *backend.list_caveats(), flush=True)
+finally:
+    backend._delete_ledger_if_clean()
+"""
 CONTAINER_SUBNET = "127.0.9.0/24"
 
 
@@ -138,6 +148,13 @@ def test_rejected_seccomp_filter_is_reported(tmp_path: Path) -> None:
     result = run_with_bound_source(tmp_path, "127.0.0.0/24", 0, module=client_router.__name__)
     assert result.stderr == "the connections of clients cannot be intercepted: Device or resource busy\n"
     assert result.returncode == 1
+
+
+def test_docker_cluster_without_its_bridge_and_seccomp_runs_plain_clients(tmp_path: Path) -> None:
+    """The backend runs inside a wrapper here, so it cannot get a seccomp listener."""
+    (tmp_path / "client.py").write_text(BACKEND_MODULE)
+    result = run_with_bound_source(tmp_path, "127.0.0.0/24", 0)
+    assert result.stdout.startswith("worker not checked: whether clients connected"), result.stderr
 
 
 @pytest.fixture
