@@ -150,7 +150,7 @@ def _reject_possible_key_field(history: History, name: str, model: Model, meter:
         return
     raise HistoryError(
         f"the history is {_opposite_verdict(verdict)} if {name!r} tells objects apart, and {verdict.verdict} if it "
-        f"does not: choose with --field{_format_explanation_suffix(verdict, 'Without it')}"
+        f"does not: choose with --field NAME=ROLE{_format_explanation_suffix(verdict, 'Without it')}"
     ).with_answers(
         make_field_answer(f"if each value of {name!r} has its own data, as a table does", "key", name),
         make_field_answer("if all share the same data, as replicas do", "ignored", name),
@@ -174,7 +174,7 @@ def _reject_possible_status_field(
             f"this {first.f} is recorded as ok, but its field {name!r} is {_get_field_value(first, name)!r}. The "
             "history "
             f"is {other.verdict} if such operations failed, and {verdict.verdict} if they succeeded: "
-            "choose with --field",
+            "choose with --field NAME=ROLE",
             first.line,
         ).with_answers(*make_failure_answers(name, holds_errors=strip_and_lowercase_cell(name) in _ERROR_FIELDS))
 
@@ -206,7 +206,8 @@ def compare_with_unwrapped_values(
         answers.append(Answer(f"to check {name.removeprefix(ENTRY_PREFIX)!r} as the key's revision as well", arguments))
     answers.append(make_field_answer("if reads must return exactly what was written", "data", *roles))
     raise HistoryError(
-        f"the history is invalid if values are compared as a whole, but may be valid if {clause}: choose with --field"
+        f"the history is invalid if values are compared as a whole, but may be valid if {clause}: "
+        "choose with --field NAME=ROLE"
     ).with_answers(*answers)
 
 

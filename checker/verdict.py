@@ -14,7 +14,7 @@ import msgspec
 
 from .explain import precedence_graph
 from .history import Op
-from .report_ignored_input import Ignored, describe_ignored_input
+from .report_ignored_input import Ignored, IgnoredKind, describe_ignored_input
 
 VALID, INVALID, UNKNOWN = "valid", "invalid", "unknown"
 _WORST_FIRST = (INVALID, UNKNOWN, VALID)
@@ -121,6 +121,9 @@ class Verdict(msgspec.Struct, kw_only=True):
         if self.explanation_seconds:
             text += f", explained in {self.explanation_seconds:.3f} s"
         return text
+
+    def has_ignored_fields(self) -> bool:
+        return any(ignored.kind == IgnoredKind.FIELD for ignored in self.ignored)
 
     def ignored_lines(self) -> list[str]:
         """Returns lines for the terminal that list the parts of the input which the check ignored."""

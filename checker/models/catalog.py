@@ -229,7 +229,7 @@ def infer_model_name(history: History) -> str:
     raise ModelError(
         f"model {candidates[0]} knows the functions of this history ({function_list}), "
         "but the responses do not fit it: "
-        f"expected --model with one of {', '.join([*candidates, *fallbacks])}"
+        f"expected --model with one of {', '.join(usable or [*candidates, *fallbacks])}"
     ).with_answers(*map(make_model_answer, usable))
 
 

@@ -22,7 +22,7 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import join_with_and
 
 MAX_NAMED_PATHS = 3
-CRITERION_NAME = "power cuts that reached the store's data"
+CRITERION_NAME = "a test of durability"
 ADVICE_MOVE_DATA = "keep the store's data in `node.data`, or in a volume of its container"
 NEEDS_IO_URING = "the store started only with io_uring, whose writes Splitbrain cannot see"
 IO_URING_ERROR = re.compile(r"io.?uring|ENOSYS|function not implemented", re.IGNORECASE)
@@ -40,9 +40,9 @@ def evaluate_durability_criteria(log: RunLog) -> list[PassCriterion]:
     cuts = _list_cuts_of_durable_nodes(log)
     if not is_named or not cuts or _find_tested_nodes(log):
         return []
-    observed = f"none, so durability was not tested: {_explain_untested_cuts(cuts)}"
+    observed = f"none\n{_explain_untested_cuts(cuts)}"
     advice = ADVICE_LONGER_RUN if any(losses.mixed_paths for _, losses in cuts) else ADVICE_MOVE_DATA
-    return [PassCriterion(CRITERION_NAME, "at least 1", observed, met=False, advice=advice)]
+    return [PassCriterion(CRITERION_NAME, "a power cut that reaches the data", observed, met=False, advice=advice)]
 
 
 def list_faults_ruled_out_by_io_uring(log: RunLog, fault_types: Iterable[str]) -> list[UnsupportedFault]:

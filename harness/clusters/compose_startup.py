@@ -147,7 +147,7 @@ class ComposeStartup:
         if not instance.is_node:
             return f"is a one-shot service, but still runs after {seconds:g} s (`time_scale` allows more time)"
         if problem := self._containers[instance].health_problem:
-            return f"was not healthy after {seconds:g} s ({problem})"
+            return f"was not healthy after {seconds:g} s ({problem}); `time_scale` allows more time"
         return self._describe_slow_start(instance.name, seconds)
 
     def _build_error(self, instance: Instance, problem: str) -> ClusterError:

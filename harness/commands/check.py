@@ -441,6 +441,8 @@ def _print_checker_verdict(verdict: Verdict) -> None:
     print_verdict(verdict.verdict, headline, details)
     for ignored in verdict.ignored_lines():
         print_plain(f"ignored  {escape_single_line(ignored)}")
+    if verdict.has_ignored_fields():
+        print_plain("         if a field matters, say what it means with --field NAME=ROLE")
     statistics = [format_count(verdict.operations, "operation")]
     if verdict.model:
         statistics.append(f"model {verdict.model}")

@@ -216,4 +216,4 @@ def _choose_column(role: str, columns: list[Column]) -> Column:
     ]
     if role == "key":
         answers.append(make_field_answer("if they form the key together", "key", *distinct_names))
-    raise HistoryError(f"{problem}: choose with --field").with_answers(*answers)
+    raise HistoryError(f"{problem}: choose with --field NAME=ROLE").with_answers(*answers)

@@ -520,7 +520,7 @@ class _TableReader:
         else:
             return OK
         raise HistoryError(
-            f"{evidence} may say that the operation failed: add a column 'status' with ok, fail (it certainly did "
+            f"{evidence} may say that the operation failed: add a 'status' with ok, fail (it certainly did "
             "nothing) or info (the outcome is unknown)",
             row.number,
         ).with_answers(*answers)

@@ -85,3 +85,9 @@ def test_timeout_among_results_is_a_question_with_an_answer(tmp_path: Path) -> N
     [(_, arguments)] = question.value.answers
     history = History.open(path, fields=parse_field_options(arguments[1:]))
     assert [(op.type, op.result) for op in history] == [("info", None), ("fail", None), ("ok", 2)]
+
+
+def test_ignored_fields_get_one_hint(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    path = save_events(tmp_path, ({"f": "write", "value": 1, "colour": "red", "shape": "round"}, {}))
+    assert run_command_line(["check", str(path)]) == 0
+    assert capsys.readouterr().out.count("--field NAME=ROLE") == 1

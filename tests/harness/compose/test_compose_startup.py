@@ -135,7 +135,12 @@ def test_restart_policy_excuses_only_the_failed_starts(project: ScriptedProject)
         ("app", {}, 3, "see nodes/app/stderr.log: app exited with 3; .*step 3"),
         ("app", {}, 0, r"app exited with 0 \(if it is meant to run once .*one_shot"),
         ("app", {"restart": "always"}, 3, r"app exited at each of \d+ starts \(the last time with 3\)"),
-        ("app", {}, "hang", r"app was not healthy after 60 s \(its health check exited with 1: no quorum\)"),
+        (
+            "app",
+            {},
+            "hang",
+            r"app was not healthy after 60 s \(its health check exited with 1: no quorum\); `time_scale`",
+        ),
         ("init", {}, 1, "init exited with 1"),
         ("init", {}, "hang", "init is a one-shot service, but still runs after 180 s"),
     ],
