@@ -317,6 +317,8 @@ def _check_weaker_consistency(
             warnings += sessions.warnings
         if WORKLOADS[workload].model not in TRANSACTION_MODELS:
             warnings.append("the session guarantees were checked for each key by itself, not across keys")
+    if not has_ordered_updates:
+        warnings.append("whether acknowledged updates are durable was not checked: sessions allow stale final reads")
     results = check_stale_results(WORKLOADS[workload], history, check, ordered=has_ordered_updates)
     for verdict in (results, sessions):
         if verdict.verdict == "invalid":

@@ -227,6 +227,12 @@ def test_pass_names_what_was_checked(workload: str, declared: str, checked: str)
     assert describe_checked_guarantee(workload, declared) == checked
 
 
+def make_lost_add() -> list[dict[str, Any]]:
+    events = make_history("1w5 2R0")
+    events[-1]["value"] = []
+    return [{**event, "workload": "set", "f": event["f"].replace("write", "add")} for event in events]
+
+
 def test_stale_transaction_must_not_be_fractured() -> None:
     verdict = check_workload_history("txn-list-append", make_transactions(FRACTURED), "stale reads", check)
     assert verdict.verdict == "invalid"
@@ -236,6 +242,8 @@ def test_stale_transaction_must_not_be_fractured() -> None:
     "events, level, warning",
     [
         (make_history("1w5 1w6 2r5 2R6"), "sequential", "not across keys"),
+        (make_history("1w5 1w6 2R5"), "sessions", "durable was not checked"),
+        (make_lost_add(), "sessions", "durable was not checked"),
         (make_transactions(LOST), "totally-available-read-committed", "durable was not checked"),
     ],
 )
