@@ -17,13 +17,13 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.figures import ROOT, Figure, format_heading, format_table, scratch_folder
-from splitbrain.harness.adapters.builtin.resolve_node_builds import list_commits_changing_raftnode
+from splitbrain.harness.adapters.builtin.builds import list_commits_changing_raftnode
 from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_function_to_replay_run_on_commit
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures.replay import ReplayStatistics
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_run_or_scenario_to_replay
-from splitbrain.harness.failures.shrink_simulated_failure import check_reproduction_per_timing_seed
+from splitbrain.harness.failures.shrink.simulated import check_reproduction_per_timing_seed
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 

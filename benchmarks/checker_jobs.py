@@ -17,11 +17,11 @@ import msgspec
 from benchmarks import synthetic_histories as histories
 from benchmarks.checker import Measurement, Workload
 from benchmarks.figures import ROOT
-from splitbrain.checker import Budget, History, Model, Op, check, choose_linearizability_algorithm, make_model
+from splitbrain.checker import Budget, History, Model, Op, algorithms, check, make_model
 from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.formats import history_loader
-from splitbrain.checker.scheduling import check_single_key
-from splitbrain.checker.split_history import split_into_independent_objects
+from splitbrain.checker.scheduling import key_check
+from splitbrain.checker.subhistories import split_into_independent_objects
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome
 from tests.support.checker import published_histories as published
 
@@ -55,28 +55,26 @@ def check_with_explanation(history: History, model: Model) -> tuple[str, str]:
 def check_with_algorithms(history: History, model: Model, names: str) -> tuple[str, str]:
     """Checks with only the algorithms whose names start with one of the comma-separated `names`."""
     meter = BudgetMeter(BUDGET)
-    problem = choose_linearizability_algorithm.encode_operations_for_linearizability_check(
-        model, operations_of_single_key(history, model)
-    )
+    problem = algorithms.encode_operations_for_linearizability_check(model, operations_of_single_key(history, model))
     selected = (
         algorithm
         for list_algorithms in (
-            choose_linearizability_algorithm.iter_fast_linearizability_checks,
-            choose_linearizability_algorithm.iter_exhaustive_linearizability_searches,
+            algorithms.iter_fast_linearizability_checks,
+            algorithms.iter_exhaustive_linearizability_searches,
         )
         for algorithm in list_algorithms(problem, meter, witness=False)
         if any(algorithm[0].startswith(name.strip()) for name in names.split(","))
     )
-    result = choose_linearizability_algorithm.try_algorithms_until_verdict(selected, meter)
+    result = algorithms.try_algorithms_until_verdict(selected, meter)
     return verdict_name(result.outcome), result.algorithm
 
 
 def check_without_explanation(history: History, model: Model) -> tuple[str, str]:
     meter = BudgetMeter(BUDGET)
     operations = operations_of_single_key(history, model)
-    result = check_single_key.check_key(model, operations, meter, hard=False)
+    result = key_check.check_key(model, operations, meter, hard=False)
     if isinstance(result.outcome, GaveUp):
-        result = check_single_key.check_key(model, operations, meter, hard=True)
+        result = key_check.check_key(model, operations, meter, hard=True)
     return verdict_name(result.outcome), result.algorithm
 
 

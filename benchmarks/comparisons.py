@@ -31,7 +31,7 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
 )
 from splitbrain.harness.campaigns.compare.confidence_intervals import ALPHA, POWER, Ratio, estimate_paired_ratio
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics, compute_run_performance_metrics
-from splitbrain.harness.campaigns.compare.run_both_builds import (
+from splitbrain.harness.campaigns.compare.paired_runs import (
     DEFAULT_SEEDS,
     DEFAULT_TARGET_DIFFERENCE,
     ComparisonSpec,

@@ -44,7 +44,7 @@ class Kind(StrEnum):
 # The first of these that appears in a command line decides.
 KIND_BY_COMMAND = {
     b"process/node_init_process.py": Kind.LAUNCHERS,
-    b"adapters.client_process_main": Kind.CLIENTS,
+    b"adapters.clients.process": Kind.CLIENTS,
     b"disk.syscall_interceptor_daemon": Kind.DISK_KEEPERS,
     b"netns.network_namespace_daemon": Kind.NETWORK,
     b"proxy.tcp_proxy_daemon": Kind.NETWORK,

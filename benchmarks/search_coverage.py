@@ -18,8 +18,8 @@ from splitbrain.harness.campaigns.fault_coverage import combine_run_coverage
 from splitbrain.harness.campaigns.progress_journal import read_campaign_metadata, read_journal
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.fault_coverage_grid import Tile
-from splitbrain.harness.reports.fault_coverage_text import format_duration
+from splitbrain.harness.reports.coverage.grid import Tile
+from splitbrain.harness.reports.coverage.summary import format_duration
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError
 

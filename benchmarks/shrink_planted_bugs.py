@@ -31,15 +31,15 @@ from splitbrain.harness.driver.scenario import (
     encode_scenario,
     generate_scenario,
 )
-from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import convert_sim_faults_to_real_faults
-from splitbrain.harness.failures.export_scenario import (
+from splitbrain.harness.failures.export import (
     ExportResult,
     convert_scenario_for_real_cluster,
     make_simulation_resemble_real_cluster,
 )
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.failures.shrink_simulated_failure import ShrinkEnd, ShrinkResult, shrink_simulated_run
+from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, ShrinkResult, shrink_simulated_run
+from splitbrain.harness.failures.sim_to_real import convert_sim_faults_to_real_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.run import simulate

@@ -22,10 +22,10 @@ import msgspec
 from benchmarks.bugs import chaos_plan_for_bug
 from benchmarks.figures import Figure, format_heading, format_table
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
-from splitbrain.harness.sim.env.host import StepObserver
-from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
+from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker
 from splitbrain.harness.sim.run import SimulatedRun, simulate
 from splitbrain.harness.sim.trace import TraceRecorder
+from splitbrain.harness.simenv.host import StepObserver
 from splitbrain.harness.util.units import SECOND
 
 ROUNDS = 5

@@ -18,9 +18,9 @@ from random import Random
 
 from benchmarks.figures import ROOT, Figure, format_heading, format_table
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
-from splitbrain.harness.campaigns.aggregate_results import group_failures_by_similar_symptoms
 from splitbrain.harness.campaigns.config import read_campaign
-from splitbrain.harness.campaigns.execute_test_job import count_violations_in_retimed_reruns
+from splitbrain.harness.campaigns.jobs import count_violations_in_retimed_reruns
+from splitbrain.harness.campaigns.tallies import group_failures_by_similar_symptoms
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.outcome import Outcome

@@ -53,11 +53,11 @@ from .budget import Budget
 from .check import Interrupted, check
 from .explain import rules
 from .history import History, HistoryError, Op
+from .ignored_input import Ignored
 from .models.base import Model, ModelError
 from .models.catalog import MODELS, make_model
 from .recorder import HistoryWriter
-from .report_ignored_input import Ignored
-from .scheduling.schedule_key_checks import Progress
+from .scheduling.scheduler import Progress
 from .streaming import Checker
 from .verdict import Verdict
 

@@ -12,14 +12,14 @@ import msgspec
 
 from .budget import Budget
 from .check import Interrupted
-from .check_history_file import (
+from .file_check import (
     ORDERS,
     check_file,
     parse_initial_value,
     parse_memory_size,
     resolve_model,
 )
-from .follow_growing_file import FollowOptions, check_growing_history_file
+from .follow import FollowOptions, check_growing_history_file
 from .formats.field_roles import parse_field_options
 from .formats.history_loader import FORMATS
 from .history import HistoryError

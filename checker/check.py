@@ -3,7 +3,7 @@
 Fast algorithms run on all keys first. The keys that are still undecided then share the remaining time. This way, a key
 that is slow to check cannot hide an obvious violation on another key.
 
-`choose_linearizability_algorithm.py` checks a single key, and `explain/explain_invalid_history.py` explains a
+`algorithms.py` checks a single key, and `explain/explanation.py` explains a
 violation.
 """
 
@@ -15,33 +15,33 @@ from typing import Any
 
 import msgspec
 
-from . import choose_linearizability_algorithm
+from . import algorithms
 from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget_instance_or_none
-from .detect_unused_history_fields import find_unused_fields
-from .explain import explain_invalid_history
+from .explain import explanation
 from .history import History, Op, require_history_instance
-from .models import infer_meaning_of_update_results
-from .models.ambiguous_history_interpretation import Interpretation, MeaningChoice
 from .models.base import Model, ModelError, format_frozen_value, validate_operations
-from .models.check_values_returned_by_updates import ResultCheckingModel
-from .models.extract_keys_from_values import (
+from .models.embedded_keys import (
     reject_reads_with_key_in_value_field,
     require_keys_on_reads,
     split_keys_from_values,
 )
-from .models.find_results_that_model_ignores import describe_results_that_model_ignores
 from .models.history_warnings import collect_history_warnings, collect_type_mismatch_warnings
 from .models.operation_name_aliases import translate_operation_names_for_model
+from .models.results import inference
+from .models.results.interpretation import Interpretation, MeaningChoice
+from .models.results.model import ResultCheckingModel
+from .models.results.unchecked import describe_results_that_model_ignores
+from .models.revisions.versioned import Versioned
 from .models.user_model_validation import is_builtin_model, validate_model_instance
-from .models.versioned_key_value import Versioned
 from .questions import Answer
-from .scheduling.check_single_key import KeyCheck, KeyResult
-from .scheduling.schedule_key_checks import KeyScheduler, Progress
-from .split_history import find_keyless_operation_name, split_into_independent_objects
+from .scheduling.key_check import KeyCheck, KeyResult
+from .scheduling.scheduler import KeyScheduler, Progress
+from .subhistories import find_keyless_operation_name, split_into_independent_objects
 from .untested_history import downgrade_if_untested
+from .unused_fields import find_unused_fields
 from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, worst_verdict
-from .verify_linearization_order import find_linearization_error
 from .watches import anomalies as watch_anomalies
+from .witness import find_linearization_error
 
 _EXPLAIN_SECONDS = 2.0
 """The time that an interrupted check may still spend on explaining a violation that it has already proved."""
@@ -333,7 +333,7 @@ def _normalize_keys_and_functions(history: History, model: Model) -> tuple[Histo
 def _list_interpretations(keyed: History, normalized: History, model: Model) -> list[Interpretation]:
     if isinstance(model, Versioned):
         return model.interpretations(normalized)
-    return infer_meaning_of_update_results.list_result_interpretations(keyed, normalized, model)
+    return inference.list_result_interpretations(keyed, normalized, model)
 
 
 def _ask_for_meaning(invalid: _InterpretationVerdict, valid: Interpretation) -> ModelError:
@@ -464,13 +464,11 @@ def _find_linearizations(
     """
     orders: dict[Hashable, tuple[Op, ...]] = {}
     for key, operations in objects.items():
-        outcome = choose_linearizability_algorithm.check_object_linearizability(model, operations, meter)
+        outcome = algorithms.check_object_linearizability(model, operations, meter)
         if not isinstance(outcome, Valid):
             return None
         try:
-            error = find_linearization_error(
-                model, operations, choose_linearizability_algorithm.MeteredOperations(outcome.witness, meter)
-            )
+            error = find_linearization_error(model, operations, algorithms.MeteredOperations(outcome.witness, meter))
         except OutOfBudgetError:
             return None
         if error:
@@ -489,13 +487,13 @@ def _mark_keys_interrupted(key_checks: Sequence[KeyCheck]) -> None:
 
 def _add_explanation(verdict: Verdict, model: Model, key_checks: Sequence[KeyCheck], meter: BudgetMeter) -> None:
     invalid_objects = {
-        key_check.key: explain_invalid_history.InvalidObject(key_check.operations, key_check.result.outcome.evidence)
+        key_check.key: explanation.InvalidObject(key_check.operations, key_check.result.outcome.evidence)
         for key_check in key_checks
         if isinstance(key_check.result.outcome, Invalid)
     }
     if invalid_objects:
         stopwatch = BudgetMeter(Budget())
-        explain_invalid_history.add_explanation_to_verdict(verdict, model, invalid_objects, meter)
+        explanation.add_explanation_to_verdict(verdict, model, invalid_objects, meter)
         verdict.explanation_seconds = round(stopwatch.elapsed_seconds(), 6)
 
 

@@ -33,8 +33,8 @@ from .history_columns import (
     ColumnsBuilder,
     decode_optional_int,
 )
+from .ignored_input import Ignored
 from .questions import InputError
-from .report_ignored_input import Ignored
 from .value_interning import NONE_CODE, TOO_DEEP, Integers, short_repr, thaw
 from .value_interning import freeze as freeze  # noqa: PLC0414 - most modules import it from here
 

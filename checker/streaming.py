@@ -23,27 +23,27 @@ import msgspec
 
 from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget_instance_or_none
 from .check import check
-from .detect_unused_history_fields import add_unused_fields_to_tally
 from .fast.incremental_list_checker import DuplicateAppendError, OnlineListChecker
 from .formats.field_roles import FieldRoles
-from .formats.outcomes_from_http_status_column import set_outcomes_from_http_statuses
+from .formats.http_status import set_outcomes_from_http_statuses
 from .history import EventPairer, History, Op, extract_nonstandard_event_fields, freeze, get_event_process
+from .ignored_input import NEMESIS_EVENTS, IgnoredKind
 from .models.base import Model, ModelError, format_frozen_value, needs_whole_history, validate_operations
-from .models.extract_keys_from_values import may_have_key_in_value
-from .models.infer_meaning_of_update_results import has_ambiguous_update_result
+from .models.embedded_keys import may_have_key_in_value
 from .models.lists import AppendList
 from .models.operation_name_aliases import resolve_function_alias
+from .models.results.inference import has_ambiguous_update_result
 from .models.user_model_validation import (
     describe_exception,
     get_validated_partition_key,
     is_builtin_model,
     validate_model_instance,
 )
-from .report_ignored_input import NEMESIS_EVENTS, IgnoredKind
 from .search.incremental_linearizability_search import CannotCheckOnlineError, OnlineSweep
-from .split_history import is_user_model_without_partition_method
+from .subhistories import is_user_model_without_partition_method
 from .timestamp_order import TimestampMonitor
 from .untested_history import can_reveal_state, downgrade_if_untested
+from .unused_fields import add_unused_fields_to_tally
 from .verdict import INVALID, UNKNOWN, VALID, Verdict, worst_verdict
 
 _MAX_FRONTIER_SIZE = 1 << 9

@@ -8,8 +8,8 @@ import msgspec
 
 from .history import FAIL, OK, Op
 from .models.base import Model
-from .models.check_values_returned_by_updates import ResultCheckingModel
-from .models.infer_meaning_of_update_results import get_possible_return_value_meanings
+from .models.results.inference import get_possible_return_value_meanings
+from .models.results.model import ResultCheckingModel
 from .models.user_model_validation import is_builtin_model
 from .verdict import UNKNOWN, VALID, Verdict
 

@@ -14,7 +14,7 @@ import msgspec
 
 from .explain import precedence_graph
 from .history import Op
-from .report_ignored_input import Ignored, IgnoredKind, describe_ignored_input
+from .ignored_input import Ignored, IgnoredKind, describe_ignored_input
 
 VALID, INVALID, UNKNOWN = "valid", "invalid", "unknown"
 _WORST_FIRST = (INVALID, UNKNOWN, VALID)
@@ -74,7 +74,7 @@ class Verdict(msgspec.Struct, kw_only=True):
     - `prefix`: the last operations that could be linearized before the violation, each with the state after it.
     - `prefix_length`: the total number of operations that could be linearized before the violation.
     - `core`: a minimal counterexample, which is a small set of operations that is not linearizable by itself. Each has
-      a field `taken_as`, which says what part of the operation matters (see `explain/explain_invalid_history.py`).
+      a field `taken_as`, which says what part of the operation matters (see `explain/explanation.py`).
     - `core_from`: the state from which the counterexample starts: "the initial state" or "any state".
     - `promises`: the weaker guarantees that still held (see `sessions/guarantees.py`).
 

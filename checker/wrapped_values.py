@@ -7,7 +7,7 @@ from typing import Any
 
 from .formats.field_roles import ENTRY_PREFIX, normalize_field_name
 from .history import OK, History, Op, freeze
-from .models.version_field_parsing import READS, WRITES
+from .models.revisions.version_fields import READS, WRITES
 
 _VERSION_ENDINGS = ("rev", "revision", "version", "etag")
 

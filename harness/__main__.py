@@ -40,10 +40,8 @@ class CommandEntry(NamedTuple):
 
 COMMANDS = {
     "run": CommandEntry("run", "run_store_test", "Test a store under load and faults."),
-    "repeat": CommandEntry(
-        "repeat_published_report", "reproduce_published_report", "Try to reproduce a published report on a store."
-    ),
-    "new": CommandEntry("new_adapter", "create_starter_adapter", "Create a starter adapter for your own store."),
+    "repeat": CommandEntry("repeat", "reproduce_published_report", "Try to reproduce a published report on a store."),
+    "new": CommandEntry("new", "create_starter_adapter", "Create a starter adapter for your own store."),
     "try": CommandEntry(
         "try_adapter", "check_adapter_conformance", "Check that an adapter would not blame a correct store."
     ),
@@ -51,46 +49,34 @@ COMMANDS = {
         "doctor", "diagnose_machine_support", "Show which clusters and faults work on this machine."
     ),
     "list": CommandEntry(
-        "list_stores_workloads_and_faults",
+        "list",
         "print_available_choices",
         "List systems, workloads, faults, planted bugs or models.",
     ),
-    "show": CommandEntry("show_run_summary", "print_saved_run_summary", "Print a summary of a run."),
+    "show": CommandEntry("show", "print_saved_run_summary", "Print a summary of a run."),
     "report": CommandEntry("report", "regenerate_run_report", "Regenerate the report of a run from its files."),
     "visualise": CommandEntry("visualise", "write_run_visualisation", "Write a page that plays a run step by step."),
-    "serve": CommandEntry("serve_results", "serve_results_over_http", "Show all runs in the browser, live."),
+    "serve": CommandEntry("serve", "serve_results_over_http", "Show all runs in the browser, live."),
     "replay": CommandEntry("replay", "replay_saved_run", "Repeat a run, once or many times."),
     "shrink": CommandEntry("shrink", "shrink_failing_run", "Reduce a failing run to a minimal scenario."),
-    "export": CommandEntry(
-        "export_failing_run", "export_failing_run", "Export a failing run, so that others can reproduce it."
-    ),
+    "export": CommandEntry("export", "export_failing_run", "Export a failing run, so that others can reproduce it."),
     "campaign": CommandEntry("campaign", "run_test_campaign", "Run many combinations of builds, faults and seeds."),
     "triage": CommandEntry(
         "triage", "list_or_mark_campaign_failures", "Group a campaign's failures by cause, and mark known ones."
     ),
-    "keep": CommandEntry(
-        "keep_regression_test", "keep_failure_as_regression_test", "Keep a failure as a regression test."
-    ),
-    "compare": CommandEntry(
-        "compare_builds", "compare_store_builds", "Compare two builds under the same load and faults."
-    ),
+    "keep": CommandEntry("keep", "keep_failure_as_regression_test", "Keep a failure as a regression test."),
+    "compare": CommandEntry("compare", "compare_store_builds", "Compare two builds under the same load and faults."),
     "bisect": CommandEntry("bisect", "find_first_bad_commit", "Find the commit that introduced a failure."),
     "worker": CommandEntry(
-        "campaign_worker", "serve_remote_campaign_jobs", "Run the jobs of other machines' campaigns on this machine."
+        "worker", "serve_remote_campaign_jobs", "Run the jobs of other machines' campaigns on this machine."
     ),
     "check": CommandEntry("check", "check_recorded_histories", "Decide whether a recorded history is linearizable."),
-    "convert": CommandEntry(
-        "convert_history", "convert_history_format", "Convert a recorded history into another format."
-    ),
-    "node": CommandEntry("start_dev_cluster", "start_playground_cluster", "Start a local cluster to experiment with."),
-    "kv": CommandEntry(
-        "kv_client", "send_key_value_request", "Read and write in that cluster, and change its members."
-    ),
-    "play": CommandEntry(
-        "play_fault_injection_game", "serve_fault_injection_game", "Break a simulated cluster by hand, in the browser."
-    ),
+    "convert": CommandEntry("convert", "convert_history_format", "Convert a recorded history into another format."),
+    "node": CommandEntry("node", "start_playground_cluster", "Start a local cluster to experiment with."),
+    "kv": CommandEntry("kv", "send_key_value_request", "Read and write in that cluster, and change its members."),
+    "play": CommandEntry("play", "serve_fault_injection_game", "Break a simulated cluster by hand, in the browser."),
     "lessons": CommandEntry(
-        "raft_lessons", "write_raft_lessons_page", "Write a page that explains Raft in eight short lessons."
+        "lessons", "write_raft_lessons_page", "Write a page that explains Raft in eight short lessons."
     ),
     "selftest": CommandEntry("selftest", "run_project_tests", "Run the tests of Splitbrain itself; needs a clone."),
 }
@@ -261,7 +247,7 @@ def _handle_global_options(
     if not version:
         return
     # This import is slow, and most commands do not need it.
-    from splitbrain.harness.adapters.builtin.resolve_node_builds import read_git_revision_and_dirty_flag
+    from splitbrain.harness.adapters.builtin.builds import read_git_revision_and_dirty_flag
 
     working_tree = read_git_revision_and_dirty_flag()
     text = f"{PROGRAM_NAME} {VERSION}"

@@ -144,7 +144,7 @@ class Trigger(msgspec.Struct, frozen=True):
     - The start or end of a fault: `<fault id>:installed` or `<fault id>:healed`. A trigger that ends a fault can use
       plain `installed` for the start of the same fault.
 
-    `harness/faults/triggers.py` evaluates triggers.
+    `harness/faults/scheduling/triggers.py` evaluates triggers.
     """
 
     on: str

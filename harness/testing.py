@@ -23,15 +23,15 @@ from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError, ClusterReport, Completion, Fault, FaultProgress
 from splitbrain.harness.clusters.pytest_node_control import NodeControl, ObservedNode
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.config.parse_fault_from_name import build_fault_from_name
-from splitbrain.harness.config.parse_nodes_option import (
+from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
+from splitbrain.harness.config.named_faults import build_fault_from_name
+from splitbrain.harness.config.node_counts import (
     parse_node_count_per_role,
     parse_node_counts,
     validate_node_counts_against_roles,
 )
 from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.plan_validation import validate_node_count
-from splitbrain.harness.config.validate_custom_fault_names import validate_custom_fault_names
 from splitbrain.harness.driver.first_leader import FIRST_LEADER_TIMEOUT_SECONDS
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
@@ -39,9 +39,9 @@ from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
-from splitbrain.harness.faults.compound.run_on_real_nodes import DISK_FAULT_TYPES
-from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
+from splitbrain.harness.faults.compound.real import DISK_FAULT_TYPES
+from splitbrain.harness.faults.crashes.crash import CRASH
+from splitbrain.harness.nodes.output import summarize_node_output
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS, choose_cluster_start_function
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError, require_known_name

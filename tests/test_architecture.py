@@ -69,18 +69,18 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
         },
         "checker": {
             "",
-            "check_history_file",
-            "follow_growing_file",
+            "file_check",
+            "follow",
             "formats.convert",
             "formats.field_roles",
             "formats.history_loader",
-            "formats.find_history_files",
+            "formats.folders",
             "formats.porcupine",
             "history",
-            "models.bank",
+            "models.invariants.bank",
             "models.catalog",
             "models.counters",
-            "models.invariant_checker_base",
+            "models.invariants.base",
             "models.sets",
             "models.user_model_validation",
             "sessions.lagging_replicas",
@@ -93,15 +93,15 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "watches.anomalies",
         },
         "workloads": {
-            "schedule_invocations",
+            "load",
             "catalog",
             "generator",
-            "combine_workloads",
-            "replay_recorded_operations",
-            "alternate_load_between_builds",
+            "mix",
+            "scripted_load",
+            "alternating_load",
             "workload",
             "invariants",
-            "check_user_invariants",
+            "invariant_checker",
             "invariant_evaluation",
             "adapter_checks",
             "queues",
@@ -116,12 +116,13 @@ STANDALONE_PACKAGES = {"raftnode", "checker"}
 BUILTIN_STORE_USERS = (
     "harness.adapters.builtin.",
     "harness.sim.",
+    "harness.simenv.",
     "harness.config.random_sim_",
     "harness.driver.scenario",
     "harness.demos.",
-    "harness.commands.start_dev_cluster",
-    "harness.commands.kv_client",
-    "harness.analysis.raft.compare_persisted_logs",
+    "harness.commands.node",
+    "harness.commands.kv",
+    "harness.analysis.raft.disk_comparison",
 )
 # These imports are inside functions, and may form a cycle.
 ALLOWED_CYCLIC_IMPORTS = {
@@ -339,7 +340,7 @@ def test_every_module_is_reachable_from_an_entry_point() -> None:
         if 'if __name__ == "__main__"' in module.text or name.endswith("__main__") or started or command or loaded:
             pending.append(name)
     # `./splitbrain`, `splitbrain.runs` and `splitbrain.testing` import these modules.
-    pending += ["harness.set_up_virtualenv", "harness.reports.dataframes", "harness.testing"]
+    pending += ["harness.bootstrap", "harness.reports.dataframes", "harness.testing"]
     reached: set[str] = set()
     while pending:
         name = pending.pop()
@@ -413,6 +414,6 @@ def test_paths_in_documents_and_comments_exist() -> None:
 
 def test_bootstrap_imports_only_the_standard_library() -> None:
     """`./splitbrain` runs the bootstrap module before any package is installed."""
-    bootstrap = next(module for module in product_modules() if module.relative_path == "harness/set_up_virtualenv.py")
+    bootstrap = next(module for module in product_modules() if module.relative_path == "harness/bootstrap.py")
     allowed = set(sys.stdlib_module_names)
     assert [statement.module for statement in bootstrap.imports if statement.module.split(".")[0] not in allowed] == []

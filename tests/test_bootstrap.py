@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness import set_up_virtualenv
+from splitbrain.harness import bootstrap
 from tests.support.source_tree import ROOT
 
 FAKE_MAIN_MODULE = """import json, sys, idna
@@ -36,7 +36,7 @@ def make_small_clone(folder: Path) -> Path:
     (folder / "harness").mkdir(parents=True)
     (folder / "requirements").mkdir()
     shutil.copy(ROOT / "splitbrain", folder)
-    for name in ("__init__", "set_up_virtualenv"):
+    for name in ("__init__", "bootstrap"):
         shutil.copy(ROOT / "harness" / f"{name}.py", folder / "harness")
     (folder / "packaging" / "splitbrain").mkdir(parents=True)
     (folder / "packaging" / "splitbrain" / "__main__.py").write_text(FAKE_MAIN_MODULE)
@@ -194,14 +194,14 @@ class TestChoiceOfPython:
 @pytest.mark.thorough
 @pytest.mark.parametrize("minor", range(LAUNCHER["OLDEST_SUPPORTED"][1], LAUNCHER["NEWEST_SUPPORTED"][1] + 1))
 def test_every_locked_package_has_a_wheel_for_every_supported_python(minor: int) -> None:
-    installer = next((tool for tool in set_up_virtualenv.find_package_installers(ROOT) if tool.is_uv), None)
+    installer = next((tool for tool in bootstrap.find_package_installers(ROOT) if tool.is_uv), None)
     if installer is None:
         pytest.skip("uv is not installed")
     target = ["--python-version", f"3.{minor}", "--python-platform", "x86_64-manylinux_2_28", "--only-binary", ":all:"]
     options = ["--no-deps", "--no-python-downloads", "--python", sys.executable]
     command = [*installer.command, "compile", *options, *target, str(ROOT / "requirements" / "test.lock")]
     result = subprocess.run(command, env=installer.environment, capture_output=True, text=True, check=False)
-    if result.returncode != 0 and set_up_virtualenv.INDEX_UNREACHABLE_PATTERN.search(result.stderr):
+    if result.returncode != 0 and bootstrap.INDEX_UNREACHABLE_PATTERN.search(result.stderr):
         pytest.skip("no package index can be reached from here")
     assert result.returncode == 0, result.stderr
 
@@ -274,7 +274,7 @@ class TestEnvironmentSetup:
             "from harness import set_up_virtualenv as setup; setup._find_bundled_pip_wheel = lambda: None", folder
         )
         assert result.returncode == 0, result.stderr
-        assert (folder / ".venv" / "bin" / "pip").read_text() != set_up_virtualenv.PIP_WRAPPER_SCRIPT
+        assert (folder / ".venv" / "bin" / "pip").read_text() != bootstrap.PIP_WRAPPER_SCRIPT
 
     def test_setup_for_a_run_does_not_compile_the_checker_search(self, tmp_path: Path) -> None:
         result = run_launcher(make_small_clone(tmp_path / "clone"))
@@ -410,7 +410,7 @@ class TestSelftest:
         subprocess.run([ready_clone / ".venv-selftest" / "bin" / "python", "-c", "import idna"], check=True)
 
 
-@pytest.mark.parametrize("names", set_up_virtualenv.PRECOMPILED_IMPORTS)
+@pytest.mark.parametrize("names", bootstrap.PRECOMPILED_IMPORTS)
 def test_precompiled_modules_exist(names: str) -> None:
     """The setup ignores import errors, so only this test notices a module that was renamed."""
     assert all(importlib.import_module(name) for name in names.split(", "))
@@ -422,7 +422,7 @@ class TestInstallers:
     def test_clone_uses_the_installers_of_its_base_environment(self) -> None:
         if not (ROOT / ".venv").exists():
             pytest.skip("these tests were not started by ./splitbrain selftest: there is no .venv")
-        uv, pip = set_up_virtualenv.find_package_installers(ROOT)
+        uv, pip = bootstrap.find_package_installers(ROOT)
         assert uv.is_uv
         assert uv.command == (str(ROOT / ".venv" / "bin" / "uv"), "pip")
         assert pip.command == (str(ROOT / ".venv" / "bin" / "python"), "-m", "pip")
@@ -436,7 +436,7 @@ class TestInstallers:
         monkeypatch.setenv("PIP_FIND_LINKS", "/first /second")
         for name in ("UV_DEFAULT_INDEX", "UV_FIND_LINKS"):
             monkeypatch.delenv(name, raising=False)
-        uv, pip = set_up_virtualenv.find_package_installers(ROOT)
+        uv, pip = bootstrap.find_package_installers(ROOT)
         assert uv.environment["UV_DEFAULT_INDEX"] == "http://127.0.0.1:9/simple"
         assert uv.environment["UV_FIND_LINKS"] == "/first,/second"
         assert pip.environment["PIP_INDEX_URL"] == "http://127.0.0.1:9/simple"
@@ -453,7 +453,7 @@ class TestInstallers:
             tool.chmod(0o755 if tool is python or "uv" in available else 0o644)
         monkeypatch.setattr(sys, "executable", str(python))
         monkeypatch.setenv("PATH", str(uv_on_path.parent))
-        commands = [tool.command for tool in set_up_virtualenv.find_package_installers(tmp_path)]
+        commands = [tool.command for tool in bootstrap.find_package_installers(tmp_path)]
         assert commands == [
             *([(str(uv_on_path), "pip")] if "uv" in available else []),
             *([(str(python), "-m", "pip")] if "pip" in available else []),

@@ -6,17 +6,24 @@ import sys
 
 import pytest
 
-from splitbrain.earlier_names import HARNESS, MOVED_HARNESS_MODULES
+from splitbrain.earlier_names import HARNESS, MOVED_MODULES
 
 # These import a client library of their store, which the test environment does not have.
 NEED_LIBRARIES = ("mariadb", "nats_jetstream", "patroni", "pysyncobj_store", "rabbitmq", "redis_sentinel", "zookeeper")
 
 
-@pytest.mark.parametrize("earlier, current", MOVED_HARNESS_MODULES.items())
+@pytest.mark.parametrize(
+    "earlier, current",
+    [
+        (f"splitbrain.{package}.{earlier}", f"splitbrain.{package}.{current}")
+        for package, modules in MOVED_MODULES.items()
+        for earlier, current in modules.items()
+    ],
+)
 def test_an_earlier_name_gives_the_current_module(earlier, current):
-    assert importlib.util.find_spec(HARNESS + earlier).origin == importlib.util.find_spec(HARNESS + current).origin
+    assert importlib.util.find_spec(earlier).origin == importlib.util.find_spec(current).origin
     if not earlier.endswith(NEED_LIBRARIES):
-        assert importlib.import_module(HARNESS + earlier) is importlib.import_module(HARNESS + current)
+        assert importlib.import_module(earlier) is importlib.import_module(current)
 
 
 def test_an_earlier_module_can_be_imported_from_its_package():

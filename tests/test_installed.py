@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness import set_up_virtualenv
+from splitbrain.harness import bootstrap
 from tests.support.source_tree import PACKAGES, ROOT, repository_files
 
 CHECKER_LIBRARIES = ("msgspec", "networkx", "numba", "numpy")
@@ -58,13 +58,13 @@ def installed_python(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run_command("git", "clone", "-q", ROOT, folder / "sources", cwd=folder)
     assert run_command(sys.executable, "-m", "venv", "--without-pip", folder / "venv", cwd=folder).returncode == 0
     python = folder / "venv" / "bin" / "python"
-    installer = next(iter(set_up_virtualenv.find_package_installers(ROOT)), None)
+    installer = next(iter(bootstrap.find_package_installers(ROOT)), None)
     if installer is None:
         pytest.skip("these tests were not started by ./splitbrain selftest: neither uv nor pip is there")
     target_options = ["--python", python] if installer.is_uv else ["--prefix", folder / "venv", "--ignore-installed"]
     for arguments in (["-r", folder / "needed.txt"], ["--no-deps", folder / "sources"]):
         process = installer.install(*map(str, [*target_options, *arguments]))
-        if set_up_virtualenv.INDEX_UNREACHABLE_PATTERN.search(process.stdout):
+        if bootstrap.INDEX_UNREACHABLE_PATTERN.search(process.stdout):
             pytest.skip("no package index can be reached")
         assert process.returncode == 0, process.stdout
     return python

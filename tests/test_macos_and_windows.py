@@ -113,7 +113,7 @@ def test_failed_setup_on_macos_suggests_the_container(tmp_path: Path) -> None:
     clone = tmp_path / "clone"
     (clone / "harness").mkdir(parents=True)
     shutil.copy(ROOT / "splitbrain", clone)
-    shutil.copy(ROOT / "harness" / "set_up_virtualenv.py", clone / "harness")
+    shutil.copy(ROOT / "harness" / "bootstrap.py", clone / "harness")
     (clone / ".venv.lock").mkdir()  # The setup fails because it cannot open this as a file.
     result = run_python_on("Darwin", tmp_path, str(clone / "splitbrain"), "run")
     assert result.returncode == 4

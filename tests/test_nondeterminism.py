@@ -31,7 +31,7 @@ def test_simulated_modules_depend_on_the_seed_alone() -> None:
 def test_simulated_modules_include_the_node_the_workloads_and_the_simulator() -> None:
     paths = {module.relative_path for module in simulated_modules()}
     assert {f"raftnode/{name}.py" for name in ("core", "safety_rules", "storage", "answers", "http_api")} <= paths
-    simulator = {path.relative_to(ROOT).as_posix() for path in (ROOT / "harness" / "sim").rglob("*.py")}
+    simulator = {path.relative_to(ROOT).as_posix() for path in ROOT.glob("harness/sim*/**/*.py")}
     assert simulator - {"harness/sim/cluster_factory.py"} <= paths
     assert {path.relative_to(ROOT).as_posix() for path in (ROOT / "workloads").glob("*.py")} <= paths
 

@@ -12,7 +12,7 @@ from benchmarks.search_coverage import format_table
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.disk.crash_point_coverage import NodePhase, PointSummary
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
-from splitbrain.harness.search.tried_fault_counts import SearchTotals
+from splitbrain.harness.search.history import SearchTotals
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.fake_campaign import GENERIC_VIOLATION, FakeRunner, run_fake_campaign
 

@@ -8,10 +8,10 @@ from splitbrain.workloads.counters import COUNTER, G_COUNTER, PN_COUNTER
 from splitbrain.workloads.locks import FENCED_LOCK, LOCK, OWNED_LOCK, REENTRANT_LOCK
 from splitbrain.workloads.queues import KAFKA, QUEUE, STACK, UNORDERED_WORK_QUEUE, WORK_QUEUE
 from splitbrain.workloads.register import CAS, HOT_KEY, KV, LIN_KV, PAIR, READ_WRITE, REGISTER, STALE
+from splitbrain.workloads.services import ECHO, UNIQUE_IDS
 from splitbrain.workloads.sets import BROADCAST, ELEMENT_SET, G_SET, SET
 from splitbrain.workloads.strings import BIG, STRINGS
 from splitbrain.workloads.transactions import LONG_FORK, MULTI, TXN_LIST_APPEND, TXN_RW_REGISTER
-from splitbrain.workloads.unique_ids_and_echo import ECHO, UNIQUE_IDS
 from splitbrain.workloads.watch import WATCH
 from splitbrain.workloads.workload import Workload
 

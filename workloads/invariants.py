@@ -6,8 +6,8 @@
         Read("statement", invariant=check_statement),
     )
 
-Adapters import this module, so it uses only the standard library. `generate_user_declared_operations.py` turns a
-declaration into operations, and `check_user_invariants.py` evaluates its invariants.
+Adapters import this module, so it uses only the standard library. `invariant_generator.py` turns a
+declaration into operations, and `invariant_checker.py` evaluates its invariants.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The watch workload: clients write and delete keys with a common prefix, and read the store's change feed.
 
 As in etcd, each change has an increasing number, its revision. A watcher is a stream of changes that stays open between
-operations (`harness/adapters/watch_stream_readers.py`). The clients of each node share three watchers, which look for
+operations (`harness/adapters/clients/watch_streams.py`). The clients of each node share three watchers, which look for
 different bugs:
 
 | watcher | behaviour | tests |
@@ -26,7 +26,7 @@ from splitbrain.workloads.adapter_checks import REPLICATION_TIMEOUT_SECONDS, Ada
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.healed_cluster import HealedCluster
 from splitbrain.workloads.keys import KeyedGenerator
-from splitbrain.workloads.schedule_invocations import SECOND
+from splitbrain.workloads.load import SECOND
 from splitbrain.workloads.workload import FinalPhase, Workload
 
 WATCH_GUARANTEES = "ordered and complete watches"
@@ -73,7 +73,7 @@ class WatcherCatchUp(FinalPhase):
     """Waits until every watcher has received the last acknowledged change.
 
     A fault may have silently broken a connection, so a watcher that is still behind after a short wait opens a new
-    stream. The checker decides later whether a stream has stalled (`checker/models/watch.py`).
+    stream. The checker decides later whether a stream has stalled (`checker/models/revisions/watch.py`).
     """
 
     def __init__(self) -> None:

@@ -11,11 +11,11 @@ import msgspec
 from splitbrain.checker import Model, make_model
 from splitbrain.checker.user_models import is_model_file_path, load_model
 from splitbrain.workloads.adapter_checks import AdapterCheck, Script
-from splitbrain.workloads.check_user_invariants import INVARIANTS_HOLD, MODEL_NAME, UserInvariants
 from splitbrain.workloads.earlier_keywords import EarlierKeywords
-from splitbrain.workloads.generate_user_declared_operations import InvariantGenerator
 from splitbrain.workloads.generator import Generator, Op, is_read
 from splitbrain.workloads.healed_cluster import HealedCluster
+from splitbrain.workloads.invariant_checker import INVARIANTS_HOLD, MODEL_NAME, UserInvariants
+from splitbrain.workloads.invariant_generator import InvariantGenerator
 from splitbrain.workloads.invariants import InvariantWorkload, Read
 
 # A required field needs a default, since it or a field before it may be given under an earlier keyword.

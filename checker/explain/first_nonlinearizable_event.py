@@ -18,11 +18,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from .. import choose_linearizability_algorithm
+from .. import algorithms
 from ..budget import BudgetMeter
 from ..history import FAIL, INFO, Op
 from ..models.base import Model
-from ..search.encode_operations_as_integers import can_affect_verdict
+from ..search.problem import can_affect_verdict
 from ..verdict import Invalid, Outcome, Valid
 
 _MAX_STEPS_BACK = 3
@@ -100,9 +100,7 @@ def find_shortest_nonlinearizable_prefix(
 
     def refute_prefix(end: int) -> int | None:
         nonlocal outcome_before, latest_evidence
-        outcome = choose_linearizability_algorithm.check_object_linearizability(
-            model, truncate_history_at(model, relevant, end), meter
-        )
+        outcome = algorithms.check_object_linearizability(model, truncate_history_at(model, relevant, end), meter)
         if isinstance(outcome, Invalid):
             latest_evidence = outcome.evidence
             return find_last_return_position(latest_evidence)
@@ -113,7 +111,7 @@ def find_shortest_nonlinearizable_prefix(
         bisect_first_non_linearizable_return(returns, find_last_return_position(latest_evidence), refute_prefix)
     ]
     if outcome_before is None:
-        outcome_before = choose_linearizability_algorithm.check_object_linearizability(
+        outcome_before = algorithms.check_object_linearizability(
             model, truncate_history_at(model, relevant, end - 1), meter
         )
     return _build_failure(model, key, relevant, end, latest_evidence, outcome_before)
@@ -159,7 +157,7 @@ def build_first_failure_record(
 ) -> FirstFailure:
     """Builds the `FirstFailure` of a history that is known to become non-linearizable at `end_position`."""
     relevant = [op for op in operations if can_affect_verdict(model, op)]
-    outcome_before = choose_linearizability_algorithm.check_object_linearizability(
+    outcome_before = algorithms.check_object_linearizability(
         model, truncate_history_at(model, relevant, end_position - 1), meter
     )
     return _build_failure(model, key, relevant, end_position, (), outcome_before)

@@ -10,22 +10,22 @@ import shlex
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import Any
 
-from .. import choose_linearizability_algorithm
+from .. import algorithms
 from ..budget import BudgetMeter, OutOfBudgetError
 from ..history import FAIL, OK, Op, freeze
 from ..models.base import NOTHING, Model, State, format_frozen_value
-from ..models.check_values_returned_by_updates import ResultCheckingModel
 from ..models.counters import Counter
-from ..models.interpret_values_returned_by_updates import NewValue, OldValue
 from ..models.lists import AppendList
 from ..models.locks import Mutex, OwnerLock, get_lock_client_id
 from ..models.queues import ElementContainer
 from ..models.registers import Register
+from ..models.results.meanings import NewValue, OldValue
+from ..models.results.model import ResultCheckingModel
+from ..models.revisions.versioned import Versioned
 from ..models.sets import ElementSet, GrowOnlySet, get_elements_returned_by_read
 from ..models.string_key_value import KeyValueStrings
 from ..models.unknown_initial_value import UnknownInitModel
 from ..models.user_model_validation import is_builtin_model
-from ..models.versioned_key_value import Versioned
 from ..value_interning import thaw
 from ..verdict import Valid
 from . import text_formatting
@@ -112,9 +112,7 @@ def _make_model_with_unknown_initial_value(
 def _are_all_objects_valid(model: Model, objects: Sequence[Sequence[Op]], meter: BudgetMeter) -> bool:
     try:
         return all(
-            isinstance(
-                choose_linearizability_algorithm.check_object_linearizability(model, ops, meter, witness=False), Valid
-            )
+            isinstance(algorithms.check_object_linearizability(model, ops, meter, witness=False), Valid)
             for ops in objects
         )
     except OutOfBudgetError:

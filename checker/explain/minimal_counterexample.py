@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from .. import choose_linearizability_algorithm
+from .. import algorithms
 from ..budget import Budget, BudgetMeter, OutOfBudgetError
 from ..history import FAIL, OK, Op
 from ..models.base import NOTHING, Model, State
@@ -195,7 +195,7 @@ def _has_order_within_budget(model: Model, operations: Sequence[Op], init: State
 def _make_invalidity_check(model: Model, meter: BudgetMeter, *, from_any_state: bool) -> _IsInvalid:
     def is_invalid_for(start_model: Model, operations: Sequence[Op]) -> bool:
         trial_meter = BudgetMeter(Budget(steps=_STEPS_PER_TRIAL, seconds=None, bytes=meter.budget.bytes))
-        return choose_linearizability_algorithm.can_quickly_prove_nonlinearizable(start_model, operations, trial_meter)
+        return algorithms.can_quickly_prove_nonlinearizable(start_model, operations, trial_meter)
 
     def is_invalid(operations: Sequence[Op]) -> bool:
         if not from_any_state:
@@ -303,7 +303,7 @@ def _drop_unobservable_operations(model: Model, operations: Sequence[Op]) -> lis
     """Drops each update with an unknown outcome whose value no other operation saw.
 
     Such an update may simply never have happened, so dropping it does not change the verdict. The proof is in
-    `search/resolve_info_ops.py` (reduction 5). Nothing is dropped unless `Model.effect` says, for every operation,
+    `search/info_ops.py` (reduction 5). Nothing is dropped unless `Model.effect` says, for every operation,
     which value it reads and which it writes.
     """
     lifetimes = collect_value_lifetimes(model, operations)

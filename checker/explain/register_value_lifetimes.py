@@ -1,6 +1,6 @@
 """Works out which operations wrote and read each value of a register, and when the register could have held it.
 
-`register_violations.py` uses this information to explain violations. `find_legal_read_results.py` uses it to list the
+`register_violations.py` uses this information to explain violations. `legal_results.py` uses it to list the
 values that a read could have returned.
 
 The information comes from `Model.effect`, which is called once per operation. For example, it says that cas(1, 2)

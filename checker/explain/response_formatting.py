@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from ..history import FAIL, OK, Op
 from ..models.base import Model
-from ..models.check_values_returned_by_updates import ResultCheckingModel
+from ..models.results.model import ResultCheckingModel
+from ..models.revisions.version_fields import READS, WRITES, CallOutcome, ConditionKind
+from ..models.revisions.versioned import Versioned
 from ..models.user_model_validation import is_builtin_model
-from ..models.version_field_parsing import READS, WRITES, CallOutcome, ConditionKind
-from ..models.versioned_key_value import Versioned
 from ..value_interning import thaw
 from . import text_formatting
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import Any
 
-from .. import choose_linearizability_algorithm
+from .. import algorithms
 from ..budget import Budget, BudgetMeter
 from ..history import FAIL, Op
 from ..models.base import Model, State
@@ -111,7 +111,7 @@ def _needs_each_response(model: Model, operations: Sequence[Op], meter: BudgetMe
         replacement = [] if op.type == FAIL else [make_op_indeterminate(op)]
         weakened = [*operations[:index], *replacement, *operations[index + 1 :]]
         trial_meter = BudgetMeter(Budget(steps=_STEPS_PER_TRIAL, seconds=None, bytes=meter.budget.bytes))
-        outcome = choose_linearizability_algorithm.check_object_linearizability(model, weakened, trial_meter)
+        outcome = algorithms.check_object_linearizability(model, weakened, trial_meter)
         if not isinstance(outcome, Valid):
             return False
     return True

@@ -7,13 +7,13 @@ from typing import NamedTuple
 
 from ..history import FAIL, Op
 from ..models.base import NOTHING, Model
-from ..models.check_values_returned_by_updates import ResultCheckingModel
 from ..models.lists import AppendList
 from ..models.locks import FencingLock, Mutex, OwnerLock
 from ..models.registers import Register
+from ..models.results.model import ResultCheckingModel
 from ..models.user_model_validation import is_builtin_model
 from . import response_formatting, rules, text_formatting
-from .find_legal_read_results import PossibleStates
+from .legal_results import PossibleStates
 from .minimal_counterexample import MinimalCore
 from .violation_diagnosis import Diagnosis
 

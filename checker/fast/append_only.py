@@ -16,7 +16,7 @@ from collections.abc import Hashable
 from ..history import freeze
 from ..models.lists import AppendList
 from ..models.sets import GrowOnlySet, get_elements_returned_by_read
-from ..search.encode_operations_as_integers import NEVER, Problem
+from ..search.problem import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 _Content = tuple[Hashable, ...]
@@ -91,7 +91,7 @@ def _build_levels(
         return GaveUp("an element that was read was inserted by several operations")
     # The last group holds the inserts whose element was never read. They must follow all reads, or a read would have
     # returned the element. Those with an unknown outcome are left out, because they may never have taken effect (see
-    # "reduction 5" in `search/encode_operations_as_integers.py`).
+    # "reduction 5" in `search/problem.py`).
     unread_inserts = [insert for element in inserts.keys() - occurrences.keys() for insert in inserts[element]]
     levels.append([insert for insert in unread_inserts if problem.returned[insert] != NEVER])
     return levels

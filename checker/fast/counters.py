@@ -27,11 +27,11 @@ from math import gcd
 from typing import NamedTuple
 
 from ..budget import BudgetMeter
-from ..models.check_values_returned_by_updates import ResultCheckingModel
 from ..models.counters import Counter
-from ..models.interpret_values_returned_by_updates import NewValue
+from ..models.results.meanings import NewValue
+from ..models.results.model import ResultCheckingModel
 from ..search.breadth_first_search import CONFIGURATION_BYTES, Trail, reconstruct_linearization
-from ..search.encode_operations_as_integers import NEVER, Problem
+from ..search.problem import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 _NARROW_WIDTH = 24
@@ -362,7 +362,7 @@ class _CounterSweep:
         """Linearizes every running read whose result equals the counter's current value, and returns the new state.
 
         It is safe to do so immediately, because a read does not change the counter (see "reduction 1" in
-        `search/encode_operations_as_integers.py`).
+        `search/problem.py`).
 
         Returns None if a running read can no longer be linearized. For example, a counter that only grows and is at 5
         can never give a read the result 3.
@@ -507,7 +507,7 @@ def _iter_add_subsets_with_sum(
                 info_count = used_so_far[group] + count - completed_count
                 next_used = (*used_so_far[:group], info_count, *used_so_far[group + 1 :])
             # Adds with the same amount are interchangeable, so only their number matters. Pick the `count` adds that
-            # complete first, because the rest can still be linearized later. `search/encode_operations_as_integers.py`
+            # complete first, because the rest can still be linearized later. `search/problem.py`
             # explains why this loses no valid order (reductions 2 and 4).
             yield from choose_from(pool_index + 1, missing - count * amount, next_used, chosen + indices[:count])
 

@@ -21,7 +21,7 @@ import msgspec
 
 from ..history import freeze
 from ..models.locks import FencingLock, OwnerLock, ReentrantLock, get_lock_client_id
-from ..search.encode_operations_as_integers import NEVER, Problem
+from ..search.problem import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 

@@ -21,9 +21,9 @@ from bisect import bisect_left, bisect_right
 from itertools import accumulate
 
 from ..models.queues import Queue, UnorderedQueue
-from ..search.encode_operations_as_integers import NEVER, Problem
+from ..search.problem import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .match_pushes_with_pops import (
+from .element_pairs import (
     Element,
     Matching,
     assign_elements_to_indeterminate_removals,

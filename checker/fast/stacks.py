@@ -26,9 +26,9 @@ from collections.abc import Sequence
 from itertools import accumulate, islice
 
 from ..models.queues import Stack
-from ..search.encode_operations_as_integers import Problem
+from ..search.problem import Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .match_pushes_with_pops import (
+from .element_pairs import (
     Element,
     Matching,
     assign_elements_to_indeterminate_removals,

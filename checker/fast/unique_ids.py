@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Hashable
 
 from ..history import freeze
-from ..models.unique_ids_and_echo import UniqueIds
-from ..search.encode_operations_as_integers import Problem
+from ..models.services import UniqueIds
+from ..search.problem import Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 

@@ -1,7 +1,7 @@
 """Checks the linearizability of a register in which each observed value was written only once.
 
 This is the zone algorithm of Gibbons & Korach 1997 ("Testing shared memories"), extended to compare-and-set (cas).
-Indeterminate operations must first be eliminated by `search/resolve_info_ops.py`.
+Indeterminate operations must first be eliminated by `search/info_ops.py`.
 
 The operations are grouped into *blocks*. A block is a write, the reads of its value, the cas that replaces that value,
 the reads of the new value, and so on. For example, write(1), read 1, cas(1, 2), read 2 is one block. The initial value
@@ -21,8 +21,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ..search.encode_operations_as_arrays import NONE, Int64Array, OrderFound, ProblemArrays, Refuted
-from ..search.encode_operations_as_integers import NEVER
+from ..search.problem import NEVER
+from ..search.problem_arrays import NONE, Int64Array, OrderFound, ProblemArrays, Refuted
 from ..transactions.jit import run_interpreted_or_compiled
 from ..transactions.numba_graph_loops import Column
 from ..verdict import GaveUp

@@ -10,8 +10,8 @@ from urllib.parse import quote
 import msgspec
 
 from ..history import RUN_FIELDS, History, HistoryError, Op
+from ..ignored_input import describe_ignored_input
 from ..models.base import format_frozen_value
-from ..report_ignored_input import describe_ignored_input
 from . import history_loader
 from .edn import to_edn
 from .history_loader import FORMATS, HistoryFileWriter

@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import Any
 
 from ..history import INFO, OK, History, HistoryError, Op
-from ..models.etcd import TXN_STEP_TYPES
+from ..models.revisions.etcd import TXN_STEP_TYPES
 from ..value_interning import short_repr
 from . import jsonl
 from .etcd_watches import read_watches
-from .find_history_files import WATCH_FILE
+from .folders import WATCH_FILE
 from .input_limits import iter_with_budget_checks
-from .read_file_pipe_or_gzip import Source
 from .reader_helpers import TruncatedInputError
+from .source import Source
 
 _REQUEST_TYPES = {
     "range": ("range", "Range"),

@@ -1,7 +1,7 @@
 """Reads the watches that etcd's robustness tests record in `client-N/watch.json`, as concatenated JSON objects.
 
 Each watch becomes one operation, timed at the watch's last response. The operation's value is the watch request, and
-its result is the list of responses. `checker/models/etcd_watches.py` checks these operations.
+its result is the list of responses. `checker/models/revisions/etcd_watches.py` checks these operations.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import Any
 import msgspec
 
 from ..history import OK, HistoryError, Op
-from ..models.etcd_watches import WATCH_STREAM, RecordedWatch
+from ..models.revisions.etcd_watches import WATCH_STREAM, RecordedWatch
 from . import jsonl
 from .input_limits import iter_with_budget_checks
-from .read_file_pipe_or_gzip import Source
 from .reader_helpers import TruncatedInputError
+from .source import Source
 
 
 def read_watches(source: Source, client: str) -> Iterator[Op]:

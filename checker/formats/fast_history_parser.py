@@ -28,7 +28,7 @@ from ..history_columns import (
     Columns,
     ColumnsBuilder,
 )
-from ..report_ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
+from ..ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..value_interning import NONE_CODE
 from .reader_helpers import unwrap_jepsen_independent_transaction
 

@@ -25,15 +25,15 @@ from ..history import (
     get_event_process,
     parse_completion_value_as_result,
 )
-from ..models.extract_keys_from_values import split_keys_from_values
-from ..models.http_status_outcomes import NOT_FOUND, http_status_to_outcome, parse_http_status_code
-from ..models.version_field_parsing import READS, is_error_field_set
-from ..report_ignored_input import IgnoredKind, IgnoredTally
+from ..ignored_input import IgnoredKind, IgnoredTally
+from ..models.embedded_keys import split_keys_from_values
+from ..models.results.http_status import NOT_FOUND, http_status_to_outcome, parse_http_status_code
+from ..models.revisions.version_fields import READS, is_error_field_set
 from ..value_interning import thaw
 from .input_limits import iter_with_budget_checks
 from .reader_helpers import unwrap_jepsen_independent_transaction
 from .tabular.cell_parsing import normalize_event_type, strip_and_lowercase_cell
-from .tabular.infer_column_roles import (
+from .tabular.column_roles import (
     OUTCOME_PLACEHOLDER_PREFIX,
     PLACEHOLDER_PREFIX,
     RESULT_OR_STATUS,

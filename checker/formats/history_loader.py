@@ -18,15 +18,14 @@ import msgspec
 
 from ..budget import BudgetMeter
 from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, get_event_process
+from ..ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..questions import TORN_TAIL_ANSWER
-from ..report_ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..value_interning import TOO_DEEP, freeze
-from . import etcd, find_history_files, jepsen, jsonl, limo_queue_and_stack_logs, pandas_frames, parquet, porcupine
+from . import etcd, folders, jepsen, jsonl, limo, pandas_frames, parquet, porcupine
 from .fast_history_parser import FastPathError, has_jepsen_independent_tuples
 from .field_roles import FieldRoles
+from .http_status import set_outcomes_from_http_statuses
 from .input_limits import enforce_budget_while_reading, iter_with_budget_checks
-from .outcomes_from_http_status_column import set_outcomes_from_http_statuses
-from .read_file_pipe_or_gzip import Source
 from .reader_helpers import (
     OTHER_LOG_LINE,
     NumberedEvents,
@@ -37,7 +36,8 @@ from .reader_helpers import (
     strip_edn_keyword_colons,
     unwrap_jepsen_independent_transaction,
 )
-from .tabular import csv_and_workbook_loader, infer_column_roles, rows_to_history, timestamps, workbooks
+from .source import Source
+from .tabular import column_roles, loader, rows, timestamps, workbooks
 from .tabular.cell_parsing import normalize_event_type
 
 _SURROGATE_ESCAPE = re.compile(r"\\u[dD][89a-fA-F]")
@@ -112,8 +112,8 @@ FORMATS: dict[str, Format] = {
     "limo": Format(
         "LiMo's logs of queues and stacks",
         ".hist",
-        write=limo_queue_and_stack_logs.write_history_in_limo_format,
-        read_events=limo_queue_and_stack_logs.read_events_in_limo_format,
+        write=limo.write_history_in_limo_format,
+        read_events=limo.read_events_in_limo_format,
     ),
     "etcd": Format("the operations of etcd's robustness tests, JSON", ".operations.json", read_history=etcd.load),
     "parquet": Format(
@@ -122,12 +122,8 @@ FORMATS: dict[str, Format] = {
         write=parquet.write_parquet_history,
         read_history=parquet.load,
     ),
-    "csv": Format(
-        "a table of operations or events, its columns named", ".csv", read_history=csv_and_workbook_loader.load_csv
-    ),
-    "xlsx": Format(
-        "the same in a workbook: XLSX, XLS or ODS", ".xlsx", read_history=csv_and_workbook_loader.load_workbook
-    ),
+    "csv": Format("a table of operations or events, its columns named", ".csv", read_history=loader.load_csv),
+    "xlsx": Format("the same in a workbook: XLSX, XLS or ODS", ".xlsx", read_history=loader.load_workbook),
 }
 
 
@@ -158,7 +154,7 @@ def load_format_name_and_history(
     fields: Mapping[str, str] | None = None,
 ) -> tuple[str, History]:
     """Returns the name of the format and the history; see `load`."""
-    history_files = find_history_files.list_history_files(Path(path))
+    history_files = folders.list_history_files(Path(path))
     if len(history_files) > 1:  # Only etcd's tests spread a history over several files.
         format_name = "etcd"
         history = FieldRoles(fields).resolve_history(etcd.load(*map(Source, history_files)))
@@ -171,7 +167,7 @@ def load_format_name_and_history(
             if history_files == [Path(path)]:
                 raise
             raise HistoryError(f"{history_files[0].name}: {error}").with_answers(*error.answers) from None
-    history.ignored += find_history_files.list_unread_files(Path(path), history_files)
+    history.ignored += folders.list_unread_files(Path(path), history_files)
     return format_name, history
 
 
@@ -209,7 +205,7 @@ def read_history_from_source(
         else:
             history = _read_event_format(source, file_format, allow_torn_tail=allow_torn_tail)
         if file_format is FORMATS["limo"]:
-            history.declared_model = limo_queue_and_stack_logs.find_declared_model(source.head())
+            history.declared_model = limo.find_declared_model(source.head())
         return _resolve_fields(history, source.fields)
     except RecursionError:
         raise HistoryError(TOO_DEEP) from None
@@ -247,9 +243,9 @@ def detect_text_format(text: str, fields: FieldRoles | None = None) -> str:
         return "porcupine"
     if _JSON_LINES_START.match(first_line):
         return "jsonl"
-    if not first_line.startswith(("{", "[", "(")) and csv_and_workbook_loader.detect_separator(text, fields):
+    if not first_line.startswith(("{", "[", "(")) and loader.detect_separator(text, fields):
         return "csv"
-    if limo_queue_and_stack_logs.LOG_START.match(first_line):
+    if limo.LOG_START.match(first_line):
         return "limo"
     if jepsen.TXT_LINE_START.match(first_line):
         return "jepsen-txt"
@@ -297,9 +293,9 @@ def _detect_field_aliases(source: Source, file_format: Format) -> bool:
     Raises `HistoryError` if the values of reads or writes seem to be in a field with an unknown name.
     """
     events = _read_head_events(source, file_format)
-    was_renamed = [rows_to_history.rename_aliased_fields(event) for event in events]
-    if events and "type" in events[0] and not rows_to_history.should_read_as_table_row(events[0]):
-        rows_to_history.reject_unrecognized_value_field(events)
+    was_renamed = [rows.rename_aliased_fields(event) for event in events]
+    if events and "type" in events[0] and not rows.should_read_as_table_row(events[0]):
+        rows.reject_unrecognized_value_field(events)
     return any(was_renamed)
 
 
@@ -345,9 +341,9 @@ def read_history_with_general_parser(
     first_event = next(
         _parse_events(text, file_format, times, [], IgnoredTally(), allow_torn_tail=allow_torn_tail), None
     )
-    if first_event is not None and rows_to_history.should_read_as_table_row(first_event[1]):
+    if first_event is not None and rows.should_read_as_table_row(first_event[1]):
         # Pass `times=None` to leave the times unconverted, because the table reader converts them itself.
-        return _split_keys_from_operations(read_pass(rows_to_history.read_history_from_row_dicts, times=None))
+        return _split_keys_from_operations(read_pass(rows.read_history_from_row_dicts, times=None))
     history = read_pass(pair_invocations_with_completions, times)
     if has_jepsen_independent_tuples(history.columns):
         history = read_pass(_pair_keyed_events, times)
@@ -362,7 +358,7 @@ def _has_integer_update_result(event: Mapping[str, Any]) -> bool:
     """Returns whether the event belongs to an update and has an integer result field, as in `"result": 200`."""
     is_update = event.get("f") not in ("read", "get")
     return is_update and any(
-        type(value) is int and infer_column_roles.is_result_column_name(name) for name, value in event.items()
+        type(value) is int and column_roles.is_result_column_name(name) for name, value in event.items()
     )
 
 
@@ -412,7 +408,7 @@ def _parse_events(
 
 def _iter_client_events(raw_events: NumberedEvents, skipped: IgnoredTally) -> Iterator[tuple[int, dict[str, Any]]]:
     """Yields the events of clients, normalized, and counts everything else in `skipped`."""
-    result_fields = rows_to_history.ResultFields()
+    result_fields = rows.ResultFields()
     for line, raw_event in iter_with_budget_checks(raw_events):
         if raw_event is OTHER_LOG_LINE:
             skipped.add(IgnoredKind.LINE, "log lines without an operation", line)
@@ -431,7 +427,7 @@ def normalize_event(raw_event: Mapping[Any, Any]) -> dict[str, Any]:
     event = strip_edn_keyword_colons(raw_event)
     if "type" in event and event["type"] not in TYPES:
         event["type"] = normalize_event_type(event["type"])
-    rows_to_history.rename_aliased_fields(event)
+    rows.rename_aliased_fields(event)
     if "value" in event:
         event["value"] = unwrap_jepsen_independent_transaction(event["value"])
     if event.get("type") == INVOKE:

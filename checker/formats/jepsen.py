@@ -16,7 +16,6 @@ from ..value_interning import short_repr
 from .edn import EdnError, parse_first_value, parse_top_level_values, quote_string, to_edn
 from .fast_history_parser import FastEvent, FastHistoryBuilder, FastPathError
 from .jsonl import convert_json_object_to_event_struct, decode_json_lines_block
-from .read_file_pipe_or_gzip import Source
 from .reader_helpers import (
     OTHER_LOG_LINE,
     NumberedEvents,
@@ -26,6 +25,7 @@ from .reader_helpers import (
     make_malformed_line_error,
     strip_edn_keyword_colons,
 )
+from .source import Source
 from .writer_helpers import (
     can_write_as_key_value_pairs,
     convert_micro_op_names_for_output,

@@ -13,10 +13,10 @@ import msgspec
 
 from ..history import EVENT_FIELDS, History, HistoryError, extract_nonstandard_event_fields
 from .fast_history_parser import FastEvent, FastHistoryBuilder, FastPathError, FastRunEvent
-from .read_file_pipe_or_gzip import Source
 from .reader_helpers import NumberedEvents, TruncatedInputError, iter_numbered_lines, make_malformed_line_error
-from .tabular.infer_column_roles import is_result_column_name, is_time_column_name
-from .tabular.rows_to_history import rename_aliased_fields
+from .source import Source
+from .tabular.column_roles import is_result_column_name, is_time_column_name
+from .tabular.rows import rename_aliased_fields
 from .writer_helpers import convert_micro_op_names_for_output, iter_events, require_json_representable
 
 _HIGH_PRECISION_NUMBER = re.compile(r"[1-9]\d{8,}\.\d{7}")

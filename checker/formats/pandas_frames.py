@@ -16,11 +16,11 @@ from ..history import EVENT_FIELDS, INFO, OK, TYPES, History, HistoryError, Op, 
 from ..history_columns import EXTRA_FIELDS, NEVER, OPTIONAL_FIELDS
 from ..value_interning import freeze, thaw
 from .field_roles import FieldRoles
+from .http_status import set_outcomes_from_http_statuses
 from .input_limits import iter_with_budget_checks
-from .outcomes_from_http_status_column import set_outcomes_from_http_statuses
 from .tabular.cell_parsing import strip_and_lowercase_cell
-from .tabular.infer_column_roles import is_header_row
-from .tabular.rows_to_history import TableRow, read_history_from_table
+from .tabular.column_roles import is_header_row
+from .tabular.rows import TableRow, read_history_from_table
 from .tabular.timestamps import is_never_returned_sentinel
 
 VALUE_COLUMNS = ("key", "value", "result", "error")
@@ -66,7 +66,7 @@ def from_frame(frame: Any, fields: FieldRoles | None = None) -> History:
 
     - One row per operation, in any order, with the columns of `to_frame`.
     - One row per event, as in the `history.parquet` of a run.
-    - Any other table whose column names `tabular.infer_column_roles` recognizes.
+    - Any other table whose column names `tabular.column_roles` recognizes.
 
     The first layout needs the columns `process`, `f` and `type`. It also needs one of these pairs of columns:
 

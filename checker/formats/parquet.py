@@ -12,12 +12,12 @@ import numpy as np
 
 from ..history import History, HistoryError
 from ..history_columns import NAMED_PROCESS_BASE, NEVER, OPTIONAL_FIELDS, UNKNOWN, Columns
-from ..report_ignored_input import Ignored, IgnoredKind
+from ..ignored_input import Ignored, IgnoredKind
 from ..value_interning import ValueTable
 from .edn import parse_top_level_values, to_edn
 from .input_limits import raise_if_over_memory_budget
 from .pandas_frames import ALL_COLUMNS, INTEGER_COLUMNS, OUTCOMES, VALUE_COLUMNS, from_frame
-from .read_file_pipe_or_gzip import Source
+from .source import Source
 
 MAGIC = b"PAR1"
 _METADATA_KEY = b"splitbrain"

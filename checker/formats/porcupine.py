@@ -10,10 +10,10 @@ from typing import Any, BinaryIO
 import msgspec
 
 from ..history import FAIL, INFO, OK, History, HistoryError, Op
-from ..report_ignored_input import Ignored, IgnoredKind
+from ..ignored_input import Ignored, IgnoredKind
 from ..value_interning import freeze, thaw, truncate_text
 from .input_limits import iter_with_budget_checks
-from .read_file_pipe_or_gzip import Source
+from .source import Source
 from .tabular.cell_parsing import is_failure_word
 from .writer_helpers import require_json_representable
 

@@ -9,29 +9,29 @@ from typing import Any
 
 from ..history import History, HistoryError
 from ..questions import make_model_answer
-from .bank import Bank
 from .base import Model, ModelError, Start, needs_whole_history, validate_operations
-from .cockroachdb_workloads import Comments, Monotonic, Sequential
 from .counters import Counter, EventualCounter
-from .etcd import EtcdModel
-from .extract_keys_from_values import split_keys_from_values
-from .infer_meaning_of_update_results import list_ways_to_interpret_return_values
-from .kafka import Kafka
+from .embedded_keys import split_keys_from_values
+from .invariants.bank import Bank
+from .invariants.cockroachdb import Comments, Monotonic, Sequential
+from .invariants.kafka import Kafka
+from .invariants.long_fork import LongFork
 from .key_value import KeyValue
 from .lists import AppendList
 from .locks import FencingLock, Mutex, OwnerLock, ReentrantLock, Semaphore
-from .long_fork import LongFork
 from .operation_name_aliases import translate_operation_names_for_model
 from .queues import Queue, Stack, TotalQueue, UnorderedQueue
 from .registers import Register
+from .results.inference import list_ways_to_interpret_return_values
+from .revisions.etcd import EtcdModel
+from .revisions.version_fields import CREATES
+from .revisions.versioned import MEANING_NAMES, Versioned, may_version_field_be_unrelated_to_keys
+from .revisions.watch import Watch
+from .services import Echo, UniqueIds
 from .sets import ElementSet, FullSet, GrowOnlySet
 from .string_key_value import KeyValueStrings
 from .transactions import ListAppend, RegisterTransactions, Transactions
-from .unique_ids_and_echo import Echo, UniqueIds
 from .unknown_initial_value import UnknownInitModel
-from .version_field_parsing import CREATES
-from .versioned_key_value import MEANING_NAMES, Versioned, may_version_field_be_unrelated_to_keys
-from .watch import Watch
 from .work_queues import UnorderedWorkQueue, WorkQueue
 
 MODELS: dict[str, type[Model]] = {

@@ -10,7 +10,7 @@ from ..budget import BudgetMeter
 from ..explain import text_formatting
 from ..history import FAIL, INFO, OK, History, Op
 from .base import BuiltInModel, State, is_integer
-from .invariant_checker_base import InvariantModel, KeyAnalysis, make_invalid_read_anomaly
+from .invariants.base import InvariantModel, KeyAnalysis, make_invalid_read_anomaly
 
 FINAL_MARKS = frozenset({"final?", "final"})
 

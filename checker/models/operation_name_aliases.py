@@ -11,7 +11,7 @@ from ..history import OK, ColumnarOperations, History, Op
 from ..history_columns import OK_CODE
 from ..value_interning import NONE_CODE
 from .base import Model
-from .etcd_watches import WATCH_STREAM
+from .revisions.etcd_watches import WATCH_STREAM
 
 
 def translate_operation_names_for_model(history: History, model: Model) -> History:

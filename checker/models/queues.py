@@ -14,7 +14,7 @@ from ..budget import BudgetMeter
 from ..explain import text_formatting
 from ..history import FAIL, INFO, OK, History, Op, freeze
 from .base import BuiltInModel, Model, State, format_frozen_value
-from .invariant_checker_base import InvariantModel, KeyAnalysis, KeyAnomaly
+from .invariants.base import InvariantModel, KeyAnalysis, KeyAnomaly
 
 _EXHAUSTED = (None, "exhausted", ":exhausted")
 """The results that a Jepsen drain may have if the client recorded each dequeue as a separate operation."""

@@ -11,8 +11,8 @@ from ..history import FAIL, OK, History, Op, freeze
 from ..history_columns import FAIL_CODE, OK_CODE, Columns
 from ..value_interning import NONE_CODE, Flags, thaw
 from .base import NO_STATE, NOTHING, Assignment, BuiltInModel, Effect, State, format_frozen_value
-from .etcd import to_register_operations
 from .micro_operations import APPENDS, READS, WRITES, find_transaction_format_error
+from .revisions.etcd import to_register_operations
 from .user_model_validation import is_builtin_model
 
 _CAS_MISMATCH = "cas-mismatch"

@@ -11,7 +11,7 @@ from ..budget import BudgetMeter
 from ..explain import text_formatting
 from ..history import OK, History, Op, freeze
 from .base import NOTHING, BuiltInModel, Effect, Model, State, format_frozen_value, is_integer
-from .invariant_checker_base import InvariantModel, KeyAnalysis, KeyAnomaly
+from .invariants.base import InvariantModel, KeyAnalysis, KeyAnomaly
 
 _COLLECTION_TYPES = (list, tuple, set, frozenset)
 _UNOBSERVABLE = ("an element that no read holds",)

@@ -12,7 +12,7 @@ from ..history import FAIL, INFO, Op, freeze
 from ..history_columns import NEVER
 from .base import NOTHING, Effect, Model, ModelError, State
 from .counters import Counter
-from .invariant_checker_base import InvariantModel
+from .invariants.base import InvariantModel
 from .key_value import KeyValue
 from .lists import AppendList
 from .locks import Mutex, OwnerLock, ReentrantLock

@@ -11,7 +11,7 @@ from typing import Any
 from ..budget import BudgetMeter
 from ..explain import text_formatting
 from ..history import FAIL, OK, Op, freeze
-from .invariant_checker_base import InvariantModel, KeyAnalysis, KeyAnomaly
+from .invariants.base import InvariantModel, KeyAnalysis, KeyAnomaly
 
 UNACKNOWLEDGED = "unacknowledged"
 NEVER = 2**63

@@ -31,8 +31,8 @@ from ..budget import Budget, BudgetMeter
 from ..history import Op
 from ..models.base import Model
 from ..verdict import GaveUp
-from . import check_single_key
-from .check_single_key import KeyCheck, KeyResult
+from . import key_check
+from .key_check import KeyCheck, KeyResult
 
 IN_PROCESS_SECONDS = 0.1
 """How long keys are checked in this process before workers are started. Starting workers takes about as long."""
@@ -157,9 +157,7 @@ class KeyWorkerPool:
         idle_connections = (connection for connection in self._processes if connection not in self._running)
         connection = next(idle_connections, None) or self._start_worker()
         if connection is None:
-            check.record_result(
-                check_single_key.check_key(self._setup.model, check.operations, share, hard=self._setup.hard)
-            )
+            check.record_result(key_check.check_key(self._setup.model, check.operations, share, hard=self._setup.hard))
             on_result(check)
             return
         budget = Budget(steps=share.budget.steps, seconds=share.budget.seconds, bytes=self._bytes_per_worker)
@@ -272,7 +270,7 @@ def _run_worker(connection: Connection, inherited_connections: Sequence[Connecti
         if operations is None:
             operations = setup.inherited_operations[task.check_index]
         meter = BudgetMeter(task.budget, "its share of the budget")
-        connection.send(check_single_key.check_key(setup.model, operations, meter, hard=setup.hard))
+        connection.send(key_check.check_key(setup.model, operations, meter, hard=setup.hard))
 
 
 def _die_with_parent(parent_pid: int) -> None:

@@ -23,9 +23,10 @@ import numpy as np
 
 from ..budget import BudgetMeter
 from ..models.base import Model
-from ..split_history import SelectedOperations, concatenate_per_key_operations
-from . import compiled_depth_first, resolve_info_ops
-from .encode_operations_as_arrays import (
+from ..subhistories import SelectedOperations, concatenate_per_key_operations
+from . import compiled_depth_first, info_ops
+from .problem import NEVER, NO_LIMIT
+from .problem_arrays import (
     NONE,
     OrderFound,
     ProblemArrays,
@@ -34,7 +35,6 @@ from .encode_operations_as_arrays import (
     encode_register_history_as_arrays,
     renumber_states_consecutively,
 )
-from .encode_operations_as_integers import NEVER, NO_LIMIT
 
 _MAX_STALLED_NODES = 1 << 10
 """How many search nodes may be visited without progress before the current register is skipped.
@@ -66,7 +66,7 @@ def find_linearizable_registers(
     objects_passed = 0
     restarts = 0
     while len(batch.invoked) and restarts <= _FREE_RESTARTS + objects_passed // _MIN_OBJECTS_PER_RESTART:
-        resolved = resolve_info_ops.resolve_indeterminate_operations(batch)
+        resolved = info_ops.resolve_indeterminate_operations(batch)
         object_of_op = batch.invoked // positions_per_object
         if isinstance(resolved, Refuted):
             refuted_object = int(batch.invoked[resolved.evidence[0]]) // positions_per_object

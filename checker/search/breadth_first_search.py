@@ -12,7 +12,7 @@ linearization, Lowe 2017). A configuration that cannot be extended in this way i
 If no configuration is left, the history is invalid. The search never looks ahead, so it fails at the first event that
 no linearization can explain.
 
-`encode_operations_as_integers.py` defines the terms that the code uses, and lists the rules that prune the search.
+`problem.py` defines the terms that the code uses, and lists the rules that prune the search.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from ..budget import BudgetMeter
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .encode_operations_as_integers import ILLEGAL, NEVER, OpKind, Problem
+from .problem import ILLEGAL, NEVER, OpKind, Problem
 
 CONFIGURATION_BYTES = 500
 """The size of one search state, including its list of operations and its dict entry, measured on CPython 3.11."""

@@ -18,7 +18,9 @@ from numba import int64
 
 from ..budget import BudgetMeter, KernelPacer
 from ..verdict import GaveUp
-from .encode_operations_as_arrays import (
+from .numba_helpers import compile_with_numba, find_lowest_set_bit_index, hash_int, look_up_model_state_after_operation
+from .problem import NEVER, OpKind
+from .problem_arrays import (
     NONE,
     SLOT_COUNT,
     UNKNOWN,
@@ -32,8 +34,6 @@ from .encode_operations_as_arrays import (
     build_transition_arrays,
     encode_invoke_and_return_order,
 )
-from .encode_operations_as_integers import NEVER, OpKind
-from .numba_helpers import compile_with_numba, find_lowest_set_bit_index, hash_int, look_up_model_state_after_operation
 
 # The status codes that the compiled functions return.
 #

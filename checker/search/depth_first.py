@@ -7,7 +7,7 @@ The search linearizes operations as late as possible. When an operation returns,
 after some concurrent operations. All other operations wait for a later return. This misses no solution, because the
 waiting operations can still be linearized later, in the same order.
 
-`encode_operations_as_integers.py` defines the terms that the code uses, and lists the rules that prune the search.
+`problem.py` defines the terms that the code uses, and lists the rules that prune the search.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from operator import le
 
 from ..budget import BudgetMeter
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .encode_operations_as_integers import ILLEGAL, NEVER, NO_LIMIT, OpKind, Problem
+from .problem import ILLEGAL, NEVER, NO_LIMIT, OpKind, Problem
 
 NODE_BYTES = 300
 """The memory per visited node (a 4-tuple, its integers and a hash table entry), measured on CPython 3.11."""

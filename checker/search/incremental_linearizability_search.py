@@ -14,9 +14,9 @@ import heapq
 from ..budget import BudgetMeter
 from ..history import Op
 from ..models.base import Model, State
-from ..models.infer_meaning_of_update_results import has_ambiguous_update_result
+from ..models.results.inference import has_ambiguous_update_result
 from .breadth_first_search import Sweep
-from .encode_operations_as_integers import NEVER, Problem, can_affect_verdict, classify_as_read_or_blind_write
+from .problem import NEVER, Problem, can_affect_verdict, classify_as_read_or_blind_write
 
 _RENUMBER_AFTER_OPS = 512
 """The number of operations between cleanups. A cleanup frees unneeded states and operations, and renumbers the rest."""

@@ -29,8 +29,8 @@ from numba.core.options import DefaultOptions
 from numba.extending import register_jitable
 
 from ..budget import CLOCK
-from .encode_operations_as_arrays import EMPTY_KEY, HASH_MULTIPLIER, NONE, UNKNOWN, StepArrays
 from .numba_cache import enable_disk_cache
+from .problem_arrays import EMPTY_KEY, HASH_MULTIPLIER, NONE, UNKNOWN, StepArrays
 
 _Function = TypeVar("_Function", bound=Callable[..., object])
 

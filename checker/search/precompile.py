@@ -19,8 +19,8 @@ from ..models.registers import Register
 from ..transactions.analyze import infer_dependencies_and_find_cycles
 from ..transactions.jit import override_min_input_size_for_jit
 from . import numba_helpers
-from .choose_python_or_numba_search import ObjectSearch
-from .encode_operations_as_integers import Problem
+from .dispatch import ObjectSearch
+from .problem import Problem
 
 _CONCURRENT_WRITES = 12
 _NODE_LIMIT = 1 << 13

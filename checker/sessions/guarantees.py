@@ -27,7 +27,7 @@ from ..explain.register_value_lifetimes import NEVER
 from ..history import Op
 from ..models.base import Model
 from ..models.lists import AppendList
-from ..search.encode_operations_as_integers import can_affect_verdict
+from ..search.problem import can_affect_verdict
 from . import append_list_guarantees, register_guarantees, staleness
 from .guarantee_definitions import GUARANTEES, HOLDS, MONOTONIC_READS, READ_YOUR_WRITES, GuaranteeResult
 from .staleness import StaleRead, StaleReads

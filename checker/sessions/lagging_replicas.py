@@ -15,7 +15,7 @@ from ..explain import rules
 from ..explain.text_formatting import format_value
 from ..history import FAIL, OK, Op, freeze
 from ..models.counters import Counter
-from ..models.invariant_checker_base import (
+from ..models.invariants.base import (
     InvariantModel,
     KeyAnalysis,
     list_successful_reads,

@@ -14,15 +14,15 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
+from ..algorithms import check_object_linearizability
 from ..budget import Budget, BudgetMeter
-from ..choose_linearizability_algorithm import check_object_linearizability
 from ..explain import rules
 from ..explain.text_formatting import describe_response
 from ..history import OK, History, Op
 from ..models.base import Model, State
 from ..models.operation_name_aliases import translate_operation_names_for_model
-from ..search.encode_operations_as_integers import can_affect_verdict
-from ..split_history import split_into_independent_objects
+from ..search.problem import can_affect_verdict
+from ..subhistories import split_into_independent_objects
 from ..verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Outcome, Valid, Verdict
 from .guarantee_definitions import split_into_sessions
 

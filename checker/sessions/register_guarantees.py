@@ -29,10 +29,10 @@ from ..fast import unique_value_registers
 from ..history import Op
 from ..history_columns import UNKNOWN, decode_optional_int
 from ..models.base import Model
-from ..search import encode_operations_as_arrays, resolve_info_ops
-from ..search.encode_operations_as_arrays import NONE, BoolArray, Int64Array, ProblemArrays, Refuted
-from ..search.encode_operations_as_integers import NEVER, Problem
-from ..split_history import SelectedOperations
+from ..search import info_ops, problem_arrays
+from ..search.problem import NEVER, Problem
+from ..search.problem_arrays import NONE, BoolArray, Int64Array, ProblemArrays, Refuted
+from ..subhistories import SelectedOperations
 from .guarantee_definitions import (
     HOLDS,
     MONOTONIC_READS,
@@ -51,7 +51,7 @@ from .staleness import (
     make_stale_read,
     stalest_first_sort_key,
 )
-from .topological_sort_writes import can_order_writes_by_time_and_edges
+from .write_order import can_order_writes_by_time_and_edges
 
 
 class _BlockSpans(NamedTuple):
@@ -141,7 +141,7 @@ def check_register_session_guarantees(
     # Use `resolve_indeterminate_operations` to work out which indeterminate updates took effect. That function stops
     # early if a value was read before its write was invoked, but we need its answer even then. So pretend that every
     # operation was invoked at time 0.
-    resolved = resolve_info_ops.resolve_indeterminate_operations(
+    resolved = info_ops.resolve_indeterminate_operations(
         ops._replace(rows=np.arange(len(ops.rows)), invoked=np.zeros_like(ops.invoked))
     )
     assert not isinstance(resolved, Refuted)
@@ -162,7 +162,7 @@ def _encode_register(model: Model, operations: Sequence[Op]) -> _RegisterHistory
     """Converts a register's operations to arrays. Returns None unless each one is a plain read, write or cas."""
     if isinstance(operations, SelectedOperations):
         columns = operations.columns
-        ops = encode_operations_as_arrays.encode_register_history_as_arrays(model, columns)
+        ops = problem_arrays.encode_register_history_as_arrays(model, columns)
         if ops is not None:
             metadata = _OpMetadata(*(getattr(columns, name)[ops.rows] for name in _OpMetadata._fields))
             return _RegisterHistory(model, ops, metadata, operations.operations_at)
@@ -177,7 +177,7 @@ def _encode_register(model: Model, operations: Sequence[Op]) -> _RegisterHistory
         invoke_time=_to_column([op.invoke_time for op in problem.operations]),
         return_time=_to_column([op.return_time for op in problem.operations]),
     )
-    ops = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
+    ops = problem_arrays.convert_search_input_lists_to_numpy(problem)
     return _RegisterHistory(model, ops, metadata, lambda rows: problem.operations_at(rows.tolist()))
 
 

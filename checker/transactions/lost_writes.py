@@ -15,8 +15,8 @@ import numpy as np
 
 from ..budget import BudgetMeter
 from ..explain import rules, text_formatting
-from ..explain.classify_worst_violation import find_worst_violation
 from ..explain.first_nonlinearizable_event import find_shortest_nonlinearizable_prefix
+from ..explain.worst_violation import find_worst_violation
 from ..history import OK, Op
 from ..models.base import Model
 from ..models.lists import AppendList

@@ -16,7 +16,7 @@ from itertools import accumulate
 
 from ..budget import BudgetMeter
 from ..history import OK
-from .reconstruct_store_changes import ChangeLog
+from .store_changes import ChangeLog
 from .watch_event_types import KeyUpdate, Stream
 
 

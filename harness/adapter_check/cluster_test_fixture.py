@@ -17,7 +17,7 @@ from splitbrain.harness.cluster import ClusterError, Completion, NodeEvent, Oper
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.net.network_fault_interface import AddressPair, LossyNetwork
-from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
+from splitbrain.harness.nodes.output import summarize_node_output
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.adapter_checks import REPLICATION_TIMEOUT_SECONDS
 

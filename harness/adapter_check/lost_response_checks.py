@@ -20,15 +20,15 @@ from contextlib import nullcontext
 from typing import Any, NamedTuple
 
 from splitbrain.harness.adapter_check.cluster_test_fixture import CheckFixture, ClientResult, expected_read_result
-from splitbrain.harness.adapter_check.count_applied_updates import (
+from splitbrain.harness.adapter_check.findings import FindingCollector
+from splitbrain.harness.adapter_check.sample_updates import (
     PreparedUpdate,
     count_times_updates_applied,
     set_up_keys_for_test_updates,
     warm_up_connections,
 )
-from splitbrain.harness.adapter_check.findings import FindingCollector
-from splitbrain.harness.adapter_check.register_and_list_checks import NO_CACHING_ADVICE
-from splitbrain.harness.adapters.validate_operation_results import format_value
+from splitbrain.harness.adapter_check.value_checks import NO_CACHING_ADVICE
+from splitbrain.harness.adapters.clients.results import format_value
 
 # The client timeouts for the test that detects hidden retries, in the order in which they are tried.
 #

@@ -12,9 +12,9 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import (
     expected_read_result,
 )
 from splitbrain.harness.adapter_check.findings import FindingCollector
+from splitbrain.harness.adapters.clients.results import format_value
 from splitbrain.harness.adapters.cluster_admin_actions import MAINTENANCE_TIMEOUT_SECONDS
 from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError
-from splitbrain.harness.adapters.validate_operation_results import format_value
 from splitbrain.workloads.adapter_checks import REPLICATION_TIMEOUT_SECONDS
 
 # How long reads may keep failing after a maintenance action such as a compaction, which may trigger an election.

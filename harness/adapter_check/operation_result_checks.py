@@ -13,10 +13,10 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import (
     CheckFixture,
     NoResponseError,
 )
-from splitbrain.harness.adapter_check.count_applied_updates import EXPECTED_REFUSAL_TIMEOUT_SECONDS, PUT_FOR_TAKE
 from splitbrain.harness.adapter_check.findings import FindingCollector
-from splitbrain.harness.adapters.client_threads import READ_OPERATIONS, RECEIVE
-from splitbrain.harness.adapters.validate_operation_results import format_value
+from splitbrain.harness.adapter_check.sample_updates import EXPECTED_REFUSAL_TIMEOUT_SECONDS, PUT_FOR_TAKE
+from splitbrain.harness.adapters.clients.results import format_value
+from splitbrain.harness.adapters.clients.threads import READ_OPERATIONS, RECEIVE
 from splitbrain.workloads.adapter_checks import ANY_SUCCESS, REFUSAL, REPLICATION_TIMEOUT_SECONDS, WITHOUT_ACK, Script
 from splitbrain.workloads.catalog import WORKLOADS
 

@@ -14,13 +14,13 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import (
     ClientResult,
     NoResponseError,
 )
-from splitbrain.harness.adapter_check.count_applied_updates import (
+from splitbrain.harness.adapter_check.findings import FindingCollector
+from splitbrain.harness.adapter_check.sample_updates import (
     PreparedUpdate,
     count_times_updates_applied,
     set_up_keys_for_test_updates,
     warm_up_connections,
 )
-from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.clusters.node_startup import NodeNotServingError
 from splitbrain.harness.topology import RoleLayout

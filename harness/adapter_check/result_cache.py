@@ -30,7 +30,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, ClusterOpener, run_adapter_check
+from splitbrain.harness.adapter_check.conformance import AdapterCheckResult, ClusterOpener, run_adapter_check
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, PreparedAdapter
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.config.user_workloads import workload_source_file

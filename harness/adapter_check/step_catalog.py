@@ -7,21 +7,16 @@ from functools import partial
 
 import msgspec
 
-from splitbrain.harness.adapter_check import (
-    lost_response_checks,
-    maintenance_checks,
-    outage_checks,
-    register_and_list_checks,
-)
+from splitbrain.harness.adapter_check import lost_response_checks, maintenance_checks, outage_checks, value_checks
 from splitbrain.harness.adapter_check.cluster_test_fixture import (
     CheckFixture,
 )
-from splitbrain.harness.adapter_check.count_applied_updates import find_write_that_works_on_empty_key
 from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.operation_result_checks import (
     check_operation_results,
     list_supported_operation_sequences,
 )
+from splitbrain.harness.adapter_check.sample_updates import find_write_that_works_on_empty_key
 from splitbrain.workloads.catalog import WORKLOADS
 
 CheckFunction = Callable[[CheckFixture, FindingCollector], None]
@@ -53,28 +48,26 @@ def list_steps() -> list[CheckStep]:
 
 # These come first, because most other steps rely on registers or lists.
 _BASIC_STEPS = (
-    CheckStep(
-        "writing and reading values", register_and_list_checks.check_register_reads_and_writes, ("write", "read")
-    ),
-    CheckStep("comparing and setting values", register_and_list_checks.check_compare_and_set, ("cas", "write", "read")),
-    CheckStep("appending to lists", register_and_list_checks.check_list_reads_and_appends, ("append", "elements")),
+    CheckStep("writing and reading values", value_checks.check_register_reads_and_writes, ("write", "read")),
+    CheckStep("comparing and setting values", value_checks.check_compare_and_set, ("cas", "write", "read")),
+    CheckStep("appending to lists", value_checks.check_list_reads_and_appends, ("append", "elements")),
 )
 _GENERAL_STEPS = (
     CheckStep("trying all other operations", check_operation_results, applies_to=list_supported_operation_sequences),
     CheckStep(
         "reading what other clients write",
-        register_and_list_checks.check_reads_are_fresh,
+        value_checks.check_reads_are_fresh,
         applies_to=_has_registers_or_lists,
     ),
     CheckStep(
         "tracing which nodes clients contact",
-        register_and_list_checks.check_clients_use_all_nodes,
+        value_checks.check_clients_use_all_nodes,
         needs_network_control=True,
         applies_to=find_write_that_works_on_empty_key,
     ),
     CheckStep(
         "sending requests of several clients at once",
-        register_and_list_checks.check_concurrent_clients,
+        value_checks.check_concurrent_clients,
         applies_to=_has_registers_or_lists,
     ),
     CheckStep(

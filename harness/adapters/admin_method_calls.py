@@ -6,8 +6,8 @@ import threading
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
+from splitbrain.harness.adapters.clients.adapter_bugs import PROGRAMMING_ERROR_ADVICE, PersistentErrorDetector
 from splitbrain.harness.adapters.cluster_admin_actions import ClusterOperator
-from splitbrain.harness.adapters.detect_adapter_bugs import PROGRAMMING_ERROR_ADVICE, PersistentErrorDetector
 from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterError, AdapterProgrammingError
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.util.units import SECOND

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, Protocol, SupportsIndex, TypeAlias, overl
 
 import msgspec
 
-from splitbrain.harness.adapters.declare_node_roles import Role
-from splitbrain.harness.adapters.deprecated_api_aliases import alias_renamed_members, copy_attribute_to_alias
+from splitbrain.harness.adapters.declarations.aliases import alias_renamed_members, copy_attribute_to_alias
+from splitbrain.harness.adapters.declarations.roles import Role
 from splitbrain.harness.adapters.http_connection import HttpConnection, parse_headers_if_raw
 from splitbrain.harness.adapters.protocols.declaration import MaybeAwaitable, declaration_only
 from splitbrain.harness.adapters.protocols.operations import (
@@ -198,7 +198,7 @@ class System:
     means that the outcome is unknown. Only `NotDone` or a failed `connect` means that the operation did not take
     effect. Neither these methods nor the libraries that they call may retry a request.
 
-    Some methods and attributes also have an earlier name: see `deprecated_api_aliases.py`.
+    Some methods and attributes also have an earlier name: see `declarations/aliases.py`.
     """
 
     port: int = 8000

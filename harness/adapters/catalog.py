@@ -17,14 +17,9 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.add_sbin_to_path import add_sbin_to_path
+from splitbrain.harness.adapters.builtin.builds import list_commits_changing_raftnode, resolve_build
 from splitbrain.harness.adapters.builtin.raft_specific_checks import BUILTIN_HOOKS
-from splitbrain.harness.adapters.builtin.resolve_node_builds import list_commits_changing_raftnode, resolve_build
-from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
-from splitbrain.harness.adapters.find_store_executables import find_files_in_start_commands
-from splitbrain.harness.adapters.git_builds import Repository, build_store_from_source
-from splitbrain.harness.adapters.install_dependencies import LogMessage, install_adapter_libraries
-from splitbrain.harness.adapters.load_compose_services import load_compose_file_and_build_images
+from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
 from splitbrain.harness.adapters.loader import (
     EXIT_USAGE_ERROR,
     AdapterCapabilities,
@@ -32,12 +27,17 @@ from splitbrain.harness.adapters.loader import (
     LoadResult,
     load_adapter_and_call_prepare,
 )
-from splitbrain.harness.adapters.select_container_image import (
+from splitbrain.harness.adapters.preparation.command_files import find_files_in_start_commands
+from splitbrain.harness.adapters.preparation.compose_services import load_compose_file_and_build_images
+from splitbrain.harness.adapters.preparation.dependencies import LogMessage, install_adapter_libraries
+from splitbrain.harness.adapters.preparation.git_builds import Repository, build_store_from_source
+from splitbrain.harness.adapters.preparation.image import (
     ensure_adapter_image,
     look_up_image_id,
     parse_image_build_option,
     run_in_store_image,
 )
+from splitbrain.harness.adapters.preparation.sbin_path import add_sbin_to_path
 from splitbrain.harness.adapters.store_specific_checks import StoreSpecificChecks
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose.project_containers import Deployment

@@ -18,14 +18,14 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.custom_fault_api import (
+from splitbrain.harness.adapters.clients.results import (
+    convert_numeric_strings_to_ints,
+    stringify_bytes_and_big_ints,
+)
+from splitbrain.harness.adapters.declarations.custom_faults import (
     CustomFaultDeclaration,
     CustomFaultStep,
     format_custom_fault_method_name,
-)
-from splitbrain.harness.adapters.validate_operation_results import (
-    convert_numeric_strings_to_ints,
-    stringify_bytes_and_big_ints,
 )
 from splitbrain.harness.cluster import Fault
 

@@ -22,33 +22,33 @@ from typing import Any, TypedDict, cast
 
 import msgspec
 
-from splitbrain.harness.adapters import validate_optional_attributes
-from splitbrain.harness.adapters.adapter_compose_config import ComposeDeclaration, read_compose_declaration
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.client_program.build import ClientProgramError, build_client_program
 from splitbrain.harness.adapters.client_program.client_program_config import find_client_program
-from splitbrain.harness.adapters.custom_fault_api import CustomFaultDeclaration
-from splitbrain.harness.adapters.declare_node_roles import (
-    RoleDefaults,
-    RoleError,
-    assign_node_names_to_roles,
-    is_dict_of_node_roles,
-)
-from splitbrain.harness.adapters.deprecated_api_aliases import (
+from splitbrain.harness.adapters.declarations import optional_attributes
+from splitbrain.harness.adapters.declarations.aliases import (
     CURRENT_NAMES,
     EARLIER_NAMES,
     alias_renamed_members,
     get_member_by_any_alias,
     member_name_used_by_adapter,
 )
-from splitbrain.harness.adapters.locate_adapter_errors import (
+from splitbrain.harness.adapters.declarations.compose import ComposeDeclaration, read_compose_declaration
+from splitbrain.harness.adapters.declarations.custom_faults import CustomFaultDeclaration
+from splitbrain.harness.adapters.declarations.misspellings import describe_misspelled_attributes
+from splitbrain.harness.adapters.declarations.roles import (
+    RoleDefaults,
+    RoleError,
+    assign_node_names_to_roles,
+    is_dict_of_node_roles,
+)
+from splitbrain.harness.adapters.declarations.settings import parse_store_setting_options, read_declared_settings
+from splitbrain.harness.adapters.declarations.varied_settings import choose_random_setting_values, extract_option_names
+from splitbrain.harness.adapters.source_lines import (
     find_adapter_line_of_thread,
     format_error_with_location,
     locate_method_definition,
 )
-from splitbrain.harness.adapters.misspellings import describe_misspelled_attributes
-from splitbrain.harness.adapters.parse_store_settings import parse_store_setting_options, read_declared_settings
-from splitbrain.harness.adapters.randomized_settings import choose_random_setting_values, extract_option_names
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout, Topology
 from splitbrain.harness.util.errors import UsageError
 
@@ -403,17 +403,17 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
     """Reads an adapter's optional attributes, such as `maintenance`. Raises `AdapterError` if one is invalid."""
     try:
         return {
-            "varied": validate_optional_attributes.read_candidate_values_of_random_settings(
+            "varied": optional_attributes.read_candidate_values_of_random_settings(
                 system, read_declared_settings(type(system))
             ),
-            "maintenance": validate_optional_attributes.read_maintenance_actions(system),
-            "custom_faults": validate_optional_attributes.read_custom_faults(system),
-            "log_errors": validate_optional_attributes.read_log_patterns(system, "log_errors"),
-            "log_ignore": validate_optional_attributes.read_log_patterns(system, "log_ignore"),
-            "has_local_state": validate_optional_attributes.has_method_with_node_argument(system, "local_state"),
-            "notes": validate_optional_attributes.describe_ignored_attributes(system),
+            "maintenance": optional_attributes.read_maintenance_actions(system),
+            "custom_faults": optional_attributes.read_custom_faults(system),
+            "log_errors": optional_attributes.read_log_patterns(system, "log_errors"),
+            "log_ignore": optional_attributes.read_log_patterns(system, "log_ignore"),
+            "has_local_state": optional_attributes.has_method_with_node_argument(system, "local_state"),
+            "notes": optional_attributes.describe_ignored_attributes(system),
         }
-    except validate_optional_attributes.DeclarationError as error:
+    except optional_attributes.DeclarationError as error:
         raise AdapterError(f"{type(system).__name__}.{error}") from error
 
 
@@ -439,7 +439,7 @@ def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> d
     faults = getattr(system, "faults", None)
     if not isinstance(faults, str | None):
         raise AdapterError(f'{adapter_name}.faults is {faults!r}; it must be text as for --faults: "kill:db,pause"')
-    has_readiness_check = validate_optional_attributes.has_method_with_node_argument(system, "ready")
+    has_readiness_check = optional_attributes.has_method_with_node_argument(system, "ready")
     if hasattr(system, "ready") and not has_readiness_check:
         raise AdapterError(f"{adapter_name}.ready must be a method ready(self, node)")
     fields = {"default_faults": faults, "has_readiness_check": has_readiness_check}

@@ -5,9 +5,9 @@ saved run, also calls `check_workload_history`. So a history gets the same verdi
 
 | module | findings |
 |---|---|
-| `verdict_to_findings.py` | histories that break the store's consistency model |
+| `history_findings.py` | histories that break the store's consistency model |
 | `raft/` | broken invariants of Raft |
-| `node_exits.py`, `scan_node_logs.py` | nodes that exit by themselves, and errors in their logs |
+| `node_exits.py`, `logged_errors.py` | nodes that exit by themselves, and errors in their logs |
 | `liveness.py` | a healed cluster that does not serve |
 | `replica_comparison.py` | replicas that stay different |
 | `pass_criteria.py`, `durability.py`, `resource_growth.py` | runs that have tested too little to pass |
@@ -23,29 +23,31 @@ import msgspec
 from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, check
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import (
+from splitbrain.harness.analysis.caveats import list_caveats
+from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, describe_checked_guarantee
+from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
     list_file_damage_events,
     make_note_about_file_damage,
 )
-from splitbrain.harness.analysis.caveats import list_caveats
-from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, describe_checked_guarantee
 from splitbrain.harness.analysis.durability import evaluate_durability_criteria, make_notes_about_disk_model
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first, worst_outcome
+from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings
 from splitbrain.harness.analysis.liveness import check_liveness
+from splitbrain.harness.analysis.logged_errors import find_logged_errors
 from splitbrain.harness.analysis.node_exits import check_for_unexpected_node_exits
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
-from splitbrain.harness.analysis.raft.compare_persisted_logs import (
-    NOTHING_COMMITTED,
-    DiskComparison,
-    RaftLogs,
-    compare_raft_logs_on_disk,
-)
 from splitbrain.harness.analysis.raft.consensus_properties import (
     MINORITY_WRITE_RULE,
     ConsensusProperty,
     evaluate_consensus_properties,
     find_write_acked_by_minority,
+)
+from splitbrain.harness.analysis.raft.disk_comparison import (
+    NOTHING_COMMITTED,
+    DiskComparison,
+    RaftLogs,
+    compare_raft_logs_on_disk,
 )
 from splitbrain.harness.analysis.raft.invariants import RaftCheck, check_raft_events
 from splitbrain.harness.analysis.resource_growth import (
@@ -59,12 +61,10 @@ from splitbrain.harness.analysis.run_log import (
     is_membership_restored,
     list_started_faults,
 )
-from splitbrain.harness.analysis.scan_node_logs import find_logged_errors
-from splitbrain.harness.analysis.verdict_to_findings import convert_verdict_to_findings
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
-from splitbrain.harness.faults.storage_records import PowerCutEvidence
+from splitbrain.harness.faults.storage.power import UNSYNCED_NAMES
+from splitbrain.harness.faults.storage.records import PowerCutEvidence
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND

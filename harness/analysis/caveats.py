@@ -12,8 +12,8 @@ from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.describe_crash import CrashEvidence
+from splitbrain.harness.faults.crashes.crash import CRASH
+from splitbrain.harness.faults.crashes.records import CrashEvidence
 from splitbrain.harness.util.text import format_count, join_with_and
 
 

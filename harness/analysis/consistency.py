@@ -12,10 +12,10 @@
 | an isolation level | transactions satisfy that level, and acknowledged transactions are durable |
 
 Two kinds of workload have their own rules instead: watches (`checker/watches/`), and workloads with user-defined
-invariants (`workloads/check_user_invariants.py`).
+invariants (`workloads/invariant_checker.py`).
 
-A store may promise an isolation level while a workload has no transactions. `harness/adapters/consistency_levels.py`
-then picks another model from the table.
+A store may promise an isolation level while a workload has no transactions.
+`harness/adapters/declarations/consistency_levels.py` then picks another model from the table.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import Budget, History, Model, Op, Verdict, check, make_model, rules
-from splitbrain.checker.models.bank import Bank
-from splitbrain.checker.models.invariant_checker_base import InvariantModel
+from splitbrain.checker.models.invariants.bank import Bank
+from splitbrain.checker.models.invariants.base import InvariantModel
 from splitbrain.harness.adapters.api import CONSISTENCY_MODELS, SESSIONS
-from splitbrain.harness.adapters.consistency_levels import (
+from splitbrain.harness.adapters.declarations.consistency_levels import (
     TOTALLY_AVAILABLE_PREFIX,
     TRANSACTION_MODELS,
     choose_consistency_model_to_check,
 )
-from splitbrain.harness.analysis.check_final_reads import LATE_UPDATE, check_final_state, find_incomplete_final_read
+from splitbrain.harness.analysis.final_state import LATE_UPDATE, check_final_state, find_incomplete_final_read
 from splitbrain.harness.analysis.stale_reads import HistoryChecker, check_session_order, check_stale_results
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.check_user_invariants import check_invariants
 from splitbrain.workloads.generator import is_cas_on_missing_key, is_read
+from splitbrain.workloads.invariant_checker import check_invariants
 
 LINEARIZABLE = "linearizable"
 EVENTUAL = "eventually consistent"

@@ -16,8 +16,8 @@ from splitbrain.harness.cluster import UnsupportedFault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard, PowerCutLosses
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
-from splitbrain.harness.faults.power_cut import POWER
-from splitbrain.harness.faults.storage_records import PowerCutEvidence
+from splitbrain.harness.faults.storage.power import POWER
+from splitbrain.harness.faults.storage.records import PowerCutEvidence
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import join_with_and
 

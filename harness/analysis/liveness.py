@@ -12,14 +12,15 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from splitbrain.harness.adapters.detect_adapter_bugs import PROGRAMMING_ERROR_ADVICE
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import (
+from splitbrain.harness.adapters.clients.adapter_bugs import PROGRAMMING_ERROR_ADVICE
+from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
     make_finding_for_corrupted_node,
 )
 from splitbrain.harness.analysis.error_signature import error_signature
+from splitbrain.harness.analysis.fault_history import describe_last_crash
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.look_up_preceding_faults import describe_last_crash
+from splitbrain.harness.analysis.logged_errors import find_error_of_unresponsive_node
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
 from splitbrain.harness.analysis.recovery import (
     ADVICE_RECOVERY_TIMEOUT,
@@ -28,7 +29,6 @@ from splitbrain.harness.analysis.recovery import (
     list_proving_updates,
 )
 from splitbrain.harness.analysis.run_log import RunLog, list_started_faults
-from splitbrain.harness.analysis.scan_node_logs import find_error_of_unresponsive_node
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and

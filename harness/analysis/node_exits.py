@@ -15,23 +15,23 @@ import re
 
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import (
+from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
     make_finding_for_corrupted_node,
 )
 from splitbrain.harness.analysis.error_signature import error_signature
-from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.look_up_preceding_faults import (
+from splitbrain.harness.analysis.fault_history import (
     describe_faults_before,
     describe_last_crash,
     describe_lost_data,
     is_exit_justified_by_fault,
 )
+from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import NodeExit, RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import NodeEvent
-from splitbrain.harness.faults.describe_crash import FIRST_START_FACTS, is_first_start_crash
-from splitbrain.harness.nodes.extract_node_errors import CRASH_LINE, summarize_node_output
+from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS, is_first_start_crash
 from splitbrain.harness.nodes.log_patterns import HOST_ERROR, NETWORK_ERROR
+from splitbrain.harness.nodes.output import CRASH_LINE, summarize_node_output
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 

@@ -34,7 +34,7 @@ from splitbrain.harness.analysis.custom_fault_outcomes import (
     count_effective_faults_of_interrupted_types,
     find_interrupted_custom_faults,
 )
-from splitbrain.harness.analysis.detect_leader_failover import (
+from splitbrain.harness.analysis.failover import (
     find_leader_isolation_period,
     isolates_leader,
 )
@@ -48,15 +48,15 @@ from splitbrain.harness.analysis.run_log import (
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
-from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.describe_crash import CrashEvidence
+from splitbrain.harness.faults.crashes.crash import CRASH
+from splitbrain.harness.faults.crashes.records import CrashEvidence
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
-from splitbrain.harness.faults.kill import KILL
-from splitbrain.harness.faults.parse_targeted_fault_names import (
+from splitbrain.harness.faults.network.partition import PARTITION
+from splitbrain.harness.faults.process.kill import KILL
+from splitbrain.harness.faults.scheduling.aims import (
     does_fault_name_specify_target,
     expand_fault_name_per_target,
 )
-from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 

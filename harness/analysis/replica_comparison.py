@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import find_corrupted_nodes
+from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog, is_membership_restored
 from splitbrain.harness.outcome import Check, Outcome

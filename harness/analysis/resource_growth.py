@@ -22,8 +22,8 @@ from splitbrain.harness.analysis.pass_criteria import PassCriterion
 from splitbrain.harness.cluster import cluster_capabilities
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.faults.admin.snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
-from splitbrain.harness.faults.force_snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 
 MIN_RUN_SECONDS = 120.0  # The minimum length of a run that is checked for memory and disk leaks.
 MIN_SAMPLES_PER_THIRD_OF_RUN = 10

@@ -19,7 +19,7 @@ import msgspec
 
 from splitbrain.harness.analysis.client_errors import FailedOperation
 from splitbrain.harness.analysis.findings import NODE_FAILURE_CHECKS, Finding
-from splitbrain.harness.analysis.raft.read_event_logs import EventSource
+from splitbrain.harness.analysis.raft.event_logs import EventSource
 from splitbrain.harness.cluster import ClusterCapabilities, Fault, FaultProgress, Trigger, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSummary
@@ -30,11 +30,11 @@ from splitbrain.harness.faults.catalog import (
     describe_fault,
     parse_fault_type_from_name,
 )
-from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.describe_crash import CrashEvidence
-from splitbrain.harness.faults.schedule import postpone_faults, update_fault_parameters
+from splitbrain.harness.faults.crashes.crash import CRASH
+from splitbrain.harness.faults.crashes.records import CrashEvidence
+from splitbrain.harness.faults.scheduling.schedule import postpone_faults, update_fault_parameters
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
-from splitbrain.harness.nodes.extract_node_errors import OutputSpan
+from splitbrain.harness.nodes.output import OutputSpan
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.units import MILLISECOND, SECOND

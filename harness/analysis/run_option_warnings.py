@@ -12,8 +12,8 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
-from splitbrain.harness.faults.kill import KILL
-from splitbrain.harness.faults.schedule import generate_schedule
+from splitbrain.harness.faults.process.kill import KILL
+from splitbrain.harness.faults.scheduling.schedule import generate_schedule
 from splitbrain.harness.util.text import join_with_and
 
 # A run passes only if every kind of operation succeeds a few times. This constant is used to estimate how many

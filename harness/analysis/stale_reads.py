@@ -15,13 +15,13 @@ from msgspec.structs import replace
 
 from splitbrain.checker import History, Model, Verdict, make_model
 from splitbrain.checker.models.counters import Counter
-from splitbrain.checker.models.invariant_checker_base import InvariantModel
+from splitbrain.checker.models.invariants.base import InvariantModel
 from splitbrain.checker.models.sets import GrowOnlySet
 from splitbrain.checker.models.user_model_validation import is_builtin_model
 from splitbrain.checker.sessions.lagging_replicas import LaggingCounter, LaggingSet
 from splitbrain.checker.sessions.past_states import check_past_states
 from splitbrain.harness.adapters.api import SEQUENTIAL, SESSIONS
-from splitbrain.harness.adapters.consistency_levels import TRANSACTION_MODELS
+from splitbrain.harness.adapters.declarations.consistency_levels import TRANSACTION_MODELS
 from splitbrain.workloads.workload import Workload
 
 MODELS_WITH_COMMUTING_UPDATES = frozenset({"set-full", "grow-only-set", "counter", "bank"})

@@ -6,12 +6,12 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.aggregate_results import FailureBucket, FailureGroup
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.failure_groups import GroupStatus
+from splitbrain.harness.campaigns.tallies import FailureBucket, FailureGroup
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
-from splitbrain.harness.failures.shrink_simulated_failure import ShrinkEnd, shrink_simulated_run
+from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, shrink_simulated_run
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 

@@ -1,10 +1,10 @@
 """Runs a campaign, which is a test matrix, from start to end. As many runs as the machine allows execute in parallel.
 
 - `config.py` reads the campaign's file.
-- `expand_test_matrix.py` expands it into configurations (called cells in the code), each with its seeds.
+- `matrix.py` expands it into configurations (called cells in the code), each with its seeds.
 - `campaign_folder.py` creates or resumes the results folder.
 - `job_dispatcher.py` runs the jobs that `scheduler.py` chooses.
-- `progress_journal.py` stores the results, and `aggregate_results.py` counts them.
+- `progress_journal.py` stores the results, and `tallies.py` counts them.
 
 A run that passed or found a violation is never retried. Only a run with an infrastructure error may be.
 """
@@ -20,13 +20,13 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT, hash_source_files
+from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT, hash_source_files
 from splitbrain.harness.adapters.catalog import fingerprint_code_under_test
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
 from splitbrain.harness.campaigns.campaign_folder import create_or_resume_campaign_folder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
-from splitbrain.harness.campaigns.compare.run_both_builds import (
+from splitbrain.harness.campaigns.compare.paired_runs import (
     ComparisonSpec,
     compare_builds,
     parse_performance_limits,
@@ -34,9 +34,7 @@ from splitbrain.harness.campaigns.compare.run_both_builds import (
     validate_builds_and_make_run_plan,
 )
 from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
-from splitbrain.harness.campaigns.delete_old_runs import delete_expired_runs
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, WorkerPool
-from splitbrain.harness.campaigns.expand_test_matrix import Cell, expand_campaign, format_campaign_configuration_label
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.known_failures import (
@@ -45,10 +43,12 @@ from splitbrain.harness.campaigns.known_failures import (
     lookup_failure_triage_status,
     read_known_failures,
 )
-from splitbrain.harness.campaigns.output.write_campaign_reports import write_campaign_outputs
+from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_campaign_configuration_label
+from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
+from splitbrain.harness.campaigns.retention import delete_expired_runs
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.check_open_file_limit import ensure_open_file_limit_suffices
+from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
 from splitbrain.harness.runner.run_result import RunResult

@@ -12,10 +12,10 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.builtin.resolve_node_builds import read_git_revision_and_dirty_flag
+from splitbrain.harness.adapters.builtin.builds import read_git_revision_and_dirty_flag
 from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
-from splitbrain.harness.campaigns.expand_test_matrix import expand_campaign
 from splitbrain.harness.campaigns.failure_groups import METADATA_FILE
+from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.campaigns.progress_journal import (
     METADATA_VERSION,
     CampaignMetadata,

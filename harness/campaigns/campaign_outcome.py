@@ -10,9 +10,7 @@ import msgspec
 
 from splitbrain.harness.analysis.failure_signature import matches_known_failure_entry
 from splitbrain.harness.analysis.findings import worst_outcome
-from splitbrain.harness.campaigns.aggregate_results import CampaignResults, FailureGroup
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison
-from splitbrain.harness.campaigns.expand_test_matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.failure_groups import (
     CampaignSummary,
     GroupStatus,
@@ -23,7 +21,9 @@ from splitbrain.harness.campaigns.failure_groups import (
     read_earlier_campaign_summaries,
 )
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
+from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
+from splitbrain.harness.campaigns.tallies import CampaignResults, FailureGroup
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.counterexample import list_faults_active_at_violation

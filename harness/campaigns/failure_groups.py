@@ -18,7 +18,7 @@ from splitbrain.harness.analysis.legacy_results import (
     migrate_legacy_failure_signatures,
 )
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
-from splitbrain.harness.reports.format_findings import describe_failure_signature
+from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.util.stats import Estimate
 
 METADATA_FILE = "campaign.json"

@@ -11,14 +11,14 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from splitbrain.harness.campaigns.aggregate_results import CampaignResults
+from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import NodePhase, PointSummary
-from splitbrain.harness.reports.fault_coverage_grid import CoverageMap, build_fault_coverage_grid
-from splitbrain.harness.reports.faults_per_node_role_table import RoleTable, tabulate_fault_counts_by_node_role
+from splitbrain.harness.reports.coverage.grid import CoverageMap, build_fault_coverage_grid
+from splitbrain.harness.reports.coverage.role_table import RoleTable, tabulate_fault_counts_by_node_role
 from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
-from splitbrain.harness.search.tried_fault_counts import SearchTotals
+from splitbrain.harness.search.history import SearchTotals
 from splitbrain.harness.util.text import format_count
 
 

@@ -9,17 +9,17 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.aggregate_results import CampaignResults
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign
-from splitbrain.harness.campaigns.execute_test_job import Job, JobKey, JobResult, is_interrupted_without_violation
 from splitbrain.harness.campaigns.executors.local_process_pool import POLL_TIMEOUT_SECONDS, WorkerPool
-from splitbrain.harness.campaigns.expand_test_matrix import Cell, format_campaign_configuration_label
+from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, is_interrupted_without_violation
 from splitbrain.harness.campaigns.known_failures import read_known_failures
-from splitbrain.harness.campaigns.output.write_campaign_reports import write_campaign_outputs
+from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
+from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, Journal, read_journal
-from splitbrain.harness.campaigns.recover_interrupted_run_results import recover_runs_missing_from_journal
+from splitbrain.harness.campaigns.recovery import recover_runs_missing_from_journal
 from splitbrain.harness.campaigns.scheduler import Scheduler, make_job_to_rerun_failing_seed
+from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError

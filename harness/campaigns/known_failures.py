@@ -18,8 +18,8 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.failure_signature import matches_known_failure_entry
 from splitbrain.harness.analysis.legacy_results import RECOVERY_STEPS, migrate_legacy_failure_signatures
-from splitbrain.harness.reports.correctness_rule_descriptions import RULE_DESCRIPTIONS
-from splitbrain.harness.reports.format_findings import NODE_ROLE_PHRASES, RULE_PHRASES
+from splitbrain.harness.reports.text.findings import NODE_ROLE_PHRASES, RULE_PHRASES
+from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.text import format_toml_value

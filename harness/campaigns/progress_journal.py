@@ -13,9 +13,9 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
-from splitbrain.harness.campaigns.execute_test_job import JobResult, format_one_message_per_violation_type
-from splitbrain.harness.campaigns.expand_test_matrix import Cell
 from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE
+from splitbrain.harness.campaigns.jobs import JobResult, format_one_message_per_violation_type
+from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.files import write_atomically
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from splitbrain.harness.campaigns.execute_test_job import Job, JobResult
-from splitbrain.harness.campaigns.expand_test_matrix import Cell
+from splitbrain.harness.campaigns.jobs import Job, JobResult
+from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.outcome import Outcome
 
 

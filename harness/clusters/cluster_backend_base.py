@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from splitbrain.harness.adapters.client_process_pool import ClientProcesses
+from splitbrain.harness.adapters.clients.process_pool import ClientProcesses
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep
 from splitbrain.harness.disk.disk_fault_interface import Disks
 from splitbrain.harness.net.network_fault_interface import Network, ProcessHandle, ProcessStarter

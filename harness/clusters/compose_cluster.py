@@ -17,19 +17,19 @@ from splitbrain.harness.clusters.compose_container import ComposeContainer
 from splitbrain.harness.clusters.compose_startup import ComposeStartup
 from splitbrain.harness.clusters.container_node import ContainerSpec
 from splitbrain.harness.clusters.docker_cluster import DockerBackend, open_docker_cluster
-from splitbrain.harness.compose import resolve_service_names
+from splitbrain.harness.compose import name_resolver
+from splitbrain.harness.compose.container_options import ServiceTranslator
 from splitbrain.harness.compose.create_mounts import RunMounts, chown_folders_to_current_user
 from splitbrain.harness.compose.fixed_addresses import map_container_addresses
 from splitbrain.harness.compose.host_names import describe_host_gateway_names, format_hosts_file
 from splitbrain.harness.compose.project_containers import Instance
 from splitbrain.harness.compose.published_ports import list_published_ports
-from splitbrain.harness.compose.service_to_container_options import ServiceTranslator
 from splitbrain.harness.compose.stop_signal import find_stop_signal
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error
 from splitbrain.harness.net.client_routes import GATEWAY_OCTET, ClientRoutes
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram, NodeRuntime
-from splitbrain.harness.nodes.extract_node_errors import STDOUT
+from splitbrain.harness.nodes.output import STDOUT
 from splitbrain.harness.topology import NO_PORT
 
 FIRST_ONE_SHOT_OCTET = 201
@@ -115,7 +115,7 @@ class ComposeBackend(DockerBackend):
 
     def _wrap_client_module(self, address: str, client_module: str) -> Sequence[str]:
         wrapped = super()._wrap_client_module(address, client_module)
-        return (resolve_service_names.__name__, str(self._client_hosts_file), *wrapped)
+        return (name_resolver.__name__, str(self._client_hosts_file), *wrapped)
 
     def wrap_program(self, program: NodeProgram) -> NodeProgram:
         return self._complete_program(self._deployment.find_node(program.name), program)

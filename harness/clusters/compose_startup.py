@@ -15,7 +15,7 @@ from splitbrain.harness.clusters.node_startup import ROLE_START_TIMEOUT_SECONDS,
 from splitbrain.harness.compose.project_containers import Deployment, Instance
 from splitbrain.harness.compose.project_model import Condition
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
+from splitbrain.harness.nodes.output import summarize_node_output
 from splitbrain.harness.util.threads import map_in_threads
 
 EXCUSE = "the start of the cluster"

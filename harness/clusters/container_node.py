@@ -19,9 +19,9 @@ from docker.errors import APIError
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.clusters.container_signals import ContainerProcess
 from splitbrain.harness.clusters.container_stdio import STREAM_STDOUT, attach_to_container, read_stream_frames
 from splitbrain.harness.clusters.process_node import append_newline_if_missing
-from splitbrain.harness.clusters.signal_container_process import ContainerProcess
 from splitbrain.harness.containers.container_launch import (
     ContainerLaunch,
     build_container_launch_settings,
@@ -38,7 +38,7 @@ from splitbrain.harness.containers.docker_engine import (
 )
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.nodes.cluster_node import NodeProgram
-from splitbrain.harness.nodes.extract_node_errors import STDERR
+from splitbrain.harness.nodes.output import STDERR
 from splitbrain.harness.process import tree
 from splitbrain.harness.util.errors import HostError
 

@@ -19,11 +19,11 @@ import msgspec
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.dev_cluster_tls import create_certificate_authority, issue_node_certificate
+from splitbrain.harness.clusters.orphans import reap_all_orphans
 from splitbrain.harness.clusters.process_node import ChildProcessStarter, ProcessNodeRuntime
-from splitbrain.harness.clusters.reap_orphans import reap_all_orphans
 from splitbrain.harness.net.network_fault_interface import is_port_open
 from splitbrain.harness.nodes.cluster_node import EVENTS_FILE, ClusterNode, NodeProgram
-from splitbrain.harness.process.clean_up_orphan_processes import ProcessLedger, RecordedProcess, read_process_start_time
+from splitbrain.harness.process.ledger import ProcessLedger, RecordedProcess, read_process_start_time
 from splitbrain.harness.util.signals import defer_interrupts
 
 HOST = "127.0.0.1"

@@ -25,11 +25,11 @@ from splitbrain.harness.clusters.cleanup_steps import CleanupStep
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.container_node import ContainerNodeRuntime, ContainerSpec
-from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
+from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.clusters.network_sidecar_container import SidecarNetwork
+from splitbrain.harness.clusters.orphans import reap_all_orphans, reap_docker_orphans
 from splitbrain.harness.clusters.process_node import ChildProcessStarter
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.clusters.reap_orphans import reap_all_orphans, reap_docker_orphans
 from splitbrain.harness.containers.docker_engine import (
     NAME_PREFIX,
     Engine,
@@ -49,7 +49,7 @@ from splitbrain.harness.net.client_routes import ClientRoutes, format_endpoint
 from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, ProcessHandle
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
-from splitbrain.harness.process.clean_up_orphan_processes import ProcessLedger, temp_folder_prefix
+from splitbrain.harness.process.ledger import ProcessLedger, temp_folder_prefix
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import join_with_and

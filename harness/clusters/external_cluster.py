@@ -24,7 +24,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
-from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
+from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.clusters.process_node import ChildProcessStarter
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.net.network_fault_interface import FIRST_NODE_OCTET, AddressPair, Impairment, is_port_open

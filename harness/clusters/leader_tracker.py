@@ -6,7 +6,7 @@ import time
 from collections.abc import Collection
 from typing import Any
 
-from splitbrain.harness.adapters.client_process_main import NodeState
+from splitbrain.harness.adapters.clients.process import NodeState
 from splitbrain.harness.cluster import ClusterReport, LeaderHistory, NodeEvent
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.event_kinds import EventKind

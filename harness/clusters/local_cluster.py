@@ -18,16 +18,16 @@ from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
-from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
+from splitbrain.harness.clusters.first_start import FirstStart
+from splitbrain.harness.clusters.orphans import reap_all_orphans
 from splitbrain.harness.clusters.process_node import ProcessNodeRuntime
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.clusters.reap_orphans import reap_all_orphans
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
 from splitbrain.harness.faults.catalog import any_fault_needs_fsync_interception
 from splitbrain.harness.net.local_network import LocalNetwork, NamespaceNetwork, ProxyNetwork
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
 from splitbrain.harness.process import setuid
-from splitbrain.harness.process.clean_up_orphan_processes import ProcessLedger, temp_folder_prefix
+from splitbrain.harness.process.ledger import ProcessLedger, temp_folder_prefix
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.files import is_traversable_by_all_users
 

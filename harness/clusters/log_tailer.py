@@ -19,7 +19,7 @@ from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.nodes.timestamp_log_lines import LogSizeRecorder
+from splitbrain.harness.nodes.log_times import LogSizeRecorder
 
 # Event files are polled very often, so that a fault can start right after an event such as an election.
 EVENT_POLL_SECONDS = 0.001

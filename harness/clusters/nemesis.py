@@ -18,7 +18,7 @@ from splitbrain.harness.cluster import ClusterError, Fault, LeaderHistory
 from splitbrain.harness.containers.docker_engine import format_engine_error
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, list_links_affected_by_fault
-from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle, FaultProgressCallback
 from splitbrain.harness.faults.targets import ROLE_PARAMETER, resolve_targets
 from splitbrain.harness.nodes.cluster_node import ClusterNode

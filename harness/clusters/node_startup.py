@@ -9,7 +9,7 @@ from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterError
 from splitbrain.harness.cluster import ClusterError, StartupError
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
+from splitbrain.harness.nodes.output import summarize_node_output
 from splitbrain.harness.topology import RoleLayout, Topology
 from splitbrain.harness.util.threads import map_in_threads
 

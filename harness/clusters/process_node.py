@@ -22,9 +22,9 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
 from splitbrain.harness.net.network_fault_interface import ProcessHandle, ProcessStarter
 from splitbrain.harness.nodes.cluster_node import NodeProgram
-from splitbrain.harness.nodes.extract_node_errors import STDERR
+from splitbrain.harness.nodes.output import STDERR
 from splitbrain.harness.process import node_init_process, pdeathsig, tree
-from splitbrain.harness.process.clean_up_orphan_processes import ProcessLedger
+from splitbrain.harness.process.ledger import ProcessLedger
 from splitbrain.harness.util.errors import HostError
 
 EXIT_POLL_SECONDS = 0.002

@@ -16,10 +16,10 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.node_startup import NODE_START_TIMEOUT_SECONDS
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.disk.crash_point_coverage import WRITE_CALL
+from splitbrain.harness.disk.crash_points import SYSCALL_SIGNATURES
 from splitbrain.harness.disk.disk_fault_interface import Disks, TrapMode, TrapSpec
-from splitbrain.harness.disk.name_crash_points import SYSCALL_SIGNATURES
 from splitbrain.harness.disk.path_patterns import replace_path_counters_with_wildcards
-from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
+from splitbrain.harness.nodes.output import summarize_node_output
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import escape_for_terminal
 

@@ -16,8 +16,8 @@ import msgspec
 
 from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
 from splitbrain.harness.adapters.catalog import PreparedAdapter
-from splitbrain.harness.adapters.client_process_main import parse_node_address_into_location
-from splitbrain.harness.adapters.client_process_pool import ClientProcesses
+from splitbrain.harness.adapters.clients.process import parse_node_address_into_location
+from splitbrain.harness.adapters.clients.process_pool import ClientProcesses
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import (
     REAL_TIME,
@@ -31,22 +31,22 @@ from splitbrain.harness.cluster import (
     StartupError,
     UnsupportedFault,
 )
-from splitbrain.harness.clusters.classify_requests_as_reads_or_updates import has_changed_data, is_update
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
-from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
+from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.clusters.leader_tracker import LeaderTracker
 from splitbrain.harness.clusters.log_tailer import LogTailer
-from splitbrain.harness.clusters.monitor_node_readiness import PortMonitor
 from splitbrain.harness.clusters.nemesis import Nemesis
 from splitbrain.harness.clusters.node_startup import NODE_START_TIMEOUT_SECONDS, NodeStartup
 from splitbrain.harness.clusters.node_supervisor import NodeSupervisor
+from splitbrain.harness.clusters.port_monitor import PortMonitor
+from splitbrain.harness.clusters.request_kinds import has_changed_data, is_update
 from splitbrain.harness.clusters.resource_monitor import ResourceMonitor, ResourceSample
 from splitbrain.harness.containers.docker_engine import format_engine_error
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
+from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET, ProcessHandle
 from splitbrain.harness.net.partitions import PartitionTracker
@@ -59,7 +59,7 @@ from splitbrain.harness.nodes.cluster_node import (
     NodeProgram,
     NodeRuntime,
 )
-from splitbrain.harness.nodes.extract_node_errors import STDOUT
+from splitbrain.harness.nodes.output import STDOUT
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.units import MILLISECOND, SECOND

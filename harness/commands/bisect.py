@@ -18,7 +18,7 @@ from splitbrain.harness.commands.terminal_output import (
 )
 from splitbrain.harness.config.plan import parse_cluster_type
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.failures.validate_scenario import require_builtin_store
+from splitbrain.harness.failures.scenario_validation import require_builtin_store
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count

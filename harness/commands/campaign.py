@@ -21,9 +21,9 @@ from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
-from splitbrain.harness.campaigns.filter_campaign_by_store import restrict_campaign_to_systems
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
-from splitbrain.harness.campaigns.upload_results import check_destination_writable, upload_campaign
+from splitbrain.harness.campaigns.store_filter import restrict_campaign_to_systems
+from splitbrain.harness.campaigns.uploads import check_destination_writable, upload_campaign
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
@@ -32,7 +32,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_verdict,
 )
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.fault_coverage_text import format_fault_coverage_headline
+from splitbrain.harness.reports.coverage.summary import format_fault_coverage_headline
 from splitbrain.harness.run_dir import ResultsWriteError, relative_to_cwd
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM

@@ -16,17 +16,17 @@ import typer
 from msgspec.structs import replace
 
 from splitbrain.checker import Budget, History, HistoryError, Interrupted, Model, ModelError, Verdict
-from splitbrain.checker.check_history_file import (
+from splitbrain.checker.file_check import (
     check_file,
     parse_memory_size,
     read_history,
     report_data_lost_in_format_conversion,
     resolve_model,
 )
-from splitbrain.checker.follow_growing_file import FollowOptions, check_growing_history_file
+from splitbrain.checker.follow import FollowOptions, check_growing_history_file
 from splitbrain.checker.formats.convert import rename_fields_reserved_by_harness
 from splitbrain.checker.formats.field_roles import parse_field_options
-from splitbrain.checker.formats.find_history_files import list_unread_files
+from splitbrain.checker.formats.folders import list_unread_files
 from splitbrain.checker.models.catalog import find_declared_model
 from splitbrain.checker.questions import InputError
 from splitbrain.checker.terminal_escaping import escape_single_line
@@ -58,7 +58,7 @@ from splitbrain.harness.commands.history_checker_options import (
     require_positive_options,
     validate_check_settings,
 )
-from splitbrain.harness.commands.recheck_saved_run import (
+from splitbrain.harness.commands.saved_run import (
     HISTORY_FILE,
     HistoryToCheck,
     describe_violation_not_visible_in_history,
@@ -75,7 +75,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_plain,
     print_verdict,
 )
-from splitbrain.harness.reports.format_findings import split_explanation_into_short_lines
+from splitbrain.harness.reports.text.findings import split_explanation_into_short_lines
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import format_path_as_valid_unicode
@@ -261,7 +261,7 @@ def _check_several_histories(histories: list[HistoryToCheck], settings: CheckSet
 def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _FileCheckResult:
     """Imports a history into a new folder below `out`, checks it, and writes its report there."""
     # The report's libraries take a second to import, and most checks do not need them.
-    from splitbrain.harness.runner.import_external_history import import_history, write_report_for_imported_history
+    from splitbrain.harness.runner.external_history import import_history, write_report_for_imported_history
 
     with _add_file_name_to_errors(file, settings):
         # Parse the user's file to find out whether the parser skips any of it, because the verdict must mention that.

@@ -7,7 +7,7 @@ import time
 from rich.console import Console
 
 from splitbrain.checker import Progress
-from splitbrain.checker.follow_growing_file import FollowProgress
+from splitbrain.checker.follow import FollowProgress
 from splitbrain.harness.util.progress import ProgressBar
 from splitbrain.harness.util.text import format_count
 

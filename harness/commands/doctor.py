@@ -27,7 +27,7 @@ from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.process.clean_up_orphan_processes import temp_folder_prefix
+from splitbrain.harness.process.ledger import temp_folder_prefix
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress, make_progress_reporter

@@ -10,7 +10,7 @@ import msgspec
 import typer
 
 from splitbrain.checker import MODELS, Budget
-from splitbrain.checker.check_history_file import ORDERS, parse_initial_value, resolve_model
+from splitbrain.checker.file_check import ORDERS, parse_initial_value, resolve_model
 from splitbrain.checker.formats.history_loader import FORMATS
 from splitbrain.checker.user_models import is_model_file_path
 from splitbrain.harness.util.errors import UsageError, require_known_name

@@ -13,18 +13,18 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.commands.starter_client import write_client_template
 from splitbrain.harness.commands.terminal_output import print_plain
-from splitbrain.harness.commands.write_starter_client_program import write_client_template
 from splitbrain.harness.compose.docker_compose_cli import ComposeSource
-from splitbrain.harness.compose.guess_service_purposes import (
+from splitbrain.harness.compose.project_loader import load_project
+from splitbrain.harness.compose.project_model import Project
+from splitbrain.harness.compose.service_images import ImageDefaults, find_service_image
+from splitbrain.harness.compose.service_purposes import (
     RoleGuess,
     group_services_by_guessed_purpose,
     guess_monitoring_and_admin_services,
     guess_run_once_services,
 )
-from splitbrain.harness.compose.load_project import load_project
-from splitbrain.harness.compose.project_model import Project
-from splitbrain.harness.compose.service_images import ImageDefaults, find_service_image
 from splitbrain.harness.containers.docker_engine import connect_to_engine
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM

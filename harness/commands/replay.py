@@ -15,11 +15,10 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.findings import EXIT_STATUS
-from splitbrain.harness.commands.print_run_results import exit_status_for_runs, print_run_result
 from splitbrain.harness.commands.run_options import SkipAdapterCheckOption
+from splitbrain.harness.commands.run_output import exit_status_for_runs, print_run_result
 from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, print_json, print_plain
 from splitbrain.harness.config.plan import parse_cluster_type
-from splitbrain.harness.failures.prepare_scripted_faults_for_replay import has_scripted_faults
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
     SimulatedReplay,
@@ -29,8 +28,9 @@ from splitbrain.harness.failures.replay import (
 )
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.run_timeline import format_run_timeline
-from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.validate_scenario import require_builtin_store
+from splitbrain.harness.failures.scenario_validation import require_builtin_store
+from splitbrain.harness.failures.scripted_faults import has_scripted_faults
+from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter

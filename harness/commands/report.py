@@ -8,9 +8,9 @@ import msgspec
 
 from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, RunArgument, print_json, print_plain
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.export_csv_and_parquet import write_csv_and_parquet_tables
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
+from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
 from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS

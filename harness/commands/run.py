@@ -12,19 +12,10 @@ import typer
 from msgspec.structs import replace
 from rich.markup import escape
 
-from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
-from splitbrain.harness.adapters.validate_operation_results import OPENING_BALANCE
+from splitbrain.harness.adapters.clients.results import OPENING_BALANCE
+from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
 from splitbrain.harness.analysis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.campaigns.seed_search import keep_violation_if_rerun_passed, search_for_failing_seed
-from splitbrain.harness.commands.parse_time_budget import parse_budget_seconds
-from splitbrain.harness.commands.print_run_results import (
-    exit_status_for_runs,
-    print_limits_of_passes,
-    print_results_of_runs,
-    print_run_result,
-    print_simulator_coverage,
-)
-from splitbrain.harness.commands.run_multiple_seeds import run_seeds_sequentially
 from splitbrain.harness.commands.run_options import (
     DEFAULT_FAULTS,
     DEFAULT_PLAN,
@@ -58,6 +49,14 @@ from splitbrain.harness.commands.run_options import (
     find_settings_given_by_user,
     list_options_given_on_command_line,
 )
+from splitbrain.harness.commands.run_output import (
+    exit_status_for_runs,
+    print_limits_of_passes,
+    print_results_of_runs,
+    print_run_result,
+    print_simulator_coverage,
+)
+from splitbrain.harness.commands.seed_series import run_seeds_sequentially
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
@@ -67,7 +66,8 @@ from splitbrain.harness.commands.terminal_output import (
     print_verdict,
     split_comma_option,
 )
-from splitbrain.harness.config.parse_nodes_option import parse_node_counts
+from splitbrain.harness.commands.time_budget import parse_budget_seconds
+from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.plan import (
     MAX_SEEDS,
     Plan,
@@ -78,16 +78,16 @@ from splitbrain.harness.config.plan import (
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
-from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
+from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
-from splitbrain.harness.runner.run import run_plan
-from splitbrain.harness.runner.run_result import RunResult
-from splitbrain.harness.runner.simulate_git_revision import (
+from splitbrain.harness.runner.revision_simulator import (
     is_build_from_other_git_revision,
     run_cli_on_git_revision,
 )
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter

@@ -12,7 +12,6 @@ import msgspec
 import typer
 
 from splitbrain.harness.analysis.run_log import find_baseline_end_ns
-from splitbrain.harness.commands.parse_time_budget import parse_budget_seconds
 from splitbrain.harness.commands.terminal_output import (
     EXIT_INTERRUPTED,
     FailingRunArgument,
@@ -20,6 +19,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_json,
     print_plain,
 )
+from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.driver.scenario import encode_scenario
 from splitbrain.harness.failures.bug_report import adapter_folder, write_bug_report
 from splitbrain.harness.failures.replay_scenario_loader import (
@@ -27,13 +27,13 @@ from splitbrain.harness.failures.replay_scenario_loader import (
     ReplaySource,
     load_run_or_scenario_to_replay,
 )
-from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.shrink_real_cluster_failure import (
+from splitbrain.harness.failures.scenario_validation import require_builtin_store
+from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
+from splitbrain.harness.failures.shrink.real import (
     find_or_reproduce_failed_run,
     shrink_real_cluster_run,
 )
-from splitbrain.harness.failures.shrink_simulated_failure import ShrinkEnd, ShrinkResult, shrink_simulated_run
-from splitbrain.harness.failures.validate_scenario import require_builtin_store
+from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, ShrinkResult, shrink_simulated_run
 from splitbrain.harness.run_dir import require_writable_results_dir
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM

@@ -7,13 +7,13 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
+from splitbrain.harness.adapter_check.conformance import DEFAULT_NODE_COUNT, AdapterCheckResult
 from splitbrain.harness.adapter_check.result_cache import check_adapter_and_cache_result
-from splitbrain.harness.adapter_check.run_conformance_checks import DEFAULT_NODE_COUNT, AdapterCheckResult
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.run_options import NodesOption, SetOption, list_options_given_on_command_line
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
-from splitbrain.harness.config.parse_nodes_option import (
+from splitbrain.harness.config.node_counts import (
     parse_node_count_per_role,
     parse_node_counts,
     validate_node_counts_against_roles,

@@ -12,7 +12,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_notice,
     print_plain,
 )
-from splitbrain.harness.reports.run_animation_page import write_run_animation_page
+from splitbrain.harness.reports.animation.page import write_run_animation_page
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
 from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.util.errors import UsageError

@@ -1,4 +1,4 @@
-"""Creates the folders and files that `plan_mounts.py` has planned, and describes them as mounts for Docker."""
+"""Creates the folders and files that `mounts.py` has planned, and describes them as mounts for Docker."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.compose.plan_mounts import PlannedMount, Storage, choose_host_paths_for_volumes
+from splitbrain.harness.compose.mounts import PlannedMount, Storage, choose_host_paths_for_volumes
 from splitbrain.harness.compose.project_containers import RUN_FOLDER_NAME, Deployment, Instance
 from splitbrain.harness.compose.project_model import FileDefinition, FileReference
 from splitbrain.harness.containers.docker_engine import Engine, make_docker_labels_for_run, remove_container

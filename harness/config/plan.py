@@ -9,7 +9,7 @@ import msgspec
 
 from splitbrain.harness.adapters.catalog import BUILTIN, DEFAULT_BUILD
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.parse_nodes_option import NodeCounts
+from splitbrain.harness.config.node_counts import NodeCounts
 from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file, workload_source_file
 from splitbrain.harness.faults.catalog import (
     SCHEDULABLE_TYPES,

@@ -7,12 +7,13 @@ from collections.abc import Sequence
 
 import msgspec
 
+from splitbrain.harness.adapters.builtin.builds import validate_build_for_simulator
 from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
-from splitbrain.harness.adapters.builtin.resolve_node_builds import validate_build_for_simulator
 from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
-from splitbrain.harness.adapters.consistency_levels import explain_why_workload_is_unsupported
+from splitbrain.harness.adapters.declarations.consistency_levels import explain_why_workload_is_unsupported
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.parse_nodes_option import MAX_NODES, validate_node_counts_against_roles
+from splitbrain.harness.config.custom_fault_names import is_shipped_adapter, may_be_custom_fault
+from splitbrain.harness.config.node_counts import MAX_NODES, validate_node_counts_against_roles
 from splitbrain.harness.config.plan import (
     CHAOS,
     EXTERNAL_CLUSTER,
@@ -24,8 +25,7 @@ from splitbrain.harness.config.plan import (
     Plan,
     parse_cluster_type,
 )
-from splitbrain.harness.config.validate_custom_fault_names import is_shipped_adapter, may_be_custom_fault
-from splitbrain.harness.faults.bitrot import BIT_ROT, REAL_ONLY_KINDS
+from splitbrain.harness.faults.admin.version import VERSION
 from splitbrain.harness.faults.catalog import (
     OPT_IN_VARIANTS,
     SCHEDULABLE_TYPES,
@@ -34,13 +34,13 @@ from splitbrain.harness.faults.catalog import (
     list_all_fault_variants,
     parse_fault_type_from_name,
 )
-from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.min_nodes_per_fault import fault_fits_cluster, min_nodes_for_fault
-from splitbrain.harness.faults.parse_targeted_fault_names import (
+from splitbrain.harness.faults.crashes.crash import CRASH
+from splitbrain.harness.faults.scheduling.aims import (
     does_fault_name_specify_target,
     expand_fault_name_per_target,
 )
-from splitbrain.harness.faults.version_change import VERSION
+from splitbrain.harness.faults.scheduling.cluster_size import fault_fits_cluster, min_nodes_for_fault
+from splitbrain.harness.faults.storage.rot import BIT_ROT, REAL_ONLY_KINDS
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload

@@ -12,7 +12,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from splitbrain.harness.sim.env.environment_parameters import (
+from splitbrain.harness.simenv.environment_parameters import (
     Conditions,
     DiskConditions,
     HostConditions,

@@ -40,12 +40,12 @@ from splitbrain.harness.config.random_sim_faults import (
     draw_timed_faults,
 )
 from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.faults.admin.members import MEMBERS
 from splitbrain.harness.faults.catalog import FAULT_TYPES, TIMED_SIM_CHAOS_TYPES
 from splitbrain.harness.faults.fault_type import shuffled_copy
-from splitbrain.harness.faults.lying_fsync import LYING_FSYNC
-from splitbrain.harness.faults.membership import MEMBERS
-from splitbrain.harness.faults.triggers import list_faults_awaited_by_trigger
-from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
+from splitbrain.harness.faults.scheduling.triggers import list_faults_awaited_by_trigger
+from splitbrain.harness.faults.storage.lie import LYING_FSYNC
+from splitbrain.harness.simenv.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.util.units import MILLISECOND
 
 TRANSFER_EVENT = EventKind.TRANSFER_BEGUN

@@ -15,7 +15,7 @@ from types import ModuleType
 import msgspec
 
 from splitbrain.checker.user_models import EXITED_WHILE_LOADING, is_model_file_path
-from splitbrain.harness.config.import_workload_file import (
+from splitbrain.harness.config.workload_file import (
     import_workload_file,
     list_adapter_classes,
     list_declared_workloads,

@@ -21,7 +21,7 @@ from docker.types import IPAMConfig, IPAMPool
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.process.clean_up_orphan_processes import pid_namespace_id, read_process_start_time
+from splitbrain.harness.process.ledger import pid_namespace_id, read_process_start_time
 from splitbrain.harness.util.threads import map_in_threads
 
 LABEL_RUN = "splitbrain.run"

@@ -21,6 +21,7 @@ from docker.client import DockerClient
 from docker.errors import APIError
 from requests.exceptions import RequestException
 
+from splitbrain.harness.bootstrap import extract_error_line, find_package_installers
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.debian_rootfs import ROOTFS_RECIPE
 from splitbrain.harness.containers.docker_engine import Engine, connect_to_engine, format_engine_error
@@ -35,7 +36,6 @@ from splitbrain.harness.containers.images import (
     has_image,
 )
 from splitbrain.harness.containers.reproducible_tar import ReproducibleTar
-from splitbrain.harness.set_up_virtualenv import extract_error_line, find_package_installers
 
 REGISTRY_BASE_IMAGE = "python:3.11-slim-bookworm"
 REGISTRY_TIMEOUT_SECONDS = 5

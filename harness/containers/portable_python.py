@@ -28,11 +28,11 @@ LOADER = "lib/ld.so"
 LIBRARIES = "lib"
 MODULES = "modules"
 PROBE_TIMEOUT_SECONDS = 60
-PROBE_SCRIPT = Path(__file__).with_name("list_python_runtime_files.py")
+PROBE_SCRIPT = Path(__file__).with_name("runtime_probe.py")
 
 
 class LoadedFiles(msgspec.Struct, frozen=True):
-    """Holds the output of `list_python_runtime_files.py`."""
+    """Holds the output of `runtime_probe.py`."""
 
     loader: str
     libraries: list[str]

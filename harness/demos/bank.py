@@ -11,19 +11,19 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS, OPENING_BALANCE
+from splitbrain.harness.adapters.clients.results import ACCOUNTS, OPENING_BALANCE
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_history_with_step_budget, check_workload_history
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.sim.env.environment_parameters import Conditions, DiskConditions
-from splitbrain.harness.sim.env.host import SimulatedHost, StepObserver
 from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.simenv.environment_parameters import Conditions, DiskConditions
+from splitbrain.harness.simenv.host import SimulatedHost, StepObserver
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.raftnode.machine import KEY_VALUE, State, apply
 from splitbrain.raftnode.messages import Entry, Put, Txn
 from splitbrain.raftnode.replica import LEADER
-from splitbrain.workloads.replay_recorded_operations import PlannedOp
+from splitbrain.workloads.scripted_load import PlannedOp
 
 BANK_WORKLOAD = "bank"
 BANK_KEY = "bank0"

@@ -10,18 +10,18 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.dump_raft_logs import format_log_entry_command
+from splitbrain.harness.adapters.builtin.log_dump import format_log_entry_command
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_history_with_step_budget, check_workload_history
 from splitbrain.harness.cluster import ClusterReport, Completion, Fault, FaultProgress
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.reports.run_animation_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
+from splitbrain.harness.reports.animation.steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.cluster_factory import look_up_node_build_by_name
-from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
-from splitbrain.harness.sim.env.host import StepObserver
+from splitbrain.harness.simenv.environment_parameters import Conditions, NetworkConditions
+from splitbrain.harness.simenv.host import StepObserver
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.build import CURRENT

@@ -14,7 +14,7 @@ from starlette.routing import Route
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.demos.fault_injection_game import PLAYABLE_BUILDS, Game
-from splitbrain.harness.reports.run_animation_steps import VisualiserStep
+from splitbrain.harness.reports.animation.steps import VisualiserStep
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.web.app import LOOPBACK_HOSTS
 

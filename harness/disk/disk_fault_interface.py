@@ -1,7 +1,7 @@
 """Defines how faults control the disks of real nodes: slow or failing syncs, power cuts, and crashes at exact calls.
 
 To crash a node at an exact call, a fault sets a breakpoint, which the code calls a trap. The trap stops the node at a
-chosen "crash point": a kind of file system call and a path pattern, such as `sync wal/*.wal` (`name_crash_points.py`).
+chosen "crash point": a kind of file system call and a path pattern, such as `sync wal/*.wal` (`crash_points.py`).
 """
 
 from __future__ import annotations

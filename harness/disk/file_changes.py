@@ -12,9 +12,10 @@ import stat
 from pathlib import Path
 from typing import NamedTuple
 
+from splitbrain.harness.disk.crash_points import SYSCALL_SIGNATURES
 from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
-from splitbrain.harness.disk.name_crash_points import SYSCALL_SIGNATURES
 from splitbrain.harness.disk.sparse_files import END_OF_FILE
+from splitbrain.harness.disk.synced_data import DurableState
 from splitbrain.harness.disk.synced_file_copy import DurableFile
 from splitbrain.harness.disk.syscall_arguments import (
     AT_FDCWD,
@@ -26,7 +27,6 @@ from splitbrain.harness.disk.syscall_arguments import (
     read_path_argument,
     resolve_path_through_proc,
 )
-from splitbrain.harness.disk.track_synced_data import DurableState
 from splitbrain.harness.process.seccomp import O_DSYNC, XATTR_SYSCALLS, SeccompListener, SystemCall
 
 

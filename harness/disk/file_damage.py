@@ -1,8 +1,8 @@
 """Damages a file of a node that is down: flips a bit, truncates the file, or reverts a block to its old content.
 
 Stores often preallocate their logs, so much of a file may be zeros. Positions therefore count only the nonzero bytes:
-the position 0.5 is the middle of the actual data. `harness/faults/bitrot.py` decides which node and file are damaged,
-and when.
+the position 0.5 is the middle of the actual data. `harness/faults/storage/rot.py` decides which node and file are
+damaged, and when.
 """
 
 from __future__ import annotations

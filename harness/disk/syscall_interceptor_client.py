@@ -25,7 +25,7 @@ from splitbrain.harness.disk.disk_fault_interface import (
     TrapState,
 )
 from splitbrain.harness.process import seccomp_launcher
-from splitbrain.harness.process.clean_up_orphan_processes import temp_folder_prefix
+from splitbrain.harness.process.ledger import temp_folder_prefix
 from splitbrain.harness.process.rpc_client import DaemonProcess
 from splitbrain.harness.process.rpc_server import UCRED
 from splitbrain.harness.process.seccomp import (

@@ -21,14 +21,14 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.harness.disk.container_volumes import ContainerVolumes, MountTable
+from splitbrain.harness.disk.crash_points import CrashPointNamer
 from splitbrain.harness.disk.disk_fault_interface import PowerCutLosses, SyncCounts, SyncFault, TrapSpec, TrapState
 from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
 from splitbrain.harness.disk.file_changes import FileChanges
-from splitbrain.harness.disk.name_crash_points import CrashPointNamer
-from splitbrain.harness.disk.stop_node_at_syscall import CrashTrap
 from splitbrain.harness.disk.sync_syscalls import SyncEffect, SyncKind, find_data_synced_by_syscall
+from splitbrain.harness.disk.synced_data import DurableState
 from splitbrain.harness.disk.syscall_arguments import build_proc_fd_path
-from splitbrain.harness.disk.track_synced_data import DurableState
+from splitbrain.harness.disk.syscall_trap import CrashTrap
 from splitbrain.harness.process.event_loop import EventLoop, Timer
 from splitbrain.harness.process.fd_limit import raise_open_file_limit
 from splitbrain.harness.process.rpc_server import STATUS_REPLY_ID, RpcCall, RpcReply, RpcServer

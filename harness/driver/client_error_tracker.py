@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
-from splitbrain.harness.adapters.detect_adapter_bugs import PROGRAMMING_ERROR_ADVICE, PersistentErrorDetector
+from splitbrain.harness.adapters.clients.adapter_bugs import PROGRAMMING_ERROR_ADVICE, PersistentErrorDetector
 from splitbrain.harness.analysis.client_errors import FailedOperation, is_failed_operation
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import ANY_NODE, ClusterError, Completion

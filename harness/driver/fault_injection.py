@@ -1,22 +1,28 @@
 """Starts and ends the faults of a run when they are due, and records their progress.
 
-`FaultScheduler` (`harness/faults/triggers.py`) decides which fault is next. If the store reacts slowly, `FaultTiming`
-may delay a fault or make it last longer.
+`FaultScheduler` (`harness/faults/scheduling/triggers.py`) decides which fault is next. If the store reacts slowly,
+`FaultTiming` may delay a fault or make it last longer.
 """
 
 from __future__ import annotations
 
 import msgspec
 
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import describe_file_damage, is_file_damage_event
+from splitbrain.harness.analysis.corrupted_nodes import describe_file_damage, is_file_damage_event
 from splitbrain.harness.analysis.run_log import describe_fault_with_actual_target, has_live_leader
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, parse_fault_type_from_name
-from splitbrain.harness.faults.schedule import generate_extra_fault_for_coverage
-from splitbrain.harness.faults.schedule_targeted_faults import build_scheduling_rules_for_fault_type
-from splitbrain.harness.faults.triggers import EndFault, FaultScheduler, MissedFault, SchedulerAction, StartFault
+from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_fault_type
+from splitbrain.harness.faults.scheduling.schedule import generate_extra_fault_for_coverage
+from splitbrain.harness.faults.scheduling.triggers import (
+    EndFault,
+    FaultScheduler,
+    MissedFault,
+    SchedulerAction,
+    StartFault,
+)
 
 
 def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:

@@ -3,7 +3,7 @@
 - A fault that removes the leader is prolonged until another node is elected. The limit is normally half of the time
   that the run has planned for all faults.
 - No new fault starts while such an election is pending.
-- No new fault starts while the cluster is still recovering (`harness/faults/delay_faults_until_recovery.py`).
+- No new fault starts while the cluster is still recovering (`harness/faults/scheduling/pacer.py`).
 - Some faults must run alone. Such a fault waits until all other faults are over, and later faults wait for it.
 
 The cluster's `ClusterTiming` says which of these rules apply.
@@ -13,13 +13,13 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 
-from splitbrain.harness.analysis.detect_leader_failover import find_leader_isolation_period
+from splitbrain.harness.analysis.failover import find_leader_isolation_period
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import REAL_TIME, ClusterTiming, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, OUTAGE_TYPES
-from splitbrain.harness.faults.delay_faults_until_recovery import FaultPacer
-from splitbrain.harness.faults.triggers import FaultScheduler
+from splitbrain.harness.faults.scheduling.pacer import FaultPacer
+from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
 from splitbrain.harness.util.units import SECOND
 
 # How long the old leader stays isolated after a new leader has been elected. During this time, clients talk to both
@@ -124,7 +124,7 @@ class FaultTiming:
         """Returns whether starting this fault now could take down too many nodes of one role (kind of node).
 
         For example, an adapter may say that only one of its three database nodes may be down at a time
-        (`at_most_down`). Each fault obeys that limit on its own (`harness/faults/parse_targeted_fault_names.py`), but
+        (`at_most_down`). Each fault obeys that limit on its own (`harness/faults/scheduling/aims.py`), but
         two faults together could take down two nodes. To be safe, a role with such a limit gets only one outage at a
         time.
         """

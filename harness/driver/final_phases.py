@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import find_corrupted_nodes
+from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
 from splitbrain.harness.driver.final_reads import send_to_every_node
 from splitbrain.harness.driver.loop_state import LoopState
-from splitbrain.harness.driver.poll_cluster_events import await_and_handle_cluster_events, wait_before_retry
-from splitbrain.harness.driver.submit_client_operations import invoke_operation
+from splitbrain.harness.driver.operations import invoke_operation
+from splitbrain.harness.driver.polling import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.generator import Op
-from splitbrain.workloads.schedule_invocations import Invocation
+from splitbrain.workloads.load import Invocation
 
 
 def run_phases_before_final_reads(loop: LoopState) -> None:

@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import find_corrupted_nodes
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
+from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
 from splitbrain.harness.analysis.liveness import has_read_succeeded
 from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, select_nodes_to_compare
 from splitbrain.harness.cluster import ANY_NODE
 from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, FINAL_TIMEOUT_FACTOR, LoopState, ReadId
+from splitbrain.harness.driver.operations import invoke_operation
 from splitbrain.harness.driver.overtime import wait_overtime
-from splitbrain.harness.driver.poll_cluster_events import await_and_handle_cluster_events, wait_before_retry
-from splitbrain.harness.driver.submit_client_operations import invoke_operation
+from splitbrain.harness.driver.polling import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
-from splitbrain.workloads.schedule_invocations import Invocation
+from splitbrain.workloads.load import Invocation
 
 CONVERGED_AFTER_NS = SECOND  # How long read results must stay unchanged before the nodes count as converged.
 REPLICA_POLL_INTERVAL_NS = 500 * MILLISECOND

@@ -9,12 +9,12 @@ from functools import partial
 
 from splitbrain.harness.analysis.recovery import list_workloads_without_final_update
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
+from splitbrain.harness.driver.operations import invoke_operation
 from splitbrain.harness.driver.overtime import wait_overtime
-from splitbrain.harness.driver.poll_cluster_events import await_and_handle_cluster_events, wait_before_retry
-from splitbrain.harness.driver.submit_client_operations import invoke_operation
+from splitbrain.harness.driver.polling import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND
-from splitbrain.workloads.schedule_invocations import NEVER
+from splitbrain.workloads.load import NEVER
 
 # The pause between operations grows by this with each failure. A healthy store is then done at once, and a stuck one
 # does not fill the history with unknown outcomes.

@@ -7,16 +7,16 @@ are:
 |---|---|
 | `loop_state.py` | the state that all parts share |
 | `first_leader.py` | waiting for the first leader |
-| `run_workload_phases.py` | the baseline without faults, the load under faults, and the extension of a run |
-| `verify_cluster_recovery.py` | healing all faults, and waiting for the cluster to recover |
+| `load_phases.py` | the baseline without faults, the load under faults, and the extension of a run |
+| `recovery.py` | healing all faults, and waiting for the cluster to recover |
 | `final_updates.py` | waiting until updates succeed again |
 | `overtime.py` | waiting beyond the recovery timeout |
 | `final_reads.py` | reading every key at every node, and comparing the replicas |
 | `final_phases.py` | what workloads do before and after the final reads |
-| `poll_cluster_events.py` | waiting for the cluster, and dispatching its reports |
-| `submit_client_operations.py` | invoking operations and recording their completions |
+| `polling.py` | waiting for the cluster, and dispatching its reports |
+| `operations.py` | invoking operations and recording their completions |
 | `fault_injection.py` | starting and ending faults, and recording their progress |
-| `handle_node_events.py` | recording elections, exits and broken invariants |
+| `node_events.py` | recording elections, exits and broken invariants |
 """
 
 from __future__ import annotations
@@ -32,26 +32,26 @@ from splitbrain.harness.driver.final_phases import run_phases_after_final_reads,
 from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, run_final_reads
 from splitbrain.harness.driver.final_updates import await_final_updates
 from splitbrain.harness.driver.first_leader import await_first_leader
-from splitbrain.harness.driver.handle_node_events import REQUIRED_EVENT_KINDS, handle_node_event
-from splitbrain.harness.driver.loop_state import LoopState
-from splitbrain.harness.driver.recorder import Recording
-from splitbrain.harness.driver.run_workload_phases import (
+from splitbrain.harness.driver.load_phases import (
     extend_run_if_coverage_too_low,
     run_fault_free_baseline,
     run_load,
     run_load_until_fault_finishes,
 )
-from splitbrain.harness.driver.verify_cluster_recovery import check_recovery, heal_all_faults, record_liveness_failure
+from splitbrain.harness.driver.loop_state import LoopState
+from splitbrain.harness.driver.node_events import REQUIRED_EVENT_KINDS, handle_node_event
+from splitbrain.harness.driver.recorder import Recording
+from splitbrain.harness.driver.recovery import check_recovery, heal_all_faults, record_liveness_failure
 from splitbrain.harness.driver.worker import Worker
-from splitbrain.harness.faults.triggers import FaultScheduler, warn_if_trigger_delay_too_short
+from splitbrain.harness.faults.scheduling.triggers import FaultScheduler, warn_if_trigger_delay_too_short
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND
-from splitbrain.workloads.alternate_load_between_builds import AlternatingLoad
+from splitbrain.workloads.alternating_load import AlternatingLoad
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.combine_workloads import WorkloadMix
 from splitbrain.workloads.generator import GENERATOR_VERSION
-from splitbrain.workloads.replay_recorded_operations import PlannedOp, ScriptedLoad
-from splitbrain.workloads.schedule_invocations import LONG_TIMEOUT_CLIENT_STRIDE, GeneratedLoad, Load, TimeoutSampler
+from splitbrain.workloads.load import LONG_TIMEOUT_CLIENT_STRIDE, GeneratedLoad, Load, TimeoutSampler
+from splitbrain.workloads.mix import WorkloadMix
+from splitbrain.workloads.scripted_load import PlannedOp, ScriptedLoad
 
 # The number of clients per node when the performance of two builds is compared. It is small because with more clients,
 # the measured latency would be mostly queueing time.

@@ -14,11 +14,11 @@ from splitbrain.harness.driver.client_error_tracker import ErrorTracker
 from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.recorder import Recording
 from splitbrain.harness.driver.worker import Worker
-from splitbrain.harness.faults.triggers import FaultScheduler
+from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.generator import Op
-from splitbrain.workloads.schedule_invocations import Load
+from splitbrain.workloads.load import Load
 from splitbrain.workloads.workload import FinalPhase
 
 RETRY_INTERVAL_NS = 100 * MILLISECOND

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.harness.adapters.identify_responding_node import RESPONDERS_FILE
+from splitbrain.harness.adapters.clients.responders import RESPONDERS_FILE
 from splitbrain.harness.analysis.raft.invariants import find_event_files
 from splitbrain.harness.analysis.resource_growth import should_check_resource_growth
 from splitbrain.harness.analysis.run_log import RunLog

@@ -10,27 +10,27 @@ from typing import Annotated, Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.resolve_node_builds import get_simulator_overrides_for_bug
+from splitbrain.harness.adapters.builtin.builds import get_simulator_overrides_for_bug
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.analysis.run_log import RunLog, build_fault_schedule_for_replay
 from splitbrain.harness.cluster import Fault, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.config.random_sim_run import generate_random_sim_run
+from splitbrain.harness.faults.admin.members import MEMBERS
+from splitbrain.harness.faults.admin.replace import REPLACE
+from splitbrain.harness.faults.admin.snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
-from splitbrain.harness.faults.force_snapshot import SHORT_LOG_LIMITS, SNAPSHOT
-from splitbrain.harness.faults.membership import MEMBERS
-from splitbrain.harness.faults.replace_node import REPLACE
-from splitbrain.harness.faults.schedule import generate_schedule
-from splitbrain.harness.faults.triggers import drop_references_to_removed_faults
+from splitbrain.harness.faults.scheduling.schedule import generate_schedule
+from splitbrain.harness.faults.scheduling.triggers import drop_references_to_removed_faults
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
-from splitbrain.harness.search.tried_fault_counts import SearchHistory
-from splitbrain.harness.sim.env.environment_parameters import Conditions, HostConditions
+from splitbrain.harness.search.history import SearchHistory
+from splitbrain.harness.simenv.environment_parameters import Conditions, HostConditions
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.bodies import KEY_LIMIT
 from splitbrain.raftnode.messages import Limits
 from splitbrain.workloads.generator import GENERATOR_VERSION
-from splitbrain.workloads.replay_recorded_operations import PlannedOp, extract_operations_to_replay
+from splitbrain.workloads.scripted_load import PlannedOp, extract_operations_to_replay
 
 MAX_KEY_BYTES = KEY_LIMIT
 DEFAULT_PLAN = Plan()

@@ -19,7 +19,7 @@ from typing import Any
 
 from splitbrain.checker.history import OK, EventPairer
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.check_user_invariants import evaluate_response_invariant
+from splitbrain.workloads.invariant_checker import evaluate_response_invariant
 from splitbrain.workloads.invariant_evaluation import InvariantError
 from splitbrain.workloads.invariants import InvariantWorkload
 

@@ -13,16 +13,16 @@ from splitbrain.harness.analysis.failure_signature import compute_finding_signat
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.find_faults_that_caused_violation import select_primary_violation
 from splitbrain.harness.failures.replay import render_html_report_if_missing
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE
-from splitbrain.harness.failures.rewrite_scenario_file_paths import encode_portable_scenario, rebase_file_paths
-from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
+from splitbrain.harness.failures.scenario_paths import encode_portable_scenario, rebase_file_paths
+from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
+from splitbrain.harness.failures.suspect_faults import select_primary_violation
 from splitbrain.harness.faults.catalog import describe_fault
-from splitbrain.harness.reports.correctness_rule_descriptions import find_violated_rule
-from splitbrain.harness.reports.format_findings import describe_failure_signature
-from splitbrain.harness.reports.outcome_explanation import explain_outcome
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
+from splitbrain.harness.reports.text.findings import describe_failure_signature
+from splitbrain.harness.reports.text.outcome import explain_outcome
+from splitbrain.harness.reports.text.rules import find_violated_rule
 from splitbrain.harness.run_dir import create_unique_folder
 from splitbrain.harness.util.program_name import PROGRAM_NAME, VERSION
 from splitbrain.harness.util.stats import DEFAULT_RUNS_TO_REPRODUCE, runs_needed_to_reproduce

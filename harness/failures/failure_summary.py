@@ -20,8 +20,8 @@ from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
-from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count
-from splitbrain.harness.reports.format_findings import format_finding_as_line
+from splitbrain.harness.faults.descriptions import choose_is_or_are_by_count
+from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.sim.run import SimulatedRun, simulate
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import WORKLOADS

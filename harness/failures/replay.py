@@ -4,7 +4,7 @@ A replay in the simulator is exact, and must end in the same failure. If the bui
 unchanged, it must also produce the same trace.
 
 A replay on a real cluster is only approximate, so it is repeated several times. The same bug may cause a different
-symptom there. `convert_sim_failure_to_real_cluster.py` decides which symptoms count as the same failure.
+symptom there. `sim_to_real.py` decides which symptoms count as the same failure.
 """
 
 from __future__ import annotations
@@ -23,11 +23,6 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, Plan
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import (
-    convert_sim_faults_to_real_faults,
-    is_failure_reproduced,
-    node_error_signature,
-)
 from splitbrain.harness.failures.replay_scenario_loader import (
     UNKNOWN_VERSION,
     ReplaySource,
@@ -35,21 +30,26 @@ from splitbrain.harness.failures.replay_scenario_loader import (
     load_run_or_scenario_to_replay,
     read_recorded_code_versions,
 )
-from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
+from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
+from splitbrain.harness.failures.sim_to_real import (
+    convert_sim_faults_to_real_faults,
+    is_failure_reproduced,
+    node_error_signature,
+)
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
-from splitbrain.harness.faults.describe_crash import CrashParameters
+from splitbrain.harness.faults.crashes.records import CrashParameters
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.export_csv_and_parquet import write_csv_and_parquet_tables
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
+from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
 from splitbrain.harness.run_dir import relative_to_cwd
-from splitbrain.harness.runner.run import run_scenario
-from splitbrain.harness.runner.run_result import RunResult, make_run_result, make_run_result_from_analysis
-from splitbrain.harness.runner.series import open_series
-from splitbrain.harness.runner.simulate_git_revision import (
+from splitbrain.harness.runner.revision_simulator import (
     is_build_from_other_git_revision,
     run_cli_on_revision_and_parse_json,
 )
+from splitbrain.harness.runner.run import run_scenario
+from splitbrain.harness.runner.run_result import RunResult, make_run_result, make_run_result_from_analysis
+from splitbrain.harness.runner.series import open_series
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.program_name import PROGRAM

@@ -12,18 +12,18 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
-from splitbrain.harness.failures.prepare_scripted_faults_for_replay import (
+from splitbrain.harness.failures.scenario_paths import rebase_plan_paths
+from splitbrain.harness.failures.scenario_validation import validate_scenario
+from splitbrain.harness.failures.scripted_faults import (
     adapt_scripted_faults_for_replay,
     has_scripted_faults,
 )
-from splitbrain.harness.failures.rewrite_scenario_file_paths import rebase_plan_paths
-from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.validate_scenario import validate_scenario
+from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.run_dir import find_run_folder
-from splitbrain.harness.sim.env.environment_parameters import Conditions
+from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.workloads.replay_recorded_operations import extract_operations_to_replay
+from splitbrain.workloads.scripted_load import extract_operations_to_replay
 
 SCENARIO_FILE = "scenario.json"
 UNKNOWN_VERSION = "?"

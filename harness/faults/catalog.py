@@ -11,36 +11,36 @@ from collections.abc import Collection, Iterable, Sequence
 import msgspec
 
 from splitbrain.harness.cluster import Edge, Fault, Trigger
-from splitbrain.harness.faults.bitrot import BIT_ROT
-from splitbrain.harness.faults.clock_skew import CLOCK
+from splitbrain.harness.faults.admin.maintenance import MAINTENANCE
+from splitbrain.harness.faults.admin.members import MEMBERS
+from splitbrain.harness.faults.admin.replace import REPLACE
+from splitbrain.harness.faults.admin.snapshot import SNAPSHOT
+from splitbrain.harness.faults.admin.transfer import TRANSFER
+from splitbrain.harness.faults.admin.version import VERSION
 from splitbrain.harness.faults.compound.catalog import COMPOUND
-from splitbrain.harness.faults.connection_reset import RESET
-from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.crashes.crash import CRASH
+from splitbrain.harness.faults.crashes.failpoint import FAILPOINT
 from splitbrain.harness.faults.custom_fault import FaultTypesByName
-from splitbrain.harness.faults.disk_errors import DISK
-from splitbrain.harness.faults.failpoint import FAILPOINT
+from splitbrain.harness.faults.descriptions import describe_trigger
 from splitbrain.harness.faults.fault_type import SchedulePolicy
-from splitbrain.harness.faults.force_snapshot import SNAPSHOT
-from splitbrain.harness.faults.format_fault_descriptions import describe_trigger
-from splitbrain.harness.faults.graceful_stop import STOP
-from splitbrain.harness.faults.kill import KILL
-from splitbrain.harness.faults.kill_and_restart_repeatedly import RESTART
-from splitbrain.harness.faults.leadership_transfer import TRANSFER
-from splitbrain.harness.faults.lying_fsync import LYING_FSYNC
-from splitbrain.harness.faults.membership import MEMBERS
-from splitbrain.harness.faults.network_delay import DELAY
-from splitbrain.harness.faults.out_of_memory import MEMORY
-from splitbrain.harness.faults.packet_impairment import PACKETS
-from splitbrain.harness.faults.partition import PARTITION
-from splitbrain.harness.faults.pause import PAUSE
-from splitbrain.harness.faults.power_cut import POWER
-from splitbrain.harness.faults.replace_node import REPLACE
-from splitbrain.harness.faults.slow_fsync import STALL
-from splitbrain.harness.faults.slow_process import SLOW
-from splitbrain.harness.faults.stalled_link import CLOG
+from splitbrain.harness.faults.network.clog import CLOG
+from splitbrain.harness.faults.network.delay import DELAY
+from splitbrain.harness.faults.network.packets import PACKETS
+from splitbrain.harness.faults.network.partition import PARTITION
+from splitbrain.harness.faults.network.reset import RESET
+from splitbrain.harness.faults.process.clock import CLOCK
+from splitbrain.harness.faults.process.kill import KILL
+from splitbrain.harness.faults.process.memory import MEMORY
+from splitbrain.harness.faults.process.pause import PAUSE
+from splitbrain.harness.faults.process.restart import RESTART
+from splitbrain.harness.faults.process.slow import SLOW
+from splitbrain.harness.faults.process.stop import STOP
+from splitbrain.harness.faults.storage.disk import DISK
+from splitbrain.harness.faults.storage.lie import LYING_FSYNC
+from splitbrain.harness.faults.storage.power import POWER
+from splitbrain.harness.faults.storage.rot import BIT_ROT
+from splitbrain.harness.faults.storage.stall import STALL
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
-from splitbrain.harness.faults.trigger_store_maintenance import MAINTENANCE
-from splitbrain.harness.faults.version_change import VERSION
 
 FAULT_TYPES = FaultTypesByName(
     (fault_type.name, fault_type)

@@ -16,11 +16,12 @@ from functools import cache, partial
 from random import Random
 from typing import NoReturn
 
-from splitbrain.harness.adapters.custom_fault_api import CustomFaultStep
+from splitbrain.harness.adapters.declarations.custom_faults import CustomFaultStep
 from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.context import FaultContext, FaultTargets
+from splitbrain.harness.faults.descriptions import format_nodes
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.fault_type import (
     VARIANT_PARAMETER,
@@ -31,7 +32,6 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.util.units import MILLISECOND
 

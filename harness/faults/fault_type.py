@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.harness.cluster import Edge, Fault
-from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 
 EdgeSelector = Callable[[Fault, str, Sequence[str], str], list[Edge]]
 """Returns the directed links that a fault affects.
@@ -192,7 +192,7 @@ class SimulatedImplementation(msgspec.Struct, frozen=True):
 
 
 class FaultType(msgspec.Struct, frozen=True, kw_only=True):
-    """A type of fault, such as `partition` or `kill`. `schedule.py` coordinates faults of different types."""
+    """A type of fault, such as `partition` or `kill`. `scheduling/` coordinates faults of different types."""
 
     name: str
     # `splitbrain list faults` prints this description.

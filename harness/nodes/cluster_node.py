@@ -19,7 +19,7 @@ import msgspec
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.event_kinds import EventKind
-from splitbrain.harness.nodes.extract_node_errors import NodeOutput
+from splitbrain.harness.nodes.output import NodeOutput
 
 Result = TypeVar("Result")
 

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from splitbrain.harness.process.clean_up_orphan_processes import read_process_start_time
+from splitbrain.harness.process.ledger import read_process_start_time
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import SECOND
 

@@ -12,8 +12,8 @@ import os
 import socket
 from functools import partial
 
+from splitbrain.harness.process.forked_child import run_module_main, start_forked_child
 from splitbrain.harness.process.rpc_server import RpcCall, RpcServer
-from splitbrain.harness.process.run_in_forked_child import run_module_main, start_forked_child
 
 
 def _handle_fork_or_wait(call: RpcCall, fds: list[int]) -> int:

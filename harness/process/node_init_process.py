@@ -9,7 +9,7 @@ exactly this process and its descendants (`tree.py`).
 SIGTERM is forwarded to the program alone, so that a supervisor can stop its workers in its own order. Once the program
 has exited, the processes that it has left behind get the signal.
 
-Local nodes usually run this code in a forked child instead of a new interpreter (`run_in_forked_child.py`).
+Local nodes usually run this code in a forked child instead of a new interpreter (`forked_child.py`).
 """
 
 # This file also runs in containers, so it may import only the standard library. It avoids `contextlib`, `signal` and

@@ -18,9 +18,9 @@ from altair.utils.schemapi import debug_mode
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
-from splitbrain.harness.reports.format_faults import FAULT_COLOURS, fault_type_colour
-from splitbrain.harness.reports.history_and_fault_records import RecordedOperation
+from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.text.faults import FAULT_COLOURS, fault_type_colour
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 

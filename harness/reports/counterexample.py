@@ -10,17 +10,17 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.reports.format_faults import format_fault_targets
-from splitbrain.harness.reports.format_operations import (
+from splitbrain.harness.reports.leader_history import find_latest_election_per_node_group
+from splitbrain.harness.reports.records import NodeInterval, RecordedFault, RecordedOperation
+from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.text.faults import format_fault_targets
+from splitbrain.harness.reports.text.operations import (
     ELLIPSIS,
     abbreviate_value,
     format_request,
     format_result,
     list_attempt_results,
 )
-from splitbrain.harness.reports.history_and_fault_records import NodeInterval, RecordedFault, RecordedOperation
-from splitbrain.harness.reports.leader_history import find_latest_election_per_node_group
-from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 MAX_STATE_LENGTH = 90

@@ -11,9 +11,9 @@ from typing import Any
 
 import pandas as pd
 
-from splitbrain.harness.reports.export_csv_and_parquet import build_operations_table, build_typed_table
 from splitbrain.harness.reports.run_index import RunIndex, build_runs_table
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.tables import build_operations_table, build_typed_table
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
 FAULT_COLUMNS = {

@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.event_kinds import EventKind
-from splitbrain.harness.reports.history_and_fault_records import NodeInterval
 from splitbrain.harness.reports.node_outages import list_downtimes
+from splitbrain.harness.reports.records import NodeInterval
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.topology import UNNAMED_ROLE
 

@@ -16,11 +16,11 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.reports.format_operations import abbreviate_value
-from splitbrain.harness.reports.history_and_fault_records import RecordedOperation
+from splitbrain.harness.reports.animation.steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.reports.jsonl_files import iter_jsonl_records
-from splitbrain.harness.reports.run_animation_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
+from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
+from splitbrain.harness.reports.text.operations import abbreviate_value
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.generator import is_read
 

@@ -8,7 +8,7 @@ import msgspec
 
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.reports.history_and_fault_records import NodeInterval, RecordedFault
+from splitbrain.harness.reports.records import NodeInterval, RecordedFault
 from splitbrain.harness.reports.run_loader import RunFiles
 
 

@@ -9,14 +9,14 @@ import pandas as pd
 
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.raft.consensus_properties import ELECTION_TIMEOUT_SECONDS
-from splitbrain.harness.reports.export_csv_and_parquet import (
+from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.tables import (
     LATENCY_QUANTILES,
     build_latency_table,
     build_operations_table,
     build_summary_table,
     build_unavailability_table,
 )
-from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.util.units import SECOND
 
 PHASE_LABELS = {

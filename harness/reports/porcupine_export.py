@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 
 from splitbrain.checker.formats.porcupine import PageAnnotation, PageOperation, PagePartition, build_visualization
 from splitbrain.harness.reports.counterexample import list_counterexample_operations, list_linearized_prefix
-from splitbrain.harness.reports.format_faults import fault_type_colour, format_fault_targets
-from splitbrain.harness.reports.format_operations import format_operation
-from splitbrain.harness.reports.history_and_fault_records import RecordedOperation
+from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
+from splitbrain.harness.reports.text.faults import fault_type_colour, format_fault_targets
+from splitbrain.harness.reports.text.operations import format_operation
 from splitbrain.harness.util.units import NEVER_NS
 
 

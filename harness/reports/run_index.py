@@ -21,8 +21,8 @@ from splitbrain.harness.analysis.failure_signature import compute_violation_sign
 from splitbrain.harness.analysis.findings import worst_outcome
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.outcome_explanation import OUTCOME_LABELS, format_root_cause
 from splitbrain.harness.reports.templates import render_html_page
+from splitbrain.harness.reports.text.outcome import OUTCOME_LABELS, format_root_cause
 from splitbrain.harness.util.files import (
     JSON_DECODE_ERRORS,
     JSON_READ_ERRORS,

@@ -12,17 +12,17 @@ from typing import Annotated, Any, TypeVar
 
 import msgspec
 
-from splitbrain.harness.adapters.identify_responding_node import RESPONDERS_FILE, Responder
+from splitbrain.harness.adapters.clients.responders import RESPONDERS_FILE, Responder
 from splitbrain.harness.analysis.client_errors import ClientError
-from splitbrain.harness.analysis.fault_counts_per_node_role import FaultsByRole
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.analysis.legacy_results import load_stored_findings, parse_legacy_failure_messages
+from splitbrain.harness.analysis.role_faults import FaultsByRole
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.fault_coverage_grid import CoverageMap, build_fault_coverage_grid
-from splitbrain.harness.reports.history_and_fault_records import (
+from splitbrain.harness.reports.coverage.grid import CoverageMap, build_fault_coverage_grid
+from splitbrain.harness.reports.records import (
     BrokenInvariantAt,
     FaultPhaseRecord,
     NodeInterval,

@@ -19,23 +19,22 @@ from markupsafe import Markup
 
 from splitbrain.harness.analysis.client_errors import select_client_errors_to_show
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.animation.chapters import Walkthrough, build_step_by_step_animation
+from splitbrain.harness.reports.causes.explanation import (
+    describe_node_that_gave_wrong_response,
+    explain_violation_causes,
+    is_user_invariant_violation,
+)
+from splitbrain.harness.reports.causes.log_excerpts import read_log_tail, select_violation_log_lines
 from splitbrain.harness.reports.charts import build_charts, load_vega_bundle
 from splitbrain.harness.reports.counterexample import (
     build_counterexample_table_rows,
     describe_faults_and_leader_at_violation,
 )
-from splitbrain.harness.reports.faults_per_node_role_table import tabulate_fault_counts_by_node_role
-from splitbrain.harness.reports.log_excerpts import read_log_tail, select_violation_log_lines
+from splitbrain.harness.reports.coverage.role_table import tabulate_fault_counts_by_node_role
 from splitbrain.harness.reports.message_diagram import build_sequence_diagram_steps, select_diagram_messages
-from splitbrain.harness.reports.outcome_explanation import (
-    OUTCOME_LABELS,
-    explain_outcome,
-    format_secondary_findings,
-    get_recorded_run_outcome,
-)
 from splitbrain.harness.reports.performance_summary import summarize_performance
 from splitbrain.harness.reports.porcupine_export import build_porcupine_visualization
-from splitbrain.harness.reports.run_animation_chapters import Walkthrough, build_step_by_step_animation
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.templates import (
     compress_for_embedding_in_html,
@@ -43,12 +42,13 @@ from splitbrain.harness.reports.templates import (
     render_html_page,
     render_markdown_document,
 )
-from splitbrain.harness.reports.timeline import build_timeline_data
-from splitbrain.harness.reports.violation_causes import (
-    describe_node_that_gave_wrong_response,
-    explain_violation_causes,
-    is_user_invariant_violation,
+from splitbrain.harness.reports.text.outcome import (
+    OUTCOME_LABELS,
+    explain_outcome,
+    format_secondary_findings,
+    get_recorded_run_outcome,
 )
+from splitbrain.harness.reports.timeline import build_timeline_data
 from splitbrain.harness.util.files import format_path_as_valid_unicode, write_atomically
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count

@@ -18,13 +18,13 @@ import msgspec
 from markupsafe import Markup
 
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.fault_coverage_text import (
+from splitbrain.harness.reports.coverage.summary import (
     format_duration,
     format_fault_coverage_headline,
     list_faults_preceding_violations,
 )
-from splitbrain.harness.reports.format_faults import format_fault_targets, format_observed_fault_effects
-from splitbrain.harness.reports.format_operations import abbreviate_value
+from splitbrain.harness.reports.text.faults import format_fault_targets, format_observed_fault_effects
+from splitbrain.harness.reports.text.operations import abbreviate_value
 from splitbrain.harness.util.text import escape_markdown, format_count, format_markdown_code
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 

@@ -19,21 +19,21 @@ from splitbrain.harness.reports.counterexample import (
     find_nonlinearizable_operation,
     list_counterexample_operations,
 )
-from splitbrain.harness.reports.format_faults import format_fault_targets
-from splitbrain.harness.reports.format_operations import (
-    format_operation,
-    format_value_without_quotes,
-    list_attempt_results,
-)
-from splitbrain.harness.reports.history_and_fault_records import (
+from splitbrain.harness.reports.leader_history import list_claimed_leaderships, list_current_leader_over_time
+from splitbrain.harness.reports.node_outages import list_downtimes, list_pauses
+from splitbrain.harness.reports.records import (
     COMPLETION_TYPES,
     NodeInterval,
     RecordedFault,
     RecordedOperation,
 )
-from splitbrain.harness.reports.leader_history import list_claimed_leaderships, list_current_leader_over_time
-from splitbrain.harness.reports.node_outages import list_downtimes, list_pauses
 from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.text.faults import format_fault_targets
+from splitbrain.harness.reports.text.operations import (
+    format_operation,
+    format_value_without_quotes,
+    list_attempt_results,
+)
 from splitbrain.harness.util.units import MICROSECOND
 
 MAX_EMBEDDED_OPERATIONS = 20_000

@@ -18,8 +18,8 @@ from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_c
 from splitbrain.harness.analysis.durability import list_faults_ruled_out_by_io_uring, make_untested_fault_finding
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Cluster, ClusterError, StartupError, UnsupportedFault
-from splitbrain.harness.clusters.crash_during_first_boot import FirstStart, plan_crash_during_first_boot
-from splitbrain.harness.config.check_open_file_limit import ensure_open_file_limit_suffices
+from splitbrain.harness.clusters.first_start import FirstStart, plan_crash_during_first_boot
+from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES, Plan
 from splitbrain.harness.config.user_workloads import find_traceback_location_in_files
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord
@@ -40,11 +40,11 @@ from splitbrain.harness.runner.real_cluster_session import (
 from splitbrain.harness.runner.simulated_cluster_session import SimulatedClusterSession
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
-from splitbrain.harness.search.tried_fault_counts import SearchHistory
+from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import wait_at_file_barrier
-from splitbrain.workloads.check_user_invariants import INVARIANTS_HOLD
+from splitbrain.workloads.invariant_checker import INVARIANTS_HOLD
 
 SESSION_OPENERS: dict[str, Callable[[SessionInputs], ClusterSession]] = {
     "local": start_local_or_docker_cluster,

@@ -13,7 +13,7 @@ from typing import Protocol
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Cluster
-from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
+from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.util.progress import ProgressReporter

@@ -12,9 +12,9 @@ from dataclasses import replace
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE
-from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
+from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.driver.first_leader import await_first_leader
-from splitbrain.harness.faults.describe_crash import FIRST_START_FACTS
+from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
 from splitbrain.harness.util.signals import defer_interrupts

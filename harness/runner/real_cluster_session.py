@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from splitbrain.harness.adapter_check.run_conformance_checks import ClusterOpener
+from splitbrain.harness.adapter_check.conformance import ClusterOpener
 from splitbrain.harness.adapters.catalog import PreparedAdapter
-from splitbrain.harness.analysis.scan_node_logs import record_node_log_positions
+from splitbrain.harness.analysis.logged_errors import record_node_log_positions
 from splitbrain.harness.cluster import IoUringRefusedError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
-from splitbrain.harness.clusters.detect_vm_shared_folders import format_shared_folder_warning
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.external_cluster import open_external_cluster
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.clusters.shared_folders import format_shared_folder_warning
 from splitbrain.harness.driver.loop import run_all_test_phases
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.runner.cluster_session import SessionInputs

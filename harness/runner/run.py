@@ -18,31 +18,31 @@ from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
-from splitbrain.harness.config.parse_nodes_option import parse_node_count_per_role
+from splitbrain.harness.config.node_counts import parse_node_count_per_role
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
+from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, count_crashes_per_crash_point
 from splitbrain.harness.driver.recorder import load_history_into_run_log
 from splitbrain.harness.driver.scenario import Scenario, default_simulator_parameters, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
-from splitbrain.harness.runner.run_metadata import RunMetadata, collect_run_metadata, fingerprint_tested_store
-from splitbrain.harness.runner.run_result import RunResult
-from splitbrain.harness.runner.simulate_git_revision import (
+from splitbrain.harness.runner.result_files import write_results
+from splitbrain.harness.runner.revision_simulator import (
     needs_subprocess_for_git_revision,
     run_plan_with_git_revision,
 )
-from splitbrain.harness.runner.write_results import write_results
-from splitbrain.harness.search import tried_fault_counts_file
+from splitbrain.harness.runner.run_metadata import RunMetadata, collect_run_metadata, fingerprint_tested_store
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.search import history_file
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
-from splitbrain.harness.search.extract_tried_faults import summarize_faults_tried_in_run
 from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
-from splitbrain.harness.search.tried_fault_counts import SearchHistory
-from splitbrain.harness.sim.env.environment_parameters import Conditions
+from splitbrain.harness.search.history import SearchHistory
+from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
+from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
@@ -81,7 +81,7 @@ def run_plan(
     plan = fit_plan_to_adapter(plan, adapter.capabilities, progress.print_message)
     search_history = None
     if use_search_memory and should_track_faults_across_runs(plan):
-        search_history = tried_fault_counts_file.load_tried_fault_counts(plan)
+        search_history = history_file.load_tried_fault_counts(plan)
     # The command that repeats this run must be built from the user's original settings. So build it before
     # `generate_scenario`, which picks random settings for a simulated run with `--faults chaos`. The command line would
     # reject some of those, such as a duration of three seconds.
@@ -212,8 +212,8 @@ def _add_run_to_search(
     """
     record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata))
     try:
-        folder.write_json(tried_fault_counts_file.RUN_RECORD_FILE, record)
-        search_history = tried_fault_counts_file.add_run_to_tried_fault_counts(log.plan, record)
+        folder.write_json(history_file.RUN_RECORD_FILE, record)
+        search_history = history_file.add_run_to_tried_fault_counts(log.plan, record)
     except (OSError, ClusterError) as error:
         progress.print_message(f"later runs will not know what this run has tried: {error}")
         search_history.add_run(record)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import platform
 from typing import Any, NotRequired, TypedDict
 
-from splitbrain.harness.adapters.builtin.resolve_node_builds import hash_simulator_sources
+from splitbrain.harness.adapters.builtin.builds import hash_simulator_sources
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cluster import cluster_capabilities
 from splitbrain.harness.config.plan import Plan

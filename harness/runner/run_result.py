@@ -13,11 +13,6 @@ import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.client_errors import ClientError, list_most_frequent_errors
-from splitbrain.harness.analysis.fault_counts_per_node_role import (
-    FaultsByRole,
-    count_faults_by_role,
-    sum_faults_by_role,
-)
 from splitbrain.harness.analysis.findings import (
     INTERRUPTED_MESSAGE,
     Failure,
@@ -25,12 +20,17 @@ from splitbrain.harness.analysis.findings import (
     convert_violations_to_failure_records,
 )
 from splitbrain.harness.analysis.raft.consensus_properties import ConsensusProperty
+from splitbrain.harness.analysis.role_faults import (
+    FaultsByRole,
+    count_faults_by_role,
+    sum_faults_by_role,
+)
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.format_findings import format_findings_as_lines
+from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.units import SECOND

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.adapters.builtin.dump_raft_logs import write_log_dump
+from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.runner.cluster_session import SessionInputs
 from splitbrain.harness.sim.cluster_factory import collect_raft_logs, open_simulated_cluster

@@ -10,6 +10,7 @@ from collections.abc import Collection, Sequence
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.faults.admin.version import VERSION
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     OPT_IN_VARIANTS,
@@ -19,17 +20,16 @@ from splitbrain.harness.faults.catalog import (
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS, list_supported_compound_faults
-from splitbrain.harness.faults.crash import CRASH, MINORITY_VARIANT, list_weighted_crash_fault_names
-from splitbrain.harness.faults.describe_crash import CrashParameters, is_first_start_crash
+from splitbrain.harness.faults.crashes.crash import CRASH, MINORITY_VARIANT, list_weighted_crash_fault_names
+from splitbrain.harness.faults.crashes.records import CrashParameters, is_first_start_crash
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
-from splitbrain.harness.faults.min_nodes_per_fault import fault_fits_cluster
-from splitbrain.harness.faults.parse_targeted_fault_names import (
+from splitbrain.harness.faults.network.partition import PARTITION
+from splitbrain.harness.faults.scheduling.aims import (
     does_fault_name_specify_target,
     expand_fault_name_per_target,
     list_fault_variants_per_role,
 )
-from splitbrain.harness.faults.partition import PARTITION
-from splitbrain.harness.faults.version_change import VERSION
+from splitbrain.harness.faults.scheduling.cluster_size import fault_fits_cluster
 from splitbrain.harness.topology import Topology
 
 # In a single-node cluster, all of these fault targets mean the same node. For example, `kill:one` is the same as

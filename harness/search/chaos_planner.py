@@ -27,18 +27,18 @@ from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     parse_fault_type_from_name,
 )
-from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
-from splitbrain.harness.faults.pause import PAUSE
-from splitbrain.harness.faults.schedule import postpone_faults
-from splitbrain.harness.faults.schedule_targeted_faults import build_scheduling_rules_for_chosen_nodes
+from splitbrain.harness.faults.process.pause import PAUSE
+from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_chosen_nodes
+from splitbrain.harness.faults.scheduling.schedule import postpone_faults
 from splitbrain.harness.search.allowed_faults import (
     allowed_variants_by_fault_type,
     excluded_fault_types,
     expand_targeted_and_custom_fault_names,
     list_enabled_opt_in_faults,
 )
-from splitbrain.harness.search.tried_fault_counts import SearchHistory
+from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"

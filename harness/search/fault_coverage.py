@@ -14,7 +14,7 @@ from splitbrain.harness.search.allowed_faults import (
     list_equivalent_fault_names,
     list_opt_in_faults_not_enabled,
 )
-from splitbrain.harness.search.tried_fault_counts import (
+from splitbrain.harness.search.history import (
     FailedCrashPoint,
     FaultKindStats,
     SearchHistory,

@@ -2,14 +2,14 @@
 
 The simulator runs the real node's code for Raft, storage, recovery, parsing requests and choosing responses. It
 replaces only sockets, HTTP parsing, files and clocks. Raft's invariants are checked each time a node has handled an
-input (`harness/sim/invariants/check_after_each_event.py`).
+input (`harness/sim/invariants/invariant_checker.py`).
 
 Raft must stay safe under the following faults. It must also make progress again once a majority is running and
 connected.
 
-- Messages are lost, duplicated, delayed, reordered, or held back for a long time (`harness/sim/env/network.py`).
+- Messages are lost, duplicated, delayed, reordered, or held back for a long time (`harness/simenv/network.py`).
 - Processes are paused, slowed down, or killed, even between two sends or disk writes.
-- Power cuts lose any subset of the unsynced writes (`harness/sim/env/file_system.py`).
+- Power cuts lose any subset of the unsynced writes (`harness/simenv/file_system.py`).
 - Disks are slow, full or failing. A node must stop after a failed write.
 - Clocks drift, jump and freeze. Only lease reads depend on clocks: they assume that the drift is bounded.
 
@@ -38,21 +38,21 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, list_links_affected_by_fault
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.sim.cluster_event_collector import SimulatedClusterListener
-from splitbrain.harness.sim.coverage.attach_coverage_counters import ClusterProbes
 from splitbrain.harness.sim.coverage.counters import Coverage
-from splitbrain.harness.sim.env.admin_requests import find_newest_leader, schedule_membership_restore
-from splitbrain.harness.sim.env.clients import ClientContext, SimulatedClient
-from splitbrain.harness.sim.env.environment_parameters import Conditions
-from splitbrain.harness.sim.env.fault_injection_primitives import (
+from splitbrain.harness.sim.coverage.observer import ClusterProbes
+from splitbrain.harness.sim.disaster import simulate_quorum_loss
+from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
+from splitbrain.harness.simenv.admin_requests import find_newest_leader, schedule_membership_restore
+from splitbrain.harness.simenv.clients import ClientContext, SimulatedClient
+from splitbrain.harness.simenv.environment_parameters import Conditions
+from splitbrain.harness.simenv.fault_injection_primitives import (
     SimulatedFault,
     SimulatedFaultContext,
     break_peer_connection,
 )
-from splitbrain.harness.sim.env.host import NodeCodeError, SimulatedHost, StepObserver
-from splitbrain.harness.sim.env.network import SimulatedNetwork
-from splitbrain.harness.sim.env.scheduler import SimulationScheduler
-from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
-from splitbrain.harness.sim.simulate_majority_disk_loss import simulate_quorum_loss
+from splitbrain.harness.simenv.host import NodeCodeError, SimulatedHost, StepObserver
+from splitbrain.harness.simenv.network import SimulatedNetwork
+from splitbrain.harness.simenv.scheduler import SimulationScheduler
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.messages import Configuration, Limits

@@ -11,12 +11,12 @@ import msgspec
 from splitbrain.harness.cluster import ClusterReport, Completion, NodeEvent
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.faults.kill import kill_node_within_raft_step
-from splitbrain.harness.sim.coverage.attach_coverage_counters import CoverageListener
-from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, kill_node
-from splitbrain.harness.sim.env.host import NodeCodeError, SimulatedHost
-from splitbrain.harness.sim.invariants.guess_root_causes import explain_corrupt_log
+from splitbrain.harness.faults.process.kill import kill_node_within_raft_step
+from splitbrain.harness.sim.coverage.observer import CoverageListener
+from splitbrain.harness.sim.invariants.root_causes import explain_corrupt_log
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
+from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, kill_node
+from splitbrain.harness.simenv.host import NodeCodeError, SimulatedHost
 from splitbrain.raftnode.core import OverruledError
 from splitbrain.raftnode.events import EventLog
 

@@ -6,13 +6,13 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from splitbrain.harness.adapters.builtin.resolve_node_builds import LOADED_REVISION_VARIABLE
+from splitbrain.harness.adapters.builtin.builds import LOADED_REVISION_VARIABLE
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.coverage.counters import Coverage
-from splitbrain.harness.sim.env.host import StepObserver
-from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
+from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker
+from splitbrain.harness.simenv.host import StepObserver
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.build import CURRENT, Build
 from splitbrain.raftnode.log import Log

@@ -22,7 +22,7 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.cluster_factory import create_simulated_cluster
 from splitbrain.harness.sim.coverage.counters import Coverage
-from splitbrain.harness.sim.env.host import StepObserver
+from splitbrain.harness.simenv.host import StepObserver
 from splitbrain.harness.util.progress import SilentProgress
 
 

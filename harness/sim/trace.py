@@ -25,7 +25,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.sim.env.host import SimulatedHost, StepObserver
+from splitbrain.harness.simenv.host import SimulatedHost, StepObserver
 from splitbrain.raftnode.messages import (
     AppendEntries,
     AppendReply,

@@ -4,7 +4,6 @@
 `http_request`.
 """
 
-from splitbrain.harness.adapters.adapter_compose_config import Compose
 from splitbrain.harness.adapters.api import (
     Answer,
     CasMismatch,
@@ -27,8 +26,9 @@ from splitbrain.harness.adapters.api import (
 )
 from splitbrain.harness.adapters.client_program.client_program_config import ClientProgram
 from splitbrain.harness.adapters.container_commands import run_in_container
-from splitbrain.harness.adapters.custom_fault_api import CustomFault
-from splitbrain.harness.adapters.declare_node_roles import Role
+from splitbrain.harness.adapters.declarations.compose import Compose
+from splitbrain.harness.adapters.declarations.custom_faults import CustomFault
+from splitbrain.harness.adapters.declarations.roles import Role
 from splitbrain.harness.adapters.protocols.administration import (
     SupportsFailpoints,
     SupportsJoin,

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from splitbrain.checker import choose_linearizability_algorithm
+from splitbrain.checker import algorithms
 from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.fast import append_only
 from splitbrain.checker.history import Op
@@ -21,8 +21,8 @@ from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
 from splitbrain.checker.search import depth_first
 from splitbrain.checker.search.breadth_first_search import Reductions, Sweep
-from splitbrain.checker.search.choose_python_or_numba_search import ObjectSearch
-from splitbrain.checker.search.encode_operations_as_integers import Problem
+from splitbrain.checker.search.dispatch import ObjectSearch
+from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
@@ -73,9 +73,9 @@ def run_all_algorithms(model: Model, operations: Sequence[Op]) -> dict[str, Outc
         "prefixes": append_only.check_append_only_history(problem),
         "relaxed": Sweep(problem, make_meter(), 1 << 6, relaxed=True).decide(),
         "beam": Sweep(problem, make_meter(), 1 << 20, width=2).decide(),
-        "portfolio": choose_linearizability_algorithm.check_object_linearizability(model, operations, make_meter()),
+        "portfolio": algorithms.check_object_linearizability(model, operations, make_meter()),
     }
-    narrowed = choose_linearizability_algorithm.encode_operations_for_linearizability_check(model, operations)
+    narrowed = algorithms.encode_operations_for_linearizability_check(model, operations)
     if narrowed.model is not model:
         outcomes["narrowed, depth"] = depth_first.run_depth_first_search(narrowed, make_meter(), 1 << 16)
         outcomes["narrowed, sweep"] = Sweep(narrowed, make_meter(), 1 << 16).decide()
@@ -189,11 +189,11 @@ def test_verdict_is_unchanged_when_an_algorithm_is_skipped(algorithm: str) -> No
         operations = simulate.small_history(Random(seed), model)
         problem = Problem(model, operations)
         portfolio = itertools.chain(
-            choose_linearizability_algorithm.iter_fast_linearizability_checks(problem, make_meter()),
-            choose_linearizability_algorithm.iter_exhaustive_linearizability_searches(problem, make_meter()),
+            algorithms.iter_fast_linearizability_checks(problem, make_meter()),
+            algorithms.iter_exhaustive_linearizability_searches(problem, make_meter()),
         )
         remaining = ((name, run) for name, run in portfolio if name != algorithm)
-        outcome = choose_linearizability_algorithm.try_algorithms_until_verdict(remaining, make_meter()).outcome
+        outcome = algorithms.try_algorithms_until_verdict(remaining, make_meter()).outcome
         if not isinstance(outcome, GaveUp):
             assert isinstance(outcome, Valid) == referee.is_linearizable(model, operations), seed
 
@@ -243,7 +243,7 @@ def test_large_valid_histories_have_correct_witnesses(seed: int) -> None:
         if isinstance(outcome, Valid):
             assert referee.find_witness_error(Register(), history.operations, outcome.witness) == ""
     assert isinstance(
-        choose_linearizability_algorithm.check_object_linearizability(Register(), history.operations, make_meter()),
+        algorithms.check_object_linearizability(Register(), history.operations, make_meter()),
         Valid,
     )
 
@@ -254,7 +254,7 @@ def test_concurrent_appends_to_a_string_have_few_states() -> None:
     appends = [Op(process=n, f="append", value=c, type="ok", invoked=n, returned=20 + n) for n, c in enumerate(letters)]
     for result, expected in ((letters[::-1], Valid), (letters[:-1], Invalid)):
         get = Op(process=50, f="get", result=result, type="ok", invoked=60, returned=61)
-        outcome = choose_linearizability_algorithm.check_object_linearizability(
+        outcome = algorithms.check_object_linearizability(
             KeyValueStrings(), [*appends, get], BudgetMeter(Budget(steps=60_000, seconds=None))
         )
         assert isinstance(outcome, expected)

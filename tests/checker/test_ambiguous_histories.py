@@ -10,7 +10,7 @@ import pytest
 
 from splitbrain.checker import History, HistoryError, Model, ModelError, Op, Verdict, check, make_model
 from splitbrain.checker.__main__ import main
-from splitbrain.checker.check_history_file import check_file
+from splitbrain.checker.file_check import check_file
 from splitbrain.checker.models.locks import FencingLock
 from splitbrain.checker.models.registers import Register
 from tests.support.checker.concurrent_clients import Event, sequential_events

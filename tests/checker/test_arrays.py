@@ -11,10 +11,10 @@ from splitbrain.checker.history import History, HistoryBuilder, HistoryError, Op
 from splitbrain.checker.models.base import Effect, Model, State, validate_operations
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
-from splitbrain.checker.search import encode_operations_as_arrays
-from splitbrain.checker.search.encode_operations_as_arrays import TransitionTable, build_transition_arrays
-from splitbrain.checker.search.encode_operations_as_integers import Problem
+from splitbrain.checker.search import problem_arrays
 from splitbrain.checker.search.numba_helpers import look_up_model_state_after_operation
+from splitbrain.checker.search.problem import Problem
+from splitbrain.checker.search.problem_arrays import TransitionTable, build_transition_arrays
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import scaled_count, seeds
 
@@ -33,7 +33,7 @@ class _StepOnlyRegister(Model):
 
 
 def _step_and_fill(
-    encoded: encode_operations_as_arrays.ProblemArrays, table: TransitionTable | None, state: int, op_class: int
+    encoded: problem_arrays.ProblemArrays, table: TransitionTable | None, state: int, op_class: int
 ) -> int:
     """Calls the compiled transition function, and fills the table if it lacks the transition."""
     while True:
@@ -42,7 +42,7 @@ def _step_and_fill(
                 build_transition_arrays(encoded, table, encoded.classes), state, op_class
             )
         )
-        if next_state != encode_operations_as_arrays.UNKNOWN:
+        if next_state != problem_arrays.UNKNOWN:
             return next_state
         assert table is not None
         table.fill(state, op_class)
@@ -51,12 +51,12 @@ def _step_and_fill(
 @pytest.mark.parametrize("cells", [1 << 22, 100, 10])
 @pytest.mark.parametrize("model", [_StepOnlyRegister(), KeyValueStrings()])
 def test_dense_and_hashed_tables_match_the_model(monkeypatch: pytest.MonkeyPatch, model: Model, cells: int) -> None:
-    monkeypatch.setattr(encode_operations_as_arrays, "MAX_DENSE_CELLS", cells)
+    monkeypatch.setattr(problem_arrays, "MAX_DENSE_CELLS", cells)
     for seed in range(20):
         problem = Problem(model, simulate.small_history(Random(seed), model, 30))
         if not len(problem):
             continue
-        encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
+        encoded = problem_arrays.convert_search_input_lists_to_numpy(problem)
         assert not encoded.has_assignment_form
         table = TransitionTable(problem.transitions, len(set(problem.classes)))
         for _ in range(3):  # Covers the states that are reachable in three steps.
@@ -69,7 +69,7 @@ def test_assignment_form_matches_the_model() -> None:
     for seed in seeds(100):
         model = Register()
         problem = Problem(model, simulate.small_history(Random(seed), model))
-        encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
+        encoded = problem_arrays.convert_search_input_lists_to_numpy(problem)
         if not encoded.has_assignment_form:
             continue
         states = {0: model.init}
@@ -81,7 +81,7 @@ def test_assignment_form_matches_the_model() -> None:
             for number, state in states.items():
                 if number >= 0:
                     next_state = model.step(state, op)
-                    expected = encode_operations_as_arrays.NONE
+                    expected = problem_arrays.NONE
                     if next_state is not None:
                         expected = numbers[next_state]
                     assert _step_and_fill(encoded, None, number, int(op_class)) == expected
@@ -89,7 +89,7 @@ def test_assignment_form_matches_the_model() -> None:
 
 def test_select_keeps_state_numbers_and_renumbers_classes() -> None:
     problem = Problem(Register(), simulate.small_history(Random(3), Register()))
-    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
+    encoded = problem_arrays.convert_search_input_lists_to_numpy(problem)
     numbers = np.arange(0, len(encoded.rows), 2)
     selection = encoded.select(numbers, encoded.returned)
     assert selection.rows.tolist() == numbers.tolist()
@@ -104,8 +104,8 @@ def test_columns_and_operations_have_the_same_encoding() -> None:
         history = History(simulate.small_history(Random(seed), Register(), 30))
         problem = Problem(Register(), history.operations)
         from_columns, from_ops = (
-            encode_operations_as_arrays.encode_register_history_as_arrays(Register(), history.columns),
-            encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem),
+            problem_arrays.encode_register_history_as_arrays(Register(), history.columns),
+            problem_arrays.convert_search_input_lists_to_numpy(problem),
         )
         assert (from_columns is not None) == from_ops.has_assignment_form
         if from_columns is None:
@@ -150,10 +150,7 @@ class _RegisterWithStaleAssignment(Register):
 
 def test_inherited_assignment_is_not_used_if_effect_is_overridden() -> None:
     history = History(simulate.small_history(Random(1), Register(), 30))
-    assert (
-        encode_operations_as_arrays.encode_register_history_as_arrays(_RegisterWithStaleAssignment(), history.columns)
-        is None
-    )
+    assert problem_arrays.encode_register_history_as_arrays(_RegisterWithStaleAssignment(), history.columns) is None
 
 
 def test_malformed_cas_gives_the_same_error_in_columns_and_operations() -> None:

@@ -11,9 +11,9 @@ import pytest
 from splitbrain.checker import Budget, History, Progress, check, make_model
 from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.history import OK, HistoryBuilder
-from splitbrain.checker.scheduling import batch_short_key_histories, check_single_key
+from splitbrain.checker.scheduling import batches, key_check
 from splitbrain.checker.search import batched_register_search
-from splitbrain.checker.split_history import SelectedOperations, split_into_independent_objects
+from splitbrain.checker.subhistories import SelectedOperations, split_into_independent_objects
 from splitbrain.checker.verdict import VALID, Valid
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import seeds
@@ -53,7 +53,7 @@ def count_accepted_and_valid_objects(seed: int, corruption_rate: float) -> tuple
     assert accepted is not None
     valid_count = 0
     for operations, is_accepted in zip(objects, accepted, strict=True):
-        outcome = check_single_key.check_key(MODEL, operations, BudgetMeter(Budget()), hard=True).outcome
+        outcome = key_check.check_key(MODEL, operations, BudgetMeter(Budget()), hard=True).outcome
         assert isinstance(outcome, Valid) or not is_accepted, (seed, list(operations))
         valid_count += isinstance(outcome, Valid)
     return sum(accepted), valid_count
@@ -75,16 +75,16 @@ def test_batch_with_mostly_invalid_objects_is_abandoned_and_accepts_none_of_them
 @pytest.fixture
 def individual_checks(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Enables batching for small histories, and collects the objects that are checked individually."""
-    monkeypatch.setattr(batch_short_key_histories, "_MIN_TOTAL_OPS", 1)
-    monkeypatch.setattr(batch_short_key_histories, "_OPS_PER_BATCH", 100)
+    monkeypatch.setattr(batches, "_MIN_TOTAL_OPS", 1)
+    monkeypatch.setattr(batches, "_OPS_PER_BATCH", 100)
     checked_objects: list[Any] = []
-    check_key = check_single_key.check_key
+    check_key = key_check.check_key
 
     def record_check(*arguments: Any, **options: Any) -> Any:
         checked_objects.append(arguments[1])
         return check_key(*arguments, **options)
 
-    monkeypatch.setattr(check_single_key, "check_key", record_check)
+    monkeypatch.setattr(key_check, "check_key", record_check)
     return checked_objects
 
 

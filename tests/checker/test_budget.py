@@ -10,19 +10,19 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.checker import History, Model, Op, budget, check, choose_linearizability_algorithm
+from splitbrain.checker import History, Model, Op, algorithms, budget, check
 from splitbrain.checker.budget import Budget, BudgetClock, BudgetMeter, KernelPacer, OutOfBudgetError
 from splitbrain.checker.fast import append_only, counters, queues, stacks, unique_ids
 from splitbrain.checker.models.base import State
 from splitbrain.checker.models.catalog import make_model
 from splitbrain.checker.scheduling import worker_pool
-from splitbrain.checker.scheduling.check_single_key import describe_most_concurrent_window
+from splitbrain.checker.scheduling.key_check import describe_most_concurrent_window
 from splitbrain.checker.search import compiled_depth_first, depth_first
 from splitbrain.checker.search.breadth_first_search import Sweep
-from splitbrain.checker.search.choose_python_or_numba_search import ObjectSearch
-from splitbrain.checker.search.compiled_breadth_first_search import CompiledSweep
-from splitbrain.checker.search.encode_operations_as_arrays import convert_search_input_lists_to_numpy
-from splitbrain.checker.search.encode_operations_as_integers import Problem
+from splitbrain.checker.search.compiled_breadth_first import CompiledSweep
+from splitbrain.checker.search.dispatch import ObjectSearch
+from splitbrain.checker.search.problem import Problem
+from splitbrain.checker.search.problem_arrays import convert_search_input_lists_to_numpy
 
 ROOT = Path(__file__).resolve().parents[2]
 STEP_SECONDS = 0.01
@@ -240,7 +240,7 @@ def hard_register_problem() -> Problem:
             ops.append(Op(process=number, f="read", result=number % 5, type="ok", invoked=invoked, returned=returned))
         else:
             ops.append(Op(process=number, f="write", value=number % 5, type="ok", invoked=invoked, returned=returned))
-    return choose_linearizability_algorithm.encode_operations_for_linearizability_check(make_model("register"), ops)
+    return algorithms.encode_operations_for_linearizability_check(make_model("register"), ops)
 
 
 SEARCHES = {

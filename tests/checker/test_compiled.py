@@ -13,26 +13,21 @@ from random import Random
 import msgspec
 import pytest
 
-from splitbrain.checker import check, choose_linearizability_algorithm, split_history
+from splitbrain.checker import algorithms, check, subhistories
 from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.fast import unique_value_registers
 from splitbrain.checker.history import FAIL, OK, History, HistoryBuilder, Op
 from splitbrain.checker.models.base import Model, State
-from splitbrain.checker.models.find_results_that_model_ignores import _PROBED_OPERATIONS
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
+from splitbrain.checker.models.results.unchecked import _PROBED_OPERATIONS
 from splitbrain.checker.models.string_key_value import KeyValueStrings
-from splitbrain.checker.search import (
-    classify_reads_and_writes,
-    compiled_depth_first,
-    encode_operations_as_arrays,
-    resolve_info_ops,
-)
-from splitbrain.checker.search.choose_python_or_numba_search import ObjectSearch
-from splitbrain.checker.search.compiled_breadth_first_search import CompiledSweep
-from splitbrain.checker.search.encode_operations_as_arrays import OrderFound, ProblemArrays, Refuted
-from splitbrain.checker.search.encode_operations_as_integers import Problem
+from splitbrain.checker.search import compiled_depth_first, info_ops, operation_kinds, problem_arrays
+from splitbrain.checker.search.compiled_breadth_first import CompiledSweep
+from splitbrain.checker.search.dispatch import ObjectSearch
+from splitbrain.checker.search.problem import Problem
+from splitbrain.checker.search.problem_arrays import OrderFound, ProblemArrays, Refuted
 from splitbrain.checker.transactions.jit import override_min_input_size_for_jit
 from splitbrain.checker.verdict import GaveUp, Invalid, Valid
 from tests.checker import test_agreement
@@ -56,10 +51,10 @@ SEARCH_LIMIT = 1 << 16
 
 def _run_compiled_algorithms(problem: Problem) -> dict[str, _Result]:
     """Returns the result of each compiled algorithm by name, before and after resolving the info operations."""
-    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
+    encoded = problem_arrays.convert_search_input_lists_to_numpy(problem)
     results = _run_searches(encoded, problem, "")
     if encoded.has_assignment_form:
-        resolved = resolve_info_ops.resolve_indeterminate_operations(encoded)
+        resolved = info_ops.resolve_indeterminate_operations(encoded)
         if isinstance(resolved, Refuted):
             return {**results, "settling": resolved}
         results |= _run_searches(resolved, problem, "settled, ")
@@ -69,11 +64,11 @@ def _run_compiled_algorithms(problem: Problem) -> dict[str, _Result]:
     return results
 
 
-def make_table(encoded: ProblemArrays, problem: Problem) -> encode_operations_as_arrays.TransitionTable | None:
+def make_table(encoded: ProblemArrays, problem: Problem) -> problem_arrays.TransitionTable | None:
     """Returns the transition table that the searches need, or None for a problem in assignment form."""
     if encoded.has_assignment_form:
         return None
-    return encode_operations_as_arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
+    return problem_arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
 
 
 def _run_searches(encoded: ProblemArrays, problem: Problem, name: str) -> dict[str, _Result]:
@@ -149,17 +144,17 @@ def test_random_histories_agree_with_brute_force(model: Model) -> None:
 @pytest.mark.parametrize("model", [Register(), AppendList(), KeyValueStrings(), Mutex()])
 def test_compiled_portfolio_agrees_with_brute_force(monkeypatch: pytest.MonkeyPatch, model: Model) -> None:
     """Skipping each algorithm in turn exercises the ones that come after it."""
-    monkeypatch.setattr(choose_linearizability_algorithm, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
+    monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
     deciding_algorithms = set()
     for seed in seeds(200):
         operations = simulate.small_history(Random(seed), model)
-        problem = choose_linearizability_algorithm.encode_operations_for_linearizability_check(model, operations)
+        problem = algorithms.encode_operations_for_linearizability_check(model, operations)
         portfolio = [
-            *choose_linearizability_algorithm.iter_fast_linearizability_checks(problem, make_meter()),
-            *choose_linearizability_algorithm.iter_exhaustive_linearizability_searches(problem, make_meter()),
+            *algorithms.iter_fast_linearizability_checks(problem, make_meter()),
+            *algorithms.iter_exhaustive_linearizability_searches(problem, make_meter()),
         ]
         for skipped in ["", *{name for name, _ in portfolio}]:
-            result = choose_linearizability_algorithm.try_algorithms_until_verdict(
+            result = algorithms.try_algorithms_until_verdict(
                 (entry for entry in portfolio if entry[0] != skipped), make_meter()
             )
             if isinstance(result.outcome, GaveUp):
@@ -187,12 +182,10 @@ def test_too_many_open_operations_fall_back_to_plain_python() -> None:
             Op(process=n, f="read", result=value, type=OK, invoked=n, returned=n + 200)
             for n, value in enumerate([result] + [1] * 139, start=400)
         ]
-        problem = choose_linearizability_algorithm.encode_operations_for_linearizability_check(
-            Register(), [*writes, *reads]
-        )
+        problem = algorithms.encode_operations_for_linearizability_check(Register(), [*writes, *reads])
         assert ObjectSearch(problem, BudgetMeter(Budget()), large=True).has_too_many_open_ops
         assert isinstance(
-            choose_linearizability_algorithm.check_object_linearizability(Register(), [*writes, *reads], make_meter()),
+            algorithms.check_object_linearizability(Register(), [*writes, *reads], make_meter()),
             expected,
         )
 
@@ -237,9 +230,9 @@ def test_model_without_declarations_agrees_with_brute_force(
     monkeypatch: pytest.MonkeyPatch, calls: int, *, only_full_reads: bool
 ) -> None:
     """The declarations are inferred if there are few states. Otherwise transitions are computed on demand."""
-    monkeypatch.setattr(classify_reads_and_writes, "MAX_STEP_CALLS", calls)
-    monkeypatch.setattr(split_history, "_MIN_OPS_FOR_COLUMNS", 0)
-    monkeypatch.setattr(choose_linearizability_algorithm, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
+    monkeypatch.setattr(operation_kinds, "MAX_STEP_CALLS", calls)
+    monkeypatch.setattr(subhistories, "_MIN_OPS_FOR_COLUMNS", 0)
+    monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
     inferred_count = 0
     for seed in seeds(250):
         source_history = _undeclared_register_history(seed, 8, only_full_reads=only_full_reads)
@@ -248,13 +241,13 @@ def test_model_without_declarations_agrees_with_brute_force(
             builder.add(op)
         model = _UndeclaredRegister()
         for history in (source_history, builder.finish()):
-            (operations,) = split_history.split_into_independent_objects(history, model).values()
+            (operations,) = subhistories.split_into_independent_objects(history, model).values()
             inferred_count += ObjectSearch(
-                choose_linearizability_algorithm.encode_operations_for_linearizability_check(model, operations),
+                algorithms.encode_operations_for_linearizability_check(model, operations),
                 BudgetMeter(Budget()),
                 large=True,
             ).arrays.has_assignment_form
-            outcome = choose_linearizability_algorithm.check_object_linearizability(model, operations, make_meter())
+            outcome = algorithms.check_object_linearizability(model, operations, make_meter())
             assert isinstance(outcome, Valid) == referee.is_linearizable(model, source_history.operations), seed
             if isinstance(outcome, Valid):
                 assert referee.find_witness_error(model, source_history.operations, outcome.witness) == "", seed
@@ -408,12 +401,12 @@ def test_zones_give_the_same_result_in_plain_python_and_compiled() -> None:
     """The evidence and the witness are identical. A refutation by `resolve_info_ops` always names two operations."""
     decided = 0
     for seed in seeds(600):
-        encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(
+        encoded = problem_arrays.convert_search_input_lists_to_numpy(
             Problem(Register(), simulate.small_history(Random(seed), Register()))
         )
         resolved: ProblemArrays | Refuted = encoded
         if encoded.has_assignment_form:
-            resolved = resolve_info_ops.resolve_indeterminate_operations(encoded)
+            resolved = info_ops.resolve_indeterminate_operations(encoded)
         if isinstance(resolved, Refuted):
             assert len(resolved.evidence) == 2
             continue
@@ -466,7 +459,7 @@ def test_compiled_searches_give_up_when_they_reach_their_limit() -> None:
         model = (AppendList(), Register(), Register())[seed % 3]
         operations = simulate.small_history(Random(seed), model)
         problem, expected = Problem(model, operations), referee.is_linearizable(model, operations)
-        encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
+        encoded = problem_arrays.convert_search_input_lists_to_numpy(problem)
         table = make_table(encoded, problem)
         for outcome in (
             compiled_depth_first.run_compiled_depth_first_search(encoded, table, make_meter(), 2),
@@ -482,8 +475,8 @@ def test_info_write_that_is_read_before_its_invocation_is_refuted() -> None:
     """A read of 1 returns before the only write of 1, an info operation, is invoked (reduction 6)."""
     read = Op(process=0, f="read", result=1, type=OK, invoked=0, returned=1)
     write = Op(process=1, f="write", value=1, type="info", invoked=2)
-    resolved = resolve_info_ops.resolve_indeterminate_operations(
-        encode_operations_as_arrays.convert_search_input_lists_to_numpy(Problem(Register(), [read, write]))
+    resolved = info_ops.resolve_indeterminate_operations(
+        problem_arrays.convert_search_input_lists_to_numpy(Problem(Register(), [read, write]))
     )
     assert isinstance(resolved, Refuted)
     assert sorted(resolved.evidence) == [0, 1]

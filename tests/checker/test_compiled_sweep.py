@@ -18,16 +18,16 @@ from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
 from splitbrain.checker.search import (
-    breadth_first_numba_loops,
+    breadth_first_loops,
     breadth_first_search,
-    compiled_breadth_first_search,
-    encode_operations_as_arrays,
+    compiled_breadth_first,
     numba_helpers,
+    problem_arrays,
 )
 from splitbrain.checker.search.breadth_first_search import ALL_REDUCTIONS, Reductions
-from splitbrain.checker.search.compiled_breadth_first_search import CompiledSweep
-from splitbrain.checker.search.encode_operations_as_arrays import OrderFound, ProblemArrays, Refuted, TransitionTable
-from splitbrain.checker.search.encode_operations_as_integers import Problem
+from splitbrain.checker.search.compiled_breadth_first import CompiledSweep
+from splitbrain.checker.search.problem import Problem
+from splitbrain.checker.search.problem_arrays import OrderFound, ProblemArrays, Refuted, TransitionTable
 from splitbrain.checker.verdict import GaveUp
 from tests.checker.test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
 from tests.checker.test_compiled import make_meter
@@ -40,17 +40,17 @@ MODELS: list[Model] = [Register(), Register(), AppendList(), KeyValueStrings(), 
 
 def list_encodings(problem: Problem) -> Iterator[tuple[ProblemArrays, TransitionTable | None]]:
     """Yields the problem in assignment form, if it has one, and with a transition table."""
-    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
+    encoded = problem_arrays.convert_search_input_lists_to_numpy(problem)
     if encoded.has_assignment_form:
         yield encoded, None
     classes = np.array(problem.classes, np.int64)
     yield encoded._replace(table_classes=classes), TransitionTable(problem.transitions, int(classes.max(initial=0)) + 1)
 
 
-def frontier_states(compiled: CompiledSweep) -> encode_operations_as_arrays.Int64Array:
+def frontier_states(compiled: CompiledSweep) -> problem_arrays.Int64Array:
     """Returns the state of each configuration in the frontier. Merged states (reduction 7) share the last number."""
     memory = compiled._memory
-    return memory.rows[: memory.scalars[breadth_first_numba_loops.FRONTIER_SIZE], breadth_first_numba_loops.STATE]
+    return memory.rows[: memory.scalars[breadth_first_loops.FRONTIER_SIZE], breadth_first_loops.STATE]
 
 
 def find_disagreements(model: Model, operations: Sequence[Op], reductions: Reductions = ALL_REDUCTIONS) -> list[str]:
@@ -140,10 +140,10 @@ def test_disabling_a_reduction_changes_no_verdict(switch: str | None, seed_count
 @pytest.mark.parametrize("pause,rows", [(1, 1), (2, 3), (7, 1)])
 def test_interrupting_the_kernel_changes_no_verdict(monkeypatch: pytest.MonkeyPatch, pause: int, rows: int) -> None:
     """The kernel pauses every few steps, starts with almost no rows, and starts with an empty transition table."""
-    monkeypatch.setattr(compiled_breadth_first_search, "_INITIAL_STEPS_PER_CALL", pause)
-    monkeypatch.setattr(compiled_breadth_first_search, "_MAX_STEPS_PER_CALL", pause)
-    monkeypatch.setattr(compiled_breadth_first_search, "_INITIAL_CAPACITY", rows)
-    monkeypatch.setattr(compiled_breadth_first_search, "_MAX_GENERATION", 3)
+    monkeypatch.setattr(compiled_breadth_first, "_INITIAL_STEPS_PER_CALL", pause)
+    monkeypatch.setattr(compiled_breadth_first, "_MAX_STEPS_PER_CALL", pause)
+    monkeypatch.setattr(compiled_breadth_first, "_INITIAL_CAPACITY", rows)
+    monkeypatch.setattr(compiled_breadth_first, "_MAX_GENERATION", 3)
     for seed in seeds(250):
         model = MODELS[seed % len(MODELS)]
         operations = simulate.small_history(Random(seed), model)
@@ -176,7 +176,7 @@ def test_counters_of_used_info_operations_do_not_overflow(*, extra_read: bool, e
             Op(process=3, f="write", value=3, type="ok", invoked=end, returned=end + 1),
             Op(process=3, f="read", result=1, type="ok", invoked=end + 2, returned=end + 3),
         ]
-    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(Problem(Register(), operations))
+    encoded = problem_arrays.convert_search_input_lists_to_numpy(Problem(Register(), operations))
     assert isinstance(CompiledSweep(encoded, None, make_meter(), 1 << 12).decide(), expected)
 
 
@@ -194,7 +194,7 @@ def test_frontier_matches_the_plain_sweep(seed: int) -> None:
         plain = breadth_first_search.Sweep(problem, make_meter(), 1 << 16)
         reductions = ALL_REDUCTIONS._replace(merging=False)
         compiled = CompiledSweep(
-            encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem),
+            problem_arrays.convert_search_input_lists_to_numpy(problem),
             None,
             make_meter(),
             1 << 16,
@@ -207,7 +207,7 @@ def test_frontier_matches_the_plain_sweep(seed: int) -> None:
 
 def test_resumed_sweep_matches_uninterrupted_sweep() -> None:
     history = simulate.register_history(Random(5), operations=300, clients=5, unanswered=0.02, values=3)
-    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(Problem(Register(), history.operations))
+    encoded = problem_arrays.convert_search_input_lists_to_numpy(Problem(Register(), history.operations))
     uninterrupted = CompiledSweep(encoded, None, make_meter(), 1 << 16)
     assert uninterrupted.run().impossible_op is None
     resumed = CompiledSweep(encoded, None, make_meter(), 1 << 16)
@@ -224,9 +224,7 @@ def test_each_reduction_saves_steps() -> None:
         history = simulate.register_history(
             Random(seed), operations=60, clients=5, unanswered=0.1, values=2 + seed % 30
         )
-        encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(
-            Problem(Register(), history.operations)
-        )
+        encoded = problem_arrays.convert_search_input_lists_to_numpy(Problem(Register(), history.operations))
         for switch in steps_by_switch:
             meter = make_meter()
             reductions = _without(switch)
@@ -237,7 +235,7 @@ def test_each_reduction_saves_steps() -> None:
 
 def test_limits_and_budgets_are_enforced() -> None:
     history = simulate.register_history(Random(3), operations=400, clients=12, unanswered=0.3, values=4)
-    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(Problem(Register(), history.operations))
+    encoded = problem_arrays.convert_search_input_lists_to_numpy(Problem(Register(), history.operations))
     outcome = CompiledSweep(encoded, None, make_meter(), 32).decide()
     assert isinstance(outcome, GaveUp)
     assert "more than 32 configurations at event" in outcome.reason
@@ -250,9 +248,7 @@ def test_limits_and_budgets_are_enforced() -> None:
 def test_sweep_gives_up_with_more_than_62_open_operations() -> None:
     operations = [Op(process=n, f="write", value=n, type="ok", invoked=n, returned=100 + n) for n in range(63)]
     for count, expected in ((62, OrderFound), (63, GaveUp)):
-        encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(
-            Problem(Register(), operations[:count])
-        )
+        encoded = problem_arrays.convert_search_input_lists_to_numpy(Problem(Register(), operations[:count]))
         assert isinstance(CompiledSweep(encoded, None, make_meter(), 1 << 10).decide(), expected)
 
 
@@ -263,7 +259,7 @@ def test_beam_never_refutes_and_relaxed_sweep_never_validates() -> None:
     )
     assert invalid_history is not None
     valid, invalid = (
-        encode_operations_as_arrays.convert_search_input_lists_to_numpy(Problem(Register(), history.operations))
+        problem_arrays.convert_search_input_lists_to_numpy(Problem(Register(), history.operations))
         for history in (valid_history, invalid_history)
     )
     assert isinstance(CompiledSweep(valid, None, make_meter(), 1 << 20, width=64).decide(), OrderFound)
@@ -274,8 +270,8 @@ def test_beam_never_refutes_and_relaxed_sweep_never_validates() -> None:
 
 def test_kernel_cache_key_includes_the_source_checksum() -> None:
     """Numba only tracks the kernel's own file, but the kernel also contains code from other files."""
-    empty = encode_operations_as_arrays.convert_search_input_lists_to_numpy(Problem(Register(), ()))
+    empty = problem_arrays.convert_search_input_lists_to_numpy(Problem(Register(), ()))
     CompiledSweep(empty, None, make_meter(), 1).decide()
-    signatures = [str(signature) for signature in breadth_first_numba_loops.run_breadth_first_search_loop.signatures]  # type: ignore[attr-defined]
+    signatures = [str(signature) for signature in breadth_first_loops.run_breadth_first_search_loop.signatures]  # type: ignore[attr-defined]
     assert signatures
     assert all(f"omitted(default={numba_helpers.SOURCE_CHECKSUM})" in signature for signature in signatures)

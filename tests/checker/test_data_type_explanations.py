@@ -11,7 +11,7 @@ import pytest
 from splitbrain.checker import Budget, check
 from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.explain import rules, text_formatting
-from splitbrain.checker.explain.classify_worst_violation import find_worst_violation
+from splitbrain.checker.explain.worst_violation import find_worst_violation
 from splitbrain.checker.history import History, Op
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.catalog import make_model

@@ -12,7 +12,8 @@ import msgspec
 import pytest
 
 from splitbrain.checker import Budget, History, Op, Verdict, check
-from splitbrain.checker.explain import explain_invalid_history, text_formatting
+from splitbrain.checker.explain import explanation as explain_invalid_history
+from splitbrain.checker.explain import text_formatting
 from splitbrain.checker.explain.first_nonlinearizable_event import truncate_history_at
 from splitbrain.checker.history import OK
 from splitbrain.checker.models.base import NOTHING, Model

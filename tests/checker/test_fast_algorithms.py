@@ -16,7 +16,7 @@ from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.catalog import make_model
 from splitbrain.checker.search import depth_first
 from splitbrain.checker.search.breadth_first_search import Sweep
-from splitbrain.checker.search.encode_operations_as_integers import Problem
+from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
 from tests.support.checker import brute_force as referee
 from tests.support.checker import model_operations as families

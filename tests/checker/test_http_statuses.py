@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import HistoryError
-from splitbrain.checker.check_history_file import check_file
+from splitbrain.checker.file_check import check_file
 from tests.support.checker.concurrent_clients import sequential_events
 
 Row = tuple[str, Any, Any, Any]

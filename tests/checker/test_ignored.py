@@ -10,14 +10,14 @@ import pytest
 
 from splitbrain.checker import History, HistoryError, ModelError, Verdict, check
 from splitbrain.checker.__main__ import main
-from splitbrain.checker.check_history_file import check_file
-from splitbrain.checker.detect_unused_history_fields import find_unused_fields
-from splitbrain.checker.follow_growing_file import FollowOptions, check_growing_history_file
+from splitbrain.checker.file_check import check_file
+from splitbrain.checker.follow import FollowOptions, check_growing_history_file
 from splitbrain.checker.formats.convert import convert
 from splitbrain.checker.formats.history_loader import load, load_from_bytes
 from splitbrain.checker.history import OPS_PER_BLOCK
+from splitbrain.checker.ignored_input import Ignored, IgnoredKind
 from splitbrain.checker.models.catalog import make_model
-from splitbrain.checker.report_ignored_input import Ignored, IgnoredKind
+from splitbrain.checker.unused_fields import find_unused_fields
 from splitbrain.harness.__main__ import run_command_line
 from tests.support.source_tree import ROOT
 

@@ -13,7 +13,7 @@ import pytest
 
 from splitbrain.checker import Checker, History, HistoryError, ModelError, Verdict, check, make_model
 from splitbrain.checker.__main__ import main
-from splitbrain.checker.check_history_file import check_file, parse_initial_value
+from splitbrain.checker.file_check import check_file, parse_initial_value
 from splitbrain.harness.__main__ import run_command_line
 from tests.support.checker.concurrent_clients import Event
 from tests.support.sampling import seeds

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from splitbrain.checker import History, Op, Verdict, check
-from splitbrain.checker.explain import explain_invalid_history
+from splitbrain.checker.explain import explanation
 from splitbrain.checker.models.registers import Register
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
@@ -17,11 +17,11 @@ from tests.support.sampling import scaled_count, seeds
 @pytest.fixture(autouse=True)
 def _lift_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keeps the explanations independent of how busy the machine is."""
-    monkeypatch.setattr(explain_invalid_history, "_MIN_SECONDS", 1e6)
+    monkeypatch.setattr(explanation, "_MIN_SECONDS", 1e6)
 
 
 def check_register(history: History, monkeypatch: pytest.MonkeyPatch, *, arrays: bool) -> Verdict:
-    monkeypatch.setattr(explain_invalid_history, "_should_use_arrays", lambda *_: arrays)
+    monkeypatch.setattr(explanation, "_should_use_arrays", lambda *_: arrays)
     return check(history, Register())
 
 
@@ -64,7 +64,7 @@ def test_large_history_is_explained_from_a_window(monkeypatch: pytest.MonkeyPatc
         )
         for n, (f, value, result) in enumerate(calls)
     ]
-    monkeypatch.setattr(explain_invalid_history, "_explain_from_all_operations", None)
+    monkeypatch.setattr(explanation, "_explain_from_all_operations", None)
     verdict = check(History([*history, *stale_read_ops]), Register())
     assert (verdict.verdict, verdict.warnings) == ("invalid", [])
     assert (len(verdict.core), verdict.possible_states, verdict.possible_states_complete) == (3, ["2"], True)

@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.checker import Budget, History, Op, Verdict, check, split_history
-from splitbrain.checker.explain import explain_invalid_history, locate_register_violation, text_formatting
+from splitbrain.checker import Budget, History, Op, Verdict, check, subhistories
+from splitbrain.checker.explain import explanation, long_registers, text_formatting
 from splitbrain.checker.history import FAIL, OK, HistoryBuilder
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.sessions import guarantees
@@ -70,16 +70,16 @@ class SwitchableChecker:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.window_count = 0
         self._monkeypatch = monkeypatch
-        explain_from_window = explain_invalid_history._explain_from_window
+        explain_from_window = explanation._explain_from_window
 
         def count_and_explain(*arguments: Any) -> None:
             self.window_count += 1
             explain_from_window(*arguments)
 
-        monkeypatch.setattr(explain_invalid_history, "_explain_from_window", count_and_explain)
+        monkeypatch.setattr(explanation, "_explain_from_window", count_and_explain)
 
     def check(self, history: History, *, arrays: bool) -> Verdict:
-        self._monkeypatch.setattr(explain_invalid_history, "_should_use_arrays", lambda *_: arrays)
+        self._monkeypatch.setattr(explanation, "_should_use_arrays", lambda *_: arrays)
         # With a time limit, the slower variant would find out less on a busy machine.
         return check(history, Register(), Budget(seconds=None))
 
@@ -118,7 +118,7 @@ def test_small_window_gives_the_same_possible_states(
     checker: SwitchableChecker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An indeterminate write that was read long ago cannot take effect again. Only old operations show that."""
-    monkeypatch.setattr(locate_register_violation, "_WINDOW_RETURNS", 30)
+    monkeypatch.setattr(long_registers, "_WINDOW_RETURNS", 30)
     for history in generate_histories(range(500, 530)):
         actual = checker.check(history, arrays=True)
         expected = checker.check(history, arrays=False)
@@ -175,7 +175,7 @@ def test_columns_and_operations_give_the_same_weaker_guarantees() -> None:
     for seed in seeds(600):
         history = to_columnar(history_with_several_wrong_reads(Random(seed)))
         expected = guarantees.check_object_session_guarantees(Register(), list(history))
-        columns = split_history.SelectedOperations(history.columns, history.kept, None)
+        columns = subhistories.SelectedOperations(history.columns, history.kept, None)
         assert guarantees.check_object_session_guarantees(Register(), columns) == expected, seed
         outcomes.update((name, result.holds) for name, result in expected.guarantees.items())
         if expected.stale is not None and expected.stale.read_count > 1:

@@ -8,9 +8,9 @@ import pytest
 
 from splitbrain.checker import Budget, History, Op, check, make_model
 from splitbrain.checker.budget import BudgetMeter
-from splitbrain.checker.explain import explain_invalid_history
-from splitbrain.checker.scheduling.check_single_key import KeyCheck, KeyResult
-from splitbrain.checker.scheduling.schedule_key_checks import KeyScheduler, Progress
+from splitbrain.checker.explain import explanation
+from splitbrain.checker.scheduling.key_check import KeyCheck, KeyResult
+from splitbrain.checker.scheduling.scheduler import KeyScheduler, Progress
 from splitbrain.checker.sessions import guarantees
 from splitbrain.checker.verdict import GaveUp
 
@@ -43,7 +43,7 @@ def test_only_some_of_many_invalid_keys_are_classified(monkeypatch: pytest.Monke
     monkeypatch.setattr(
         guarantees, "check_object_session_guarantees", lambda *args: analyzed.append(args) or analyze_object(*args)
     )
-    monkeypatch.setattr(explain_invalid_history, "_MAX_CLASSIFIED_OBJECTS", 10)
+    monkeypatch.setattr(explanation, "_MAX_CLASSIFIED_OBJECTS", 10)
     ops = [Op(process=0, f="read", key=n, result=1, type="ok", invoked=2 * n, returned=2 * n + 1) for n in range(50)]
     verdict = check(History(ops), make_model("register"))
     assert len(analyzed) == 10

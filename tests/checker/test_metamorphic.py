@@ -371,7 +371,7 @@ def test_witness_of_a_valid_history_can_be_replayed(name: str) -> None:
     check_property()
 
 
-# Explanations for etcd are slow, and test_etcd.py has a similar test.
+# Explanations for etcd are slow, and models/revisions/test_etcd.py has a similar test.
 @pytest.mark.parametrize("name", sorted(MACHINES.keys() - {"etcd"}))
 def test_generated_histories_are_diverse(name: str) -> None:
     """The tests above would prove little without invalid histories, indeterminate operations and equal timestamps."""

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from splitbrain.checker import MODELS as CATALOG
 from splitbrain.checker import Budget, History, HistoryError, ModelError, Op, Verdict, check, make_model
-from splitbrain.checker.explain import append_list_violations, explain_invalid_history, minimal_counterexample
+from splitbrain.checker.explain import append_list_violations, explanation, minimal_counterexample
 from splitbrain.checker.explain.first_nonlinearizable_event import make_op_indeterminate, truncate_history_at
 from splitbrain.checker.fast import unique_value_registers
 from splitbrain.checker.history import INFO, OK
@@ -23,7 +23,7 @@ from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
-from splitbrain.checker.search.encode_operations_as_arrays import Refuted
+from splitbrain.checker.search.problem_arrays import Refuted
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import scaled_count, seeds
@@ -146,12 +146,12 @@ def test_exception_in_the_explanation_keeps_the_invalid_verdict(monkeypatch: pyt
     def fail(*_: Any) -> None:
         raise RuntimeError("no such thing")
 
-    monkeypatch.setattr(explain_invalid_history, "_store_analysis_in_verdict", fail)
+    monkeypatch.setattr(explanation, "_store_analysis_in_verdict", fail)
     verdict = check(History(register_with_stale_read(1, values=0)), Register())
     assert verdict.verdict == "invalid"
     assert verdict.first_impossible is not None
     assert "no such thing" in verdict.warnings[0]
-    monkeypatch.setattr(explain_invalid_history, "_locate_failure", fail)
+    monkeypatch.setattr(explanation, "_locate_failure", fail)
     verdict = check(History(register_with_stale_read(1, values=0)), Register())
     assert (verdict.verdict, verdict.key) == ("invalid", "k0")
     assert verdict.explanation == "It is not linearizable; no explanation: RuntimeError: no such thing."
@@ -188,7 +188,7 @@ def test_wrong_invalid_verdict_is_reported_as_a_checker_bug(
     verdict = check(history, Register(), workers=1)
     assert (verdict.verdict, verdict.way, verdict.core) == ("invalid", "zones", [])
     assert "The algorithms disagree" in verdict.explanation
-    assert verdict.warnings == [explain_invalid_history._DISAGREEMENT]
+    assert verdict.warnings == [explanation._DISAGREEMENT]
 
 
 def test_core_graph_has_real_time_and_forced_edges() -> None:

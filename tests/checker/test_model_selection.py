@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import MODELS, Checker, History, HistoryError, Model, ModelError, Op, check, make_model
-from splitbrain.checker.check_history_file import check_file
+from splitbrain.checker.file_check import check_file
 from splitbrain.checker.formats.history_loader import load_from_bytes
 from splitbrain.checker.models.catalog import infer_model_name
 from splitbrain.harness.__main__ import run_command_line

@@ -17,10 +17,10 @@ from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import FencingLock, Mutex, OwnerLock, ReentrantLock
 from splitbrain.checker.models.queues import Queue, Stack
 from splitbrain.checker.models.registers import Register
+from splitbrain.checker.models.services import UniqueIds
 from splitbrain.checker.models.sets import ElementSet, GrowOnlySet
 from splitbrain.checker.models.string_key_value import KeyValueStrings
-from splitbrain.checker.models.unique_ids_and_echo import UniqueIds
-from splitbrain.checker.search.encode_operations_as_integers import Problem
+from splitbrain.checker.search.problem import Problem
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import seeds
 

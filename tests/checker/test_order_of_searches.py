@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any
 
+from splitbrain.checker.algorithms import check_object_linearizability
 from splitbrain.checker.budget import Budget, BudgetMeter
-from splitbrain.checker.choose_linearizability_algorithm import check_object_linearizability
 from splitbrain.checker.history import History
 from splitbrain.checker.models.transactions import Transactions
 from splitbrain.checker.verdict import Valid

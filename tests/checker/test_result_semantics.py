@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import History, HistoryError, Op, check, make_model
-from splitbrain.checker.follow_growing_file import FollowOptions, check_growing_history_file
+from splitbrain.checker.follow import FollowOptions, check_growing_history_file
 from splitbrain.checker.models.base import Model
 
 Call = tuple[int, str, str, Any, Any]

@@ -17,8 +17,8 @@ from splitbrain.checker.explain.brute_force_search import is_linearizable_by_bru
 from splitbrain.checker.fast import counters
 from splitbrain.checker.models.base import Start
 from splitbrain.checker.models.catalog import infer_model_name
-from splitbrain.checker.models.infer_meaning_of_update_results import list_result_interpretations
-from splitbrain.checker.search.encode_operations_as_integers import Problem
+from splitbrain.checker.models.results.inference import list_result_interpretations
+from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import Invalid, Valid
 from tests.support.checker import compiled_path as forced
 from tests.support.checker.concurrent_clients import Event, record_history, sequential_events

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import Budget, History, Verdict, check, make_model, rules
-from splitbrain.checker.explain import classify_worst_violation
+from splitbrain.checker.explain import worst_violation
 
 SECOND = 1_000_000_000
 FUNCTIONS = {
@@ -130,8 +130,8 @@ def test_array_code_classifies_a_large_register_like_the_general_code(
     history = parse_history(" ".join(tokens))
     unlimited = Budget(seconds=None)  # With a time limit, a busy machine would give a poorer explanation.
     expected = check(history, model, unlimited)
-    monkeypatch.setattr(classify_worst_violation, "_MIN_OPS_FOR_ARRAYS", 1)
-    monkeypatch.setattr(classify_worst_violation, "_ReadAnalysis", None)
+    monkeypatch.setattr(worst_violation, "_MIN_OPS_FOR_ARRAYS", 1)
+    monkeypatch.setattr(worst_violation, "_ReadAnalysis", None)
     actual = check(History.of_columns(history.columns), model, unlimited)
     assert expected.rule == actual.rule == (planted or rules.STALE)
     assert expected.explanation == actual.explanation

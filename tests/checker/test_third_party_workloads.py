@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import History, HistoryError, check
-from splitbrain.checker.models.cockroachdb_workloads import Monotonic
+from splitbrain.checker.models.invariants.cockroachdb import Monotonic
+from splitbrain.checker.models.services import Echo
 from splitbrain.checker.models.sets import FullSet
-from splitbrain.checker.models.unique_ids_and_echo import Echo
 
 
 def sequential_history(*calls: tuple[str, Any, Any]) -> History:

@@ -9,9 +9,9 @@ import pytest
 from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.history import Op
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.search import encode_operations_as_arrays
-from splitbrain.checker.search.compiled_breadth_first_search import CompiledSweep
-from splitbrain.checker.search.encode_operations_as_integers import Problem
+from splitbrain.checker.search import problem_arrays
+from splitbrain.checker.search.compiled_breadth_first import CompiledSweep
+from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import GaveUp
 from tests.checker import test_agreement, test_compiled
 from tests.support.checker import fuzz_algorithms as fuzz
@@ -127,8 +127,8 @@ def test_eight_mostly_indeterminate_transactions_are_decided() -> None:
     """This fuzz case needs more than 4,096 configurations, so a sweep with that limit is right to give up."""
     case = fuzz.generate_case(704_128, "list-append")
     problem = Problem(case.model, case.operations)
-    encoded = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
-    table = encode_operations_as_arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
+    encoded = problem_arrays.convert_search_input_lists_to_numpy(problem)
+    table = problem_arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
     outcome = CompiledSweep(encoded, table, BudgetMeter(Budget(seconds=None)), 1 << 12).decide()
     assert isinstance(outcome, GaveUp)
     assert "more than 4,096 configurations" in outcome.reason

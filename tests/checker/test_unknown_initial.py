@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import Budget, History, HistoryError, ModelError, Op, check, make_model
-from splitbrain.checker.check_history_file import parse_initial_value
+from splitbrain.checker.file_check import parse_initial_value
 from splitbrain.checker.models.base import Start
 from tests.support.checker import brute_force as referee
 from tests.support.checker import model_operations as families

@@ -318,7 +318,7 @@ def test_verdicts_on_corrupted_histories_agree_with_brute_force() -> None:
 
 @pytest.mark.parametrize("style", ["counter", "revision", "tag", "hash"])
 def test_the_relaxed_register_check_accepts_correct_stores(style: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("splitbrain.checker.models.versioned_key_value._MIN_OPS_TO_RELAX", 0)
+    monkeypatch.setattr("splitbrain.checker.models.revisions.versioned._MIN_OPS_TO_RELAX", 0)
     for seed in range(30):
         rng = Random(seed)
         store = SimulatedStore(rng, style, deletes=seed % 2 == 0)
@@ -331,7 +331,7 @@ def test_the_relaxed_register_check_accepts_correct_stores(style: str, monkeypat
 
 
 def test_the_relaxed_register_check_finds_two_winners(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("splitbrain.checker.models.versioned_key_value._MIN_OPS_TO_RELAX", 0)
+    monkeypatch.setattr("splitbrain.checker.models.revisions.versioned._MIN_OPS_TO_RELAX", 0)
     assert all(verdict_of(*calls).verdict == "valid" for calls in VALID.values())
     verdict = verdict_of(FIRST, put("b", if_match="e1"), put("c", if_match="e1"))
     assert verdict.explanation.startswith('Cas from "a" to "c"')

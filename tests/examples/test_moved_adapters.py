@@ -10,10 +10,10 @@ import msgspec
 import pytest
 
 from splitbrain.harness.adapters.catalog import find_adapter
-from splitbrain.harness.adapters.install_dependencies import install_adapter_libraries
 from splitbrain.harness.adapters.loader import LoadResult
+from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.failures.rewrite_scenario_file_paths import rebase_plan_paths
+from splitbrain.harness.failures.scenario_paths import rebase_plan_paths
 from tests.support.source_tree import ROOT
 
 OLD_FOLDER = ROOT / "docs" / "findings"

@@ -10,8 +10,8 @@ import pytest
 
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.causes.explanation import explain_violation_causes
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.violation_causes import explain_violation_causes
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress

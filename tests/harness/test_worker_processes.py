@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.process.clean_up_orphan_processes import read_process_start_time
+from splitbrain.harness.process.ledger import read_process_start_time
 from tests.support.source_tree import ROOT
 
 TIMEOUT_SECONDS = 60
@@ -29,7 +29,7 @@ def print_pid_and_sleep(*_, **__):
 """
 PROGRAMS = {
     "shrink": """
-from splitbrain.harness.failures.shrink_simulated_failure import _SimulationPool
+from splitbrain.harness.failures.shrink.simulated import _SimulationPool
 _SimulationPool(0.0, SilentProgress(), 1).submit(print_pid_and_sleep).result()
 """,
     "seed search": """
@@ -39,7 +39,7 @@ seed_search.simulate_seeds = print_pid_and_sleep
 seed_search.search_for_failing_seed(Plan(cluster="sim"), [1], None, SilentProgress(), 1)
 """,
     "campaign and compare": """
-from splitbrain.harness.campaigns.execute_test_job import Job
+from splitbrain.harness.campaigns.jobs import Job
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
 LocalProcessPool(job_runner=print_pid_and_sleep).submit_job(Job(0, 0, Plan(), (1,)))
 time.sleep(600)

@@ -1,7 +1,7 @@
 """Checks the core under random schedules: the safety properties, durability, reads, exactly-once writes and recovery.
 
 Figure 3 of the paper guarantees "that each of these properties is true at all times", so
-`harness/sim/invariants/check_after_each_event.py` checks them after every step. The same seeds must also detect buggy
+`harness/sim/invariants/invariant_checker.py` checks them after every step. The same seeds must also detect buggy
 cores, or they would prove nothing about the correct one.
 """
 
@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.sim.invariants.check_after_each_event import InvariantViolation
+from splitbrain.harness.sim.invariants.invariant_checker import InvariantViolation
 from splitbrain.raftnode import core, elections, reads, replication
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.messages import Effect, Event

@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from splitbrain.harness.adapters.builtin.raft_specific_checks import classify_builtin_node_exit
-from splitbrain.harness.sim.env.file_system import PowerCut, SimulatedFiles
+from splitbrain.harness.simenv.file_system import PowerCut, SimulatedFiles
 from splitbrain.raftnode import snapshot_file
 from splitbrain.raftnode.checksummed_records import DamagedError, StorageError
 from splitbrain.raftnode.messages import (

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.adapters.add_sbin_to_path import add_sbin_to_path
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_missing_programs
+from splitbrain.harness.adapters.preparation.sbin_path import add_sbin_to_path
 from splitbrain.harness.outcome import Check
 from tests.support.document_steps import PAGES, Command, ExpectedOutput, FileEdit, NewFile, parse_steps
 from tests.support.source_tree import ROOT, repository_files

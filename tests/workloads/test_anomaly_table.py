@@ -11,7 +11,7 @@ import pytest
 
 from splitbrain.checker import Budget, check
 from splitbrain.harness.adapters.api import CONSISTENCY_MODELS
-from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
+from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
 from splitbrain.harness.analysis.consistency import check_workload_history
 from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.workloads.catalog import WORKLOADS

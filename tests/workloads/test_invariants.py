@@ -11,13 +11,13 @@ import msgspec
 import pytest
 
 from splitbrain.checker import History, Verdict, check
-from splitbrain.workloads.check_user_invariants import check_invariants
-from splitbrain.workloads.combine_workloads import WorkloadMix
-from splitbrain.workloads.generate_user_declared_operations import MAX_RESENDS, InvariantGenerator
 from splitbrain.workloads.generator import Op
+from splitbrain.workloads.invariant_checker import check_invariants
 from splitbrain.workloads.invariant_evaluation import InvariantError
+from splitbrain.workloads.invariant_generator import MAX_RESENDS, InvariantGenerator
 from splitbrain.workloads.invariants import UNIQUE, InvariantWorkload, Read, Update
-from splitbrain.workloads.schedule_invocations import GeneratedLoad, TimeoutSampler
+from splitbrain.workloads.load import GeneratedLoad, TimeoutSampler
+from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.workload import Workload
 
 Call = tuple[str, Any, str, Any]  # The function, its arguments, the type of the completion, and the result.

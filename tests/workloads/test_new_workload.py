@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.adapter_check.run_conformance_checks import run_adapter_check
+from splitbrain.harness.adapter_check.conformance import run_adapter_check
 from splitbrain.harness.adapter_check.step_catalog import list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.skeleton import adapter as starter_adapter
@@ -28,7 +28,7 @@ from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.healed_cluster import HealedCluster
 from splitbrain.workloads.register import RegisterGenerator
-from splitbrain.workloads.replay_recorded_operations import extract_operations_to_replay
+from splitbrain.workloads.scripted_load import extract_operations_to_replay
 from splitbrain.workloads.workload import FinalPhase, Workload
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 

@@ -9,8 +9,8 @@ from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIO
 from splitbrain.harness.analysis import analyze
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
-from splitbrain.harness.sim.env.host import StepObserver
 from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.simenv.host import StepObserver
 from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.sampling import seeds
 
@@ -29,7 +29,7 @@ SOURCES = (
     "workloads",
     "raftnode",
     "harness/sim",
-    "harness/sim/env",
+    "harness/simenv",
     "harness/adapters/builtin/operation_http_requests.py",
     "checker/models",
 )

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.combine_workloads import WorkloadMix
 from splitbrain.workloads.generator import Op
+from splitbrain.workloads.mix import WorkloadMix
 
 # These workloads rotate through keys. Others have a single object, or name their keys in the values of operations.
 KEYED = ("register", "read-write", "append", "pair", "cas")

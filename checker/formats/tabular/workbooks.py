@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from ...history import HistoryError
 from .. import input_limits
-from .rows_to_history import TableRow
+from .rows import TableRow
 
 ZIP_MAGIC = b"PK\x03\x04"
 MAGICS = (ZIP_MAGIC, b"\xd0\xcf\x11\xe0")

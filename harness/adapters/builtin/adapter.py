@@ -36,7 +36,7 @@ class Splitbrain(
 
     def prepare(self) -> Mapping[str, Any]:
         # This import is slow, and the client processes, which also load this adapter, do not need it.
-        from splitbrain.harness.adapters.builtin.resolve_node_builds import build_node_launch_settings
+        from splitbrain.harness.adapters.builtin.builds import build_node_launch_settings
 
         return build_node_launch_settings(self.build or "current", self.settings)
 

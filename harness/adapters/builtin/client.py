@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from splitbrain.harness.adapters.api import Unreachable, http_request, start_operation_trace
 from splitbrain.harness.adapters.builtin.operation_http_requests import StoreSession, parse_response
-from splitbrain.harness.adapters.client_threads import AdapterClient, ClientGroup, describe_error
+from splitbrain.harness.adapters.clients.threads import AdapterClient, ClientGroup, describe_error
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.attempts import Got, KnownNodes, Try, carry_out

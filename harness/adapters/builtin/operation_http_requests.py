@@ -1,7 +1,7 @@
 """Translates each client operation into HTTP requests to the built-in store, and the responses into a result.
 
 Every operation needs an entry in `REQUESTS`. This module does no I/O, so the clients of real nodes (`client.py`) and of
-simulated nodes (`harness/sim/env/clients.py`) share it. `raftnode/attempts.py` decides to which node a request goes,
+simulated nodes (`harness/simenv/clients.py`) share it. `raftnode/attempts.py` decides to which node a request goes,
 and when it is retried.
 """
 
@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS, OPENING_BALANCE
+from splitbrain.harness.adapters.clients.results import ACCOUNTS, OPENING_BALANCE
 from splitbrain.harness.cluster import STATUS_OK, STATUS_REJECTED, OperationAttempt, OperationRequest
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.attempts import Asker, Got, HttpRequest, KnownNodes, Plan, understood

@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from splitbrain.harness.adapters.validate_operation_results import format_value
+from splitbrain.harness.adapters.clients.results import format_value
 from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
 
 PROTOCOL_VERSION = 1

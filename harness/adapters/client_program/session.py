@@ -29,8 +29,8 @@ from splitbrain.harness.adapters.client_program.protocol import (
     stringify_operation_argument,
     validate_handshake_line,
 )
+from splitbrain.harness.adapters.declarations.settings import read_declared_settings
 from splitbrain.harness.adapters.loader import FALLBACK_METHODS
-from splitbrain.harness.adapters.parse_store_settings import read_declared_settings
 from splitbrain.harness.cluster import OperationRequest
 
 T = TypeVar("T")
@@ -38,7 +38,7 @@ T = TypeVar("T")
 LOG_FOLDER = "clients"
 START_TIMEOUT_SECONDS = 20.0
 # After `timeout_ms` has passed, the client program gets this much extra time to report the timeout itself. This must be
-# shorter than GRACE_SECONDS in `client_threads.py`, after which the harness abandons the whole client.
+# shorter than GRACE_SECONDS in `clients/threads.py`, after which the harness abandons the whole client.
 RESPONSE_GRACE_SECONDS = 0.1
 # If the client program misses a deadline, wait this much longer before killing and restarting it. Otherwise, on a busy
 # machine, a slow-starting program such as a JVM would spend most of its time restarting.

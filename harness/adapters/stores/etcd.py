@@ -15,8 +15,8 @@ from dataclasses import replace
 from typing import Any
 
 from splitbrain.harness.adapters.api import HttpResponse, Node, NotDone, System, http_request
+from splitbrain.harness.adapters.preparation.executable import resolve_store_executable_path
 from splitbrain.harness.adapters.protocols.administration import SupportsLocalState
-from splitbrain.harness.adapters.resolve_store_executable import resolve_store_executable_path
 from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, SupportsWatch, http_stream
 
 PEER_PORT = 2380

@@ -21,8 +21,8 @@ from pymysql.connections import Connection
 from pymysql.constants import CLIENT, ER
 
 from splitbrain.harness.adapters.api import Node, NotDone, RolledBack, System, readiness_check
+from splitbrain.harness.adapters.preparation.executable import find_installation_prefix
 from splitbrain.harness.adapters.protocols.administration import SupportsReadiness
-from splitbrain.harness.adapters.resolve_store_executable import find_installation_prefix
 
 PROVIDER = "/usr/lib/galera/libgalera_smm.so"
 # These errors mean that the transaction conflicted with another one and was rolled back.

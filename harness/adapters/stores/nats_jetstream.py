@@ -26,7 +26,7 @@ from nats.js.errors import APIError, KeyWrongLastSequenceError, NotFoundError
 from nats.js.kv import KV_DEL, KV_OP, KeyValue
 
 from splitbrain.harness.adapters.api import STALE_READS, Node, System, http_request
-from splitbrain.harness.adapters.resolve_store_executable import resolve_store_executable_path
+from splitbrain.harness.adapters.preparation.executable import resolve_store_executable_path
 from splitbrain.harness.adapters.watch_api import Change, SupportsWatch
 
 CONFIG = """\

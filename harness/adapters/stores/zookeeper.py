@@ -23,8 +23,8 @@ from kazoo.client import KazooClient, TransactionRequest
 from kazoo.exceptions import BadVersionError, NodeExistsError, NoNodeError, RolledBackError
 
 from splitbrain.harness.adapters.api import LINEARIZABLE, SEQUENTIAL, Node, System
+from splitbrain.harness.adapters.preparation.executable import find_installation_prefix
 from splitbrain.harness.adapters.protocols.administration import SupportsLocalState
-from splitbrain.harness.adapters.resolve_store_executable import find_installation_prefix
 from splitbrain.harness.util.errors import UsageError
 
 LOGGER_JAR = "/usr/share/java/slf4j-simple.jar"

@@ -19,10 +19,10 @@ from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.admin.members import MEMBERS
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.faults.format_fault_descriptions import format_nodes
-from splitbrain.harness.faults.membership import MEMBERS
-from splitbrain.harness.faults.partition import PARTITION, SYMMETRIC_PARTITION_KINDS
+from splitbrain.harness.faults.descriptions import format_nodes
+from splitbrain.harness.faults.network.partition import PARTITION, SYMMETRIC_PARTITION_KINDS
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND

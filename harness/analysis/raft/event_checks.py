@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from splitbrain.harness.analysis.raft.read_event_logs import UNKNOWN, EventLine
+from splitbrain.harness.analysis.raft.event_logs import UNKNOWN, EventLine
 from splitbrain.harness.analysis.raft.reconstructed_cluster_state import (
     LogPrefix,
     ReplayedCluster,

@@ -49,7 +49,7 @@ import msgspec
 from splitbrain.checker.verdict import INVALID, UNKNOWN, VALID
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft.event_checks import CHECKS_BY_EVENT_KIND
-from splitbrain.harness.analysis.raft.read_event_logs import EventSource, ReportedCommits, merge_events_by_time
+from splitbrain.harness.analysis.raft.event_logs import EventSource, ReportedCommits, merge_events_by_time
 from splitbrain.harness.analysis.raft.reconstructed_cluster_state import RaftEventMarker, ReplayedCluster
 from splitbrain.harness.event_kinds import EventKind
 

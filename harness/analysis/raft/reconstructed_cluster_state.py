@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.raft.read_event_logs import UNKNOWN, ReportedCommits
+from splitbrain.harness.analysis.raft.event_logs import UNKNOWN, ReportedCommits
 from splitbrain.harness.outcome import Check, Outcome
 
 VoterGroups = tuple[tuple[str, ...], ...]

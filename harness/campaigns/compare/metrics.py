@@ -14,7 +14,7 @@ from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.units import MILLISECOND, SECOND
-from splitbrain.workloads.alternate_load_between_builds import LATENCY_PHASE_FRACTION
+from splitbrain.workloads.alternating_load import LATENCY_PHASE_FRACTION
 from splitbrain.workloads.generator import READS
 
 KIBIBYTE = 1024

@@ -22,9 +22,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT
-from splitbrain.harness.adapters.install_dependencies import LogMessage, install_libraries
-from splitbrain.harness.campaigns.execute_test_job import Job, JobResult
+from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
+from splitbrain.harness.adapters.preparation.dependencies import LogMessage, install_libraries
 from splitbrain.harness.campaigns.executors import dask_task
 from splitbrain.harness.campaigns.executors.local_process_pool import (
     POLL_TIMEOUT_SECONDS,
@@ -32,10 +31,11 @@ from splitbrain.harness.campaigns.executors.local_process_pool import (
     compute_job_timeout_seconds,
     make_failed_job_result,
 )
+from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.run_dir import create_unique_folder
-from splitbrain.harness.search import tried_fault_counts_file
+from splitbrain.harness.search import history_file
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.util.program_name import PROGRAM
 
@@ -103,11 +103,7 @@ class DaskPool(WorkerPool):
         return len(self._jobs_by_future) < max(1, JOBS_PER_THREAD * self.count_threads())
 
     def submit_job(self, job: Job) -> None:
-        memory = (
-            tried_fault_counts_file.load_tried_fault_counts(job.plan)
-            if should_track_faults_across_runs(job.plan)
-            else None
-        )
+        memory = history_file.load_tried_fault_counts(job.plan) if should_track_faults_across_runs(job.plan) else None
         future = self._client.submit(
             dask_task.run_job_on_worker,
             self._source_future,
@@ -159,7 +155,7 @@ class DaskPool(WorkerPool):
         If this fails, a message is printed, and the run's result is not affected.
         """
         try:
-            tried_fault_counts_file.add_remote_run_to_tried_fault_counts(plan, run_folder)
+            history_file.add_remote_run_to_tried_fault_counts(plan, run_folder)
         except (OSError, ClusterError, msgspec.DecodeError) as error:
             self._log_message(f"later runs will not know what {run_folder.name} has tried: {error}")
 

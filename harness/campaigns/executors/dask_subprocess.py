@@ -12,9 +12,9 @@ import sys
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.execute_test_job import Job, run_job
+from splitbrain.harness.campaigns.jobs import Job, run_job
 from splitbrain.harness.process.pdeathsig import die_with_parent
-from splitbrain.harness.search import tried_fault_counts_file
+from splitbrain.harness.search import history_file
 
 
 def main() -> None:
@@ -28,7 +28,7 @@ def main() -> None:
         job = msgspec.json.decode(job_json, type=Job)
         job = replace(job, plan=replace(job.plan, out=folder.decode().strip()))
         if job.memory is not None:
-            tried_fault_counts_file.save_tried_fault_counts(job.plan, job.memory)
+            history_file.save_tried_fault_counts(job.plan, job.memory)
         result_pipe.write(msgspec.json.encode(run_job(job)) + b"\n")
         result_pipe.flush()
 

@@ -22,7 +22,7 @@ from typing import Protocol
 
 import msgspec
 
-from splitbrain.harness.campaigns.execute_test_job import (
+from splitbrain.harness.campaigns.jobs import (
     Job,
     JobResult,
     is_interrupted_without_violation,

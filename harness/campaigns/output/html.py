@@ -25,9 +25,9 @@ from splitbrain.harness.campaigns.output.markdown import (
     format_configuration_table_rows,
 )
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.correctness_rule_descriptions import RULE_DESCRIPTIONS
-from splitbrain.harness.reports.outcome_explanation import OUTCOME_LABELS
 from splitbrain.harness.reports.templates import render_html_page
+from splitbrain.harness.reports.text.outcome import OUTCOME_LABELS
+from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.program_name import PROGRAM
 

@@ -16,8 +16,8 @@ from xml.etree import ElementTree as ET
 
 from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
-from splitbrain.harness.campaigns.execute_test_job import format_one_message_per_violation_type
-from splitbrain.harness.campaigns.expand_test_matrix import Cell
+from splitbrain.harness.campaigns.jobs import format_one_message_per_violation_type
+from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Outcome

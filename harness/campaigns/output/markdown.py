@@ -6,16 +6,16 @@ import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from splitbrain.harness.campaigns.aggregate_results import CellTally
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, find_disappeared_failures
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummary, format_failure_rate
 from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
+from splitbrain.harness.campaigns.tallies import CellTally
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.fault_coverage_text import summarize_faults_tried_so_far
+from splitbrain.harness.reports.coverage.summary import summarize_faults_tried_so_far
 from splitbrain.harness.reports.templates import render_markdown_document
 from splitbrain.harness.runner.run_result import RunResult, summarize_caveats
 from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 
 from splitbrain.harness.disk.disk_fault_interface import SyncFault
-from splitbrain.harness.faults.compound.block_node_at_fsync import (
+from splitbrain.harness.faults.compound.blocked_syncs import (
     ANY_SYNC,
     STALL_SHARE,
     CampaignBlocker,
@@ -25,8 +25,8 @@ from splitbrain.harness.faults.compound.block_node_at_fsync import (
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
 from splitbrain.harness.faults.compound.leader_election_scenarios import UPDATES_TO_EXPOSE_LOSS, isolate_each_new_leader
+from splitbrain.harness.faults.compound.real import RealControls, get_real_node_controller
 from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_followers
-from splitbrain.harness.faults.compound.run_on_real_nodes import RealControls, get_real_node_controller
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 
 # How long a cut-off leader is left running, so that it appends entries that it can never commit. The value is a

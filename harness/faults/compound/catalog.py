@@ -11,11 +11,11 @@ from splitbrain.harness.faults.compound import (
     restart_scenarios,
     stale_leader_scenarios,
 )
-from splitbrain.harness.faults.compound.run_in_simulator import (
+from splitbrain.harness.faults.compound.real import run_real_compound_fault, try_start_tracking_fsyncs
+from splitbrain.harness.faults.compound.simulated import (
     end_simulated_compound_fault,
     start_simulated_compound_fault,
 )
-from splitbrain.harness.faults.compound.run_on_real_nodes import run_real_compound_fault, try_start_tracking_fsyncs
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -25,7 +25,7 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.partition import explain_why_partitions_are_unsupported
+from splitbrain.harness.faults.network.partition import explain_why_partitions_are_unsupported
 
 COMPOUND_FAULTS = {
     compound.name: compound

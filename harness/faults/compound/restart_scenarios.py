@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from splitbrain.harness.faults.compound.block_node_at_fsync import cut_power_during_sync
+from splitbrain.harness.faults.compound.blocked_syncs import cut_power_during_sync
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
 from splitbrain.harness.faults.compound.leader_election_scenarios import UPDATES_TO_EXPOSE_LOSS
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script

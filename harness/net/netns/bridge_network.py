@@ -26,13 +26,13 @@ import threading
 from collections.abc import Collection, Sequence
 from contextlib import closing
 
-from splitbrain.harness.net.netns.configure_interfaces import NetworkInterfaces
-from splitbrain.harness.net.netns.drop_responses import create_response_drop_nft_table
-from splitbrain.harness.net.netns.inject_packet_faults import ImpairmentController
+from splitbrain.harness.net.netns.interfaces import NetworkInterfaces
+from splitbrain.harness.net.netns.lost_responses import create_response_drop_nft_table
 from splitbrain.harness.net.netns.nftables import BRIDGE_CHAINS, AddressPairTable
 from splitbrain.harness.net.netns.nftables_expressions import drop_packet
-from splitbrain.harness.net.netns.probe_connectivity import NetworkProber
-from splitbrain.harness.net.netns.reset_connections import reset_connections_between_addresses
+from splitbrain.harness.net.netns.packet_faults import ImpairmentController
+from splitbrain.harness.net.netns.probes import NetworkProber
+from splitbrain.harness.net.netns.resets import reset_connections_between_addresses
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment, ProbeArrival
 from splitbrain.harness.process.setns import CURRENT_NETNS
 from splitbrain.harness.util.errors import HostError

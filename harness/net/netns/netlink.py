@@ -1,6 +1,6 @@
 """A minimal netlink client: it encodes attributes, sends requests to the kernel and reads the replies; see netlink(7).
 
-It has only the features that `nftables.py`, `configure_interfaces.py` and `reset_connections.py` need. The alternatives
+It has only the features that `nftables.py`, `interfaces.py` and `resets.py` need. The alternatives
 do not fit:
 
 - pyroute2 (0.9.8) can create bridges, veth pairs, tables and chains. But its nftables sets do not accept the pair of

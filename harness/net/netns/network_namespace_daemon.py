@@ -5,7 +5,7 @@ new PID namespace, and exits when the harness does. The kernel then kills all ot
 those that have daemonized.
 
 Every run waits for this daemon to start, so its imports must be fast. It may import only the standard library and the
-modules that `bridge_network.py` and `harness/process/run_in_forked_child.py` need.
+modules that `bridge_network.py` and `harness/process/forked_child.py` need.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
-from splitbrain.harness.net.netns.configure_interfaces import NetworkInterfaces
+from splitbrain.harness.net.netns.interfaces import NetworkInterfaces
 from splitbrain.harness.net.netns.unshare import enter_new_namespaces
+from splitbrain.harness.process.forked_child import (
+    enter_netns_and_chdir,
+    find_in_process_entry_point,
+    start_forked_child,
+)
 from splitbrain.harness.process.rpc_server import (
     STATUS_REPLY_ID,
     ReapingRpcServer,
     RpcCall,
     RpcReply,
     serve_rpc_call_in_thread,
-)
-from splitbrain.harness.process.run_in_forked_child import (
-    enter_netns_and_chdir,
-    find_in_process_entry_point,
-    start_forked_child,
 )
 from splitbrain.harness.process.setns import call_in_netns, create_netns
 from splitbrain.harness.util.errors import HostError

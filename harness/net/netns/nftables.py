@@ -2,7 +2,7 @@
 
 A table has one set of (source, target) pairs, so every change of the pairs is atomic. It also has one chain for each
 netfilter hook at which it sees packets. The table is owned by its netlink socket, so the kernel removes it when this
-process exits, even on SIGKILL. `bridge_network.py`, `drop_responses.py` and `inject_packet_faults.py` define the actual
+process exits, even on SIGKILL. `bridge_network.py`, `lost_responses.py` and `packet_faults.py` define the actual
 tables.
 """
 

@@ -1,4 +1,4 @@
-"""Delays, drops, duplicates, reorders and corrupts the packets that `inject_packet_faults.py` sends to this process.
+"""Delays, drops, duplicates, reorders and corrupts the packets that `packet_faults.py` sends to this process.
 
     python -m splitbrain.harness.net.netns.packet_fault_daemon PACKET_SOCKET_FD
 
@@ -35,7 +35,7 @@ import time
 from collections.abc import Iterator
 from random import Random
 
-from splitbrain.harness.net.pick_connection_to_delay import ConnectionPicker
+from splitbrain.harness.net.connection_choice import ConnectionPicker
 
 # A frame from the packet socket consists of a struct virtio_net_hdr, an Ethernet header and an IPv4 packet.
 VIRTIO_NET_HDR_BYTES = 10

@@ -28,7 +28,7 @@ import msgspec
 
 from splitbrain.harness.net.client_routes import ClientRoutes, Endpoint
 from splitbrain.harness.net.proxy.connect_intercept import IP_BIND_ADDRESS_NO_PORT, ConnectCall, ConnectListener
-from splitbrain.harness.net.proxy.launch_proxied_program import MAX_STATUS_BYTES, fork_with_intercepted_connects
+from splitbrain.harness.net.proxy.launcher import MAX_STATUS_BYTES, fork_with_intercepted_connects
 
 SYS_pidfd_getfd = 438  # This system call has the same number on all architectures.
 STDIN_FILENO = 0

@@ -6,7 +6,7 @@ A relay must behave like the real target on a real network:
 - During a partition in either direction, it ignores SYN packets, so connect() hangs.
 - When the partition ends, it completes those hanging calls at once (see `connect_to_waiting_client`).
 
-Delay faults apply only to the data (`forward_tcp_data.py`), not to the TCP handshake.
+Delay faults apply only to the data (`forwarding.py`), not to the TCP handshake.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from pathlib import Path
 
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
 from splitbrain.harness.net.proxy.connect_intercept import IP_BIND_ADDRESS_NO_PORT
-from splitbrain.harness.net.proxy.forward_tcp_data import ProxyLink, ResponseDropper, start_relaying
+from splitbrain.harness.net.proxy.forwarding import ProxyLink, ResponseDropper, start_relaying
 from splitbrain.harness.process.event_loop import EventLoop
 
 TCP_SYN_SENT = 2

@@ -16,14 +16,14 @@ from typing import Any
 
 from splitbrain.harness.net.network_fault_interface import FIRST_NODE_OCTET, AddressPair
 from splitbrain.harness.net.proxy.connect_intercept import ConnectCall, ConnectListener
-from splitbrain.harness.net.proxy.forward_tcp_data import ProxyLink
-from splitbrain.harness.net.proxy.launch_proxied_program import (
+from splitbrain.harness.net.proxy.forwarding import ProxyLink
+from splitbrain.harness.net.proxy.latency import measure_link_latencies
+from splitbrain.harness.net.proxy.launcher import (
     MAX_STATUS_BYTES,
     await_child_and_kill_orphans,
     exec_program,
     fork_with_intercepted_connects,
 )
-from splitbrain.harness.net.proxy.measure_link_latency import measure_link_latencies
 from splitbrain.harness.net.proxy.relays import RelayNetwork
 from splitbrain.harness.process.fd_limit import raise_open_file_limit
 from splitbrain.harness.process.node_init_process import become_subreaper

@@ -1,5 +1,5 @@
 // Draws the cluster at one step of a run: each node with its role and its log, and the messages between the nodes.
-// A step is a `VisualiserStep` of run_animation_steps.py.
+// A step is a `VisualiserStep` of animation/steps.py.
 "use strict";
 ((page) => {
   const ROW_HEIGHT = 58;

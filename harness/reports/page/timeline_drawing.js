@@ -3,7 +3,7 @@
 "use strict";
 ((page) => {
   const { OVERVIEW_HEIGHT, ROW_HEIGHT, RULER_HEIGHT, SECTION_GAP, leadersOfRole, operationEnd, roleOf } = page;
-  // The order is that of `COMPLETION_TYPES` in history_and_fault_records.py. Each type is also the name of a theme colour.
+  // The order is that of `COMPLETION_TYPES` in records.py. Each type is also the name of a theme colour.
   const COMPLETION_TYPES = ["ok", "fail", "info"];
   const FLAG_WIDTH = 84;
   const LABEL_PADDING = 12;

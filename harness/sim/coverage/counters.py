@@ -3,7 +3,7 @@
 Each situation, such as "a leader crashes", has a named counter that is called a coverage probe. Passing runs say
 nothing about a situation that they never reached, so the probes without any hit are reported too.
 
-Counting has no effect on a run. `attach_coverage_counters.py` detects the hits. `state_hash.py` defines which states
+Counting has no effect on a run. `observer.py` detects the hits. `state_hash.py` defines which states
 count as different (the "abstract states").
 """
 

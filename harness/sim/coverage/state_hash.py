@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from splitbrain.harness.sim.env.host import SimulatedHost
+from splitbrain.harness.simenv.host import SimulatedHost
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 
 # For hashing, each node's state is packed into 13 bits. From the highest to the lowest, they hold:

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from splitbrain.harness.sim.coverage.state_hash import hash_abstract_state
-from splitbrain.harness.sim.env.host import SimulatedHost
-from splitbrain.harness.sim.env.network import SimulatedNetwork
+from splitbrain.harness.simenv.host import SimulatedHost
+from splitbrain.harness.simenv.network import SimulatedNetwork
 from splitbrain.raftnode.replica import FOLLOWER
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.sim.invariants.guess_root_causes import REPEATED_REQUEST, explain_stale_read
+from splitbrain.harness.sim.invariants.root_causes import REPEATED_REQUEST, explain_stale_read
 from splitbrain.harness.sim.invariants.shadow_state import (
     UNKNOWN_CAUSE,
     Cause,

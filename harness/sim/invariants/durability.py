@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.sim.invariants.guess_root_causes import (
+from splitbrain.harness.sim.invariants.root_causes import (
     explain_ack_sent_before_sync,
     explain_vote_sent_before_sync,
 )

@@ -11,7 +11,7 @@ See section 5.1 and figure 2 of the Raft paper, and section 9.6 of Ongaro's Raft
 
 from __future__ import annotations
 
-from splitbrain.harness.sim.invariants.guess_root_causes import (
+from splitbrain.harness.sim.invariants.root_causes import (
     IGNORED_HIGHER_TERM,
     explain_accepted_old_term_message,
     explain_election_without_majority,

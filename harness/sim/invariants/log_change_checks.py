@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.sim.invariants.guess_root_causes import (
+from splitbrain.harness.sim.invariants.root_causes import (
     explain_wrong_configuration,
     explain_wrong_restored_state,
 )

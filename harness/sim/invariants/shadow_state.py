@@ -14,7 +14,7 @@ from typing import NamedTuple, NoReturn, Protocol
 
 from msgspec import msgpack
 
-from splitbrain.harness.sim.env.clock import SimulatedClock
+from splitbrain.harness.simenv.clock import SimulatedClock
 from splitbrain.raftnode.lists import Grown
 from splitbrain.raftnode.log import Log
 from splitbrain.raftnode.machine import KEY_VALUE, State, apply

@@ -1,6 +1,6 @@
 """Checks Raft's safety properties (figure 3 of the paper) and durability from scratch, on all logs and disks.
 
-These checks are slow but simple, so they can catch mistakes in the incremental checks of `check_after_each_event.py`.
+These checks are slow but simple, so they can catch mistakes in the incremental checks of `invariant_checker.py`.
 To stay independent, they compare whole entries instead of hashes, and reuse only the list of committed entries.
 """
 

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from splitbrain.checker import HistoryError, ModelError
-from splitbrain.checker.check_history_file import check_file
+from splitbrain.checker.file_check import check_file
 from splitbrain.checker.formats.edn import to_edn
 from splitbrain.checker.formats.history_loader import load
 from splitbrain.checker.history import freeze

@@ -13,11 +13,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from splitbrain.checker.formats import jepsen, jsonl, read_file_pipe_or_gzip
+from splitbrain.checker.formats import jepsen, jsonl, source
 from splitbrain.checker.formats.edn import to_edn
 from splitbrain.checker.formats.fast_history_parser import FastPathError
 from splitbrain.checker.formats.history_loader import FORMATS, load, read_history_with_general_parser
-from splitbrain.checker.formats.read_file_pipe_or_gzip import Source
+from splitbrain.checker.formats.source import Source
 from splitbrain.checker.formats.tabular.timestamps import scale_to_nanoseconds
 from splitbrain.checker.history import HistoryError, Op
 
@@ -187,7 +187,7 @@ def ordinary_events(count: int) -> list[dict[str, Any]]:
 @pytest.mark.parametrize("name,format_event", [("jsonl", json.dumps), ("edn", edn_line)])
 def test_fast_reader_accepts_ordinary_histories(name: str, format_event: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without this test, the tests above would also pass for a fast reader that always falls back."""
-    monkeypatch.setattr(read_file_pipe_or_gzip, "BLOCK_BYTES", 100)  # Makes lines and operations span several blocks.
+    monkeypatch.setattr(source, "BLOCK_BYTES", 100)  # Makes lines and operations span several blocks.
     events = ordinary_events(50)
     assert compare_readers("\n".join(map(format_event, events)) + "\n", name)
     assert compare_readers("\ufeff" + "\n".join(map(format_event, events)), name)
@@ -258,7 +258,7 @@ def test_peak_memory_does_not_grow_with_the_file_size(
     format_event: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only the history's columns should stay in memory. Here the text is twenty times as large as those."""
-    monkeypatch.setattr(read_file_pipe_or_gzip, "BLOCK_BYTES", 1 << 16)
+    monkeypatch.setattr(source, "BLOCK_BYTES", 1 << 16)
     path = tmp_path / "history"
     path.write_text("".join(format_event({**event, "note": "x" * 2000}) + "\n" for event in ordinary_events(2000)))
     tracemalloc.start()

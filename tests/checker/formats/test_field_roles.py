@@ -9,7 +9,7 @@ import pandas as pd
 import pytest
 
 from splitbrain.checker import History, HistoryError
-from splitbrain.checker.check_history_file import check_file
+from splitbrain.checker.file_check import check_file
 from splitbrain.checker.formats.convert import convert
 from splitbrain.checker.formats.field_roles import parse_field_options
 from splitbrain.harness.__main__ import run_command_line

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from splitbrain.checker import Budget, HistoryError
-from splitbrain.checker.check_history_file import check_file
-from splitbrain.checker.follow_growing_file import FollowOptions, check_growing_history_file
+from splitbrain.checker.file_check import check_file
+from splitbrain.checker.follow import FollowOptions, check_growing_history_file
 from splitbrain.checker.formats import input_limits
 from splitbrain.checker.formats.history_loader import load, load_from_bytes
 from splitbrain.checker.value_interning import MAX_NESTING

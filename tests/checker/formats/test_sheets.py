@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import check, make_model
-from splitbrain.checker.check_history_file import check_file
+from splitbrain.checker.file_check import check_file
 from splitbrain.checker.formats.history_loader import load, load_from_bytes
 from splitbrain.checker.history import History, HistoryError
 

@@ -11,12 +11,12 @@ import pytest
 
 from splitbrain.harness.adapter_check import outage_checks
 from splitbrain.harness.adapter_check.cluster_test_fixture import NoResponseError
-from splitbrain.harness.adapter_check.findings import FindingCollector
-from splitbrain.harness.adapter_check.run_conformance_checks import (
+from splitbrain.harness.adapter_check.conformance import (
     INCOMPLETE_CHECK_WARNING,
     AdapterCheckResult,
     run_adapter_check,
 )
+from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.step_catalog import CheckFunction, CheckStep
 from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError, NodeEvent

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapter_check.run_conformance_checks import run_adapter_check
+from splitbrain.harness.adapter_check.conformance import run_adapter_check
 from splitbrain.harness.adapter_check.step_catalog import list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.clusters.local_cluster import open_local_cluster

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from splitbrain.harness.adapter_check import result_cache
+from splitbrain.harness.adapter_check.conformance import AdapterCheckResult
 from splitbrain.harness.adapter_check.findings import AdapterFinding
-from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult
 from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
 
 ADAPTER = """

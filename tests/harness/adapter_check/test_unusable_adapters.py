@@ -11,7 +11,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters import real_cluster
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.process.clean_up_orphan_processes import temp_folder_prefix
+from splitbrain.harness.process.ledger import temp_folder_prefix
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress

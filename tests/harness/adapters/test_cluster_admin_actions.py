@@ -11,7 +11,7 @@ from splitbrain.harness.adapters.cluster_admin_actions import ClusterOperator
 from splitbrain.harness.adapters.loader import AdapterChoice, load_adapter, read_capabilities
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.membership import MEMBERSHIP_METHODS
+from splitbrain.harness.faults.admin.members import MEMBERSHIP_METHODS
 from tests.support.harness.local_clusters import (
     NODES,
     ClusterObserver,

@@ -9,8 +9,8 @@ import pytest
 
 from splitbrain import stores, systems
 from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER, SHIPPED_ADAPTERS
-from splitbrain.harness.adapters.install_dependencies import install_adapter_libraries
 from splitbrain.harness.adapters.loader import read_capabilities
+from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
 from splitbrain.harness.adapters.protocols.declaration import DECLARED_METHODS
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.catalog import WORKLOADS

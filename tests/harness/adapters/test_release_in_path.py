@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
-from splitbrain.harness.adapters.resolve_store_executable import find_installation_prefix
+from splitbrain.harness.adapters.preparation.executable import find_installation_prefix
 
 LOCAL = {"cluster": "local", "seed": 1}
 

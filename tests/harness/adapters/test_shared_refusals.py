@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters import client_threads
 from splitbrain.harness.adapters.api import Node, NotDone, System, Unreachable
-from splitbrain.harness.adapters.client_threads import ClientGroup
+from splitbrain.harness.adapters.clients import threads
+from splitbrain.harness.adapters.clients.threads import ClientGroup
 from splitbrain.harness.cluster import OperationRequest
 from splitbrain.harness.util.units import SECOND
 
@@ -33,8 +33,8 @@ class Store(System):
 
 @pytest.fixture(autouse=True)
 def refusals_never_expire(monkeypatch):
-    monkeypatch.setattr(client_threads, "UNREACHABLE_SECONDS", 3600)
-    monkeypatch.setattr(client_threads, "REFUSAL_SECONDS", 3600)
+    monkeypatch.setattr(threads, "UNREACHABLE_SECONDS", 3600)
+    monkeypatch.setattr(threads, "REFUSAL_SECONDS", 3600)
 
 
 def make_client_group(store):

@@ -14,13 +14,13 @@ from unittest.mock import Mock
 import pytest
 
 from splitbrain.harness.adapter_check.cluster_test_fixture import CheckFixture
+from splitbrain.harness.adapter_check.conformance import AdapterCheckResult, run_adapter_check
 from splitbrain.harness.adapter_check.findings import FindingCollector
-from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
 from splitbrain.harness.adapter_check.step_catalog import list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
-from splitbrain.harness.adapters.client_threads import ClientGroup
+from splitbrain.harness.adapters.clients.threads import ClientGroup
+from splitbrain.harness.adapters.clients.watch_streams import WatchContractError, WatcherGroup, WatchRequest
 from splitbrain.harness.adapters.stores.etcd import parse_watch_responses
-from splitbrain.harness.adapters.watch_stream_readers import WatchContractError, WatcherGroup, WatchRequest
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.reports.run_loader import read_run

@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 from splitbrain.harness.adapters.api import Node, System
-from splitbrain.harness.adapters.client_threads import ClientGroup
-from splitbrain.harness.adapters.detect_adapter_bugs import PersistentErrorDetector
+from splitbrain.harness.adapters.clients.adapter_bugs import PersistentErrorDetector
+from splitbrain.harness.adapters.clients.threads import ClientGroup
 from splitbrain.harness.analysis.client_errors import FailedOperation, list_most_frequent_errors
 from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
-from splitbrain.harness.commands.print_run_results import print_run_result
+from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.reports.run_report import render_report

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import Verdict, check
-from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
+from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
 from splitbrain.harness.analysis.consistency import check_workload_history, describe_checked_guarantee
 
 WEAKER_MODELS = ("sequential", "sessions", "stale reads")

@@ -23,7 +23,7 @@ from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
-from tests.harness.faults.test_power_cut import REGISTER_STORE_SOURCE
+from tests.harness.faults.storage.test_power import REGISTER_STORE_SOURCE
 
 pytestmark = pytest.mark.slow
 

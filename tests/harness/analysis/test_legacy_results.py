@@ -8,7 +8,7 @@ from itertools import combinations
 
 import pytest
 
-from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT
+from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures, matches_known_failure_entry
 from splitbrain.harness.analysis.findings import Failure, Finding, convert_violations_to_failure_records
 from splitbrain.harness.analysis.legacy_results import (
@@ -16,7 +16,7 @@ from splitbrain.harness.analysis.legacy_results import (
     migrate_legacy_failure_signature,
     parse_legacy_failure_messages,
 )
-from splitbrain.harness.sim.invariants.guess_root_causes import STATE_PART_DESCRIPTIONS
+from splitbrain.harness.sim.invariants.root_causes import STATE_PART_DESCRIPTIONS
 
 STALE_READ_REASON = (
     "safety: register is not linearizable: Read by process 4 of key r3 returned 1 at 2.4 s, a stale read: only 2 was"

@@ -8,16 +8,16 @@ import pytest
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
+from splitbrain.harness.analysis.logged_errors import record_node_log_positions
 from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.analysis.run_log import create_empty_run_log
-from splitbrain.harness.analysis.scan_node_logs import record_node_log_positions
 from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_failure_triage_status
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
-from splitbrain.harness.nodes.extract_node_errors import NodeOutput
-from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_FILE
-from splitbrain.harness.reports.format_findings import format_finding_as_line, format_finding_for_terminal
+from splitbrain.harness.nodes.log_times import LOG_TIMES_FILE
+from splitbrain.harness.nodes.output import NodeOutput
+from splitbrain.harness.reports.text.findings import format_finding_as_line, format_finding_for_terminal
 from splitbrain.harness.util.units import SECOND
 
 STACK = "\n\ngoroutine 1 [running]:\nmain.apply(0x0)\n\t/src/kv.go:4\n"

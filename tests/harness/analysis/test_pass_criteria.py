@@ -19,8 +19,8 @@ from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warn
 from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.faults.schedule import generate_schedule
-from splitbrain.harness.reports.format_findings import format_findings_as_lines
+from splitbrain.harness.faults.scheduling.schedule import generate_schedule
+from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 

@@ -15,15 +15,16 @@ from splitbrain.harness.campaigns import seed_search
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.failures import export_scenario, replay, shrink_simulated_failure
+from splitbrain.harness.failures import export, replay
+from splitbrain.harness.failures.shrink import simulated
 from splitbrain.harness.runner import simulated_cluster_session
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.sim import run as sim_run
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.combine_workloads import WorkloadMix
 from splitbrain.workloads.generator import is_read
+from splitbrain.workloads.mix import WorkloadMix
 from tests.support.harness.cli import RunCli
 
 Events = list[dict[str, Any]]
@@ -165,8 +166,8 @@ def test_all_commands_give_a_history_the_same_verdict(
     assert {
         "run": result.failure == failure,
         "hunt": seed_search.simulate_seed(plan).failure == failure,
-        "shrink": shrink_simulated_failure.reproduces_failure(scenario, failure),
-        "export": export_scenario._simulate_for_failures(scenario) == [failure],
+        "shrink": simulated.reproduces_failure(scenario, failure),
+        "export": export._simulate_for_failures(scenario) == [failure],
         "replay": replay._simulate_in_memory(scenario, "").failure == failure,
         "check": msgspec.json.decode(check_result.stdout)["verdict"] == "invalid",
         "status": check_result.returncode == 1,

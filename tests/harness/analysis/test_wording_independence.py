@@ -15,7 +15,7 @@ from splitbrain.harness.analysis.failure_signature import compute_violation_sign
 from splitbrain.harness.analysis.findings import Finding, convert_violations_to_failure_records, label_broken_guarantees
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.reports import format_findings
+from splitbrain.harness.reports.text import findings as format_findings
 from splitbrain.harness.sim.invariants import shadow_state
 from splitbrain.harness.sim.run import simulate
 from splitbrain.workloads.watch import WATCH_GUARANTEES

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits
-from splitbrain.harness.campaigns.execute_test_job import make_result_for_unstarted_run
+from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.failures.replay import ReplayStatistics

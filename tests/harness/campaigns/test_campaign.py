@@ -13,11 +13,11 @@ from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
-from splitbrain.harness.campaigns.compare import run_both_builds as compare_module
+from splitbrain.harness.campaigns.compare import paired_runs as compare_module
 from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
-from splitbrain.harness.campaigns.compare.run_both_builds import compare_builds
+from splitbrain.harness.campaigns.compare.paired_runs import compare_builds
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.execute_test_job import run_job
+from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
 from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.config.plan import Plan

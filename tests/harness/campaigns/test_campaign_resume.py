@@ -12,9 +12,9 @@ from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.execute_test_job import JobResult, SeedResult
+from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.progress_journal import read_journal
-from splitbrain.harness.campaigns.recover_interrupted_run_results import recover_runs_missing_from_journal
+from splitbrain.harness.campaigns.recovery import recover_runs_missing_from_journal
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Check, Outcome

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import campaign_outcome as report_module
-from splitbrain.harness.campaigns.aggregate_results import group_failures_by_similar_symptoms
 from splitbrain.harness.campaigns.campaign_outcome import (
     CampaignReport,
     find_disappeared_failures,
@@ -19,8 +18,9 @@ from splitbrain.harness.campaigns.campaign_outcome import (
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, read_campaign_summary
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, write_known_failures
+from splitbrain.harness.campaigns.tallies import group_failures_by_similar_symptoms
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.format_findings import format_finding_as_line
+from splitbrain.harness.reports.text.findings import format_finding_as_line
 from tests.support.harness.fake_campaign import (
     GENERIC_VIOLATION,
     STALE_FOLLOWER_READ,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from splitbrain.harness.campaigns.config import read_campaign
-from splitbrain.harness.campaigns.expand_test_matrix import expand_campaign
+from splitbrain.harness.campaigns.matrix import expand_campaign
 from tests.support.source_tree import ROOT
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.execute_test_job import run_job
+from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
     TriageStatus,

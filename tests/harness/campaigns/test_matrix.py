@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities
-from splitbrain.harness.campaigns import expand_test_matrix as matrix_module
+from splitbrain.harness.campaigns import matrix as matrix_module
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.expand_test_matrix import expand_campaign, format_campaign_configuration_label
-from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
+from splitbrain.harness.campaigns.matrix import expand_campaign, format_campaign_configuration_label
+from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.failures.rewrite_scenario_file_paths import rebase_file_paths
+from splitbrain.harness.failures.scenario_paths import rebase_file_paths
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.fake_campaign import FakeRunner, expand_to_cells, run_fake_campaign, run_nightly_campaign
 

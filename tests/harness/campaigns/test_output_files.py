@@ -12,7 +12,7 @@ from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summar
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.reports.format_findings import format_finding_as_line
+from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import ProgressReporter
 from tests.support.harness.fake_campaign import (

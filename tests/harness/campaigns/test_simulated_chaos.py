@@ -17,7 +17,7 @@ from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
-from splitbrain.workloads.replay_recorded_operations import extract_operations_to_replay
+from splitbrain.workloads.scripted_load import extract_operations_to_replay
 
 
 def make_chaos_plan(seed: int, **fields: object) -> Plan:

@@ -25,9 +25,9 @@ from splitbrain.harness.clusters import docker_cluster
 from splitbrain.harness.clusters.cleanup_steps import run_cleanup_steps
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.container_node import ContainerNodeRuntime, ContainerSpec
+from splitbrain.harness.clusters.container_signals import ContainerProcess
 from splitbrain.harness.clusters.container_stdio import read_stream_frames
 from splitbrain.harness.clusters.docker_cluster import DockerBackend
-from splitbrain.harness.clusters.signal_container_process import ContainerProcess
 from splitbrain.harness.containers.container_launch import LAUNCHER_MODULES, PYTHON_MOUNT_POINT
 from splitbrain.harness.containers.docker_engine import DockerNetwork
 from splitbrain.harness.containers.images import Image

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.adapters.builtin.resolve_node_builds import resolve_build
+from splitbrain.harness.adapters.builtin.builds import resolve_build
 from splitbrain.harness.clusters.dev_cluster import (
     DevClusterAccess,
     connection_info_path,
@@ -25,7 +25,7 @@ from splitbrain.harness.clusters.dev_cluster import (
     read_dev_cluster_connection_info,
     write_connection_info_file,
 )
-from splitbrain.harness.commands.start_dev_cluster import start_builtin_cluster
+from splitbrain.harness.commands.node import start_builtin_cluster
 from tests.support.raftnode import loopback_cluster
 from tests.support.source_tree import ROOT
 

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters import cluster_backend_base, docker_cluster
-from splitbrain.harness.clusters.reap_orphans import reap_all_orphans, reap_docker_orphans
+from splitbrain.harness.clusters.orphans import reap_all_orphans, reap_docker_orphans
 from splitbrain.harness.containers.docker_engine import LABEL_RUN
 from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.adapters.api import Node, System
-from splitbrain.harness.adapters.client_threads import ClientGroup
+from splitbrain.harness.adapters.clients.threads import ClientGroup
 from splitbrain.harness.cluster import ClusterError, OperationRequest
 from splitbrain.harness.clusters.external_cluster import ExternalNetwork, ExternalNodeRuntime
 from splitbrain.harness.config.plan import Plan

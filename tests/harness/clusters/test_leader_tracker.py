@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.adapters.client_process_main import NodeState
+from splitbrain.harness.adapters.clients.process import NodeState
 from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.leader_tracker import LeaderTracker

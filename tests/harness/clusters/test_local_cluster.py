@@ -17,7 +17,7 @@ from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
-from splitbrain.harness.process.clean_up_orphan_processes import kill_orphaned_processes
+from splitbrain.harness.process.ledger import kill_orphaned_processes
 from splitbrain.harness.util.units import MILLISECOND
 from tests.support.harness.local_clusters import (
     NODES,

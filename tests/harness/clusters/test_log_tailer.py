@@ -12,7 +12,7 @@ from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.log_tailer import LogTailer
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_FILE, read_timestamped_lines
+from splitbrain.harness.nodes.log_times import LOG_TIMES_FILE, read_timestamped_lines
 
 
 class AlwaysRunningRuntime:

@@ -19,7 +19,7 @@ import splitbrain
 from splitbrain.harness.net.local_network import NamespaceNetwork, NetworkProcessHandle
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.process import node_init_process, tree
-from splitbrain.harness.process.run_in_forked_child import find_in_process_entry_point
+from splitbrain.harness.process.forked_child import find_in_process_entry_point
 from splitbrain.harness.util.errors import HostError
 
 TIMEOUT_SECONDS = 20.0

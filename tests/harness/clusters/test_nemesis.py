@@ -15,7 +15,7 @@ from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingE
 from splitbrain.harness.cluster import Fault, LeaderHistory
 from splitbrain.harness.clusters.nemesis import Nemesis
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults import leadership_transfer
+from splitbrain.harness.faults.admin import transfer
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fault_fixture import NODES, FaultFixture
@@ -94,7 +94,7 @@ def test_unsupported_transfer_names_the_contract_and_the_adapters_exception(fake
 
 
 def test_transfer_without_effect_reports_the_adapters_exception(fake_nodes, monkeypatch):
-    monkeypatch.setattr(leadership_transfer, "OPERATOR_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr(transfer, "OPERATOR_TIMEOUT_SECONDS", 0.0)
 
     def adapter(node, method, *_, **__):
         if method == "is_leader":

@@ -10,7 +10,7 @@ import pytest
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters import node_startup
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
+from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.testing import Recorder, assert_linearizable, start_cluster_from_mark
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.systems import NotDone

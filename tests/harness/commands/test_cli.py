@@ -262,9 +262,7 @@ def test_export_accepts_the_cluster_as_a_flag_or_as_an_option(
         exported_clusters.append(cluster)
         raise UsageError("enough")
 
-    monkeypatch.setattr(
-        "splitbrain.harness.commands.export_failing_run.convert_scenario_for_real_cluster", record_cluster_and_stop
-    )
+    monkeypatch.setattr("splitbrain.harness.commands.export.convert_scenario_for_real_cluster", record_cluster_and_stop)
     for arguments in ([f"--{cluster}"], ["--cluster", cluster], [f"--{cluster}", "--cluster", cluster]):
         assert splitbrain("export", str(SCENARIO_PATH), *arguments).returncode == 2
     assert exported_clusters == [cluster] * 3

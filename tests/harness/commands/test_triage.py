@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.execute_test_job import make_result_for_unstarted_run
+from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
     TriageStatus,

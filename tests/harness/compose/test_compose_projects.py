@@ -19,7 +19,7 @@ from unittest import mock
 
 import pytest
 
-from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
+from splitbrain.harness.adapter_check.conformance import AdapterCheckResult, run_adapter_check
 from splitbrain.harness.adapter_check.step_catalog import list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError

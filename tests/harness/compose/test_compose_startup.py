@@ -12,7 +12,7 @@ from splitbrain.harness.clusters import compose_startup
 from splitbrain.harness.clusters.compose_startup import ComposeStartup
 from splitbrain.harness.compose.health_check import HealthCheck
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.nodes.extract_node_errors import STDERR
+from splitbrain.harness.nodes.output import STDERR
 from tests.harness.compose.deployments import depends_on, make_deployment
 
 

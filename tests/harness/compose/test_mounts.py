@@ -11,7 +11,7 @@ import pytest
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose import create_mounts
 from splitbrain.harness.compose.create_mounts import RunMounts
-from splitbrain.harness.compose.plan_mounts import choose_host_paths_for_volumes
+from splitbrain.harness.compose.mounts import choose_host_paths_for_volumes
 from splitbrain.harness.compose.project_containers import Deployment
 from splitbrain.harness.compose.service_images import ImageDefaults
 from splitbrain.harness.run_dir import RunFolder

@@ -7,16 +7,16 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.adapter_compose_config import ComposeDeclaration
-from splitbrain.harness.adapters.declare_node_roles import Role, RoleDefaults, RoleError
-from splitbrain.harness.adapters.load_compose_services import assign_compose_services_to_roles
+from splitbrain.harness.adapters.declarations.compose import ComposeDeclaration
+from splitbrain.harness.adapters.declarations.roles import Role, RoleDefaults, RoleError
 from splitbrain.harness.adapters.loader import (
     AdapterCapabilities,
     AdapterChoice,
     AdapterError,
     load_adapter_and_call_prepare,
 )
-from splitbrain.harness.compose.guess_service_purposes import (
+from splitbrain.harness.adapters.preparation.compose_services import assign_compose_services_to_roles
+from splitbrain.harness.compose.service_purposes import (
     group_services_by_guessed_purpose,
     guess_monitoring_and_admin_services,
     guess_run_once_services,

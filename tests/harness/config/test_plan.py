@@ -11,13 +11,13 @@ import pytest
 
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.builtin.adapter import Splitbrain
-from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
+from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
 from splitbrain.harness.adapters.loader import AdapterCapabilities, read_capabilities
-from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
+from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.util.errors import UsageError

@@ -13,7 +13,7 @@ from splitbrain.harness.config.random_sim_run import generate_random_sim_run
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.targets import resolve_targets
-from splitbrain.harness.sim.env.environment_parameters import Conditions
+from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.raftnode.messages import Limits
 

@@ -18,6 +18,7 @@ import pytest
 from docker.errors import ImageNotFound
 from requests.exceptions import ReadTimeout
 
+from splitbrain.harness.bootstrap import Installer
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers import debian_rootfs, images, node_image
 from splitbrain.harness.containers.docker_engine import connect_to_engine
@@ -29,7 +30,6 @@ from splitbrain.harness.containers.node_image import (
     extract_pip_requirements_for_node_image,
     hash_image_build_inputs,
 )
-from splitbrain.harness.set_up_virtualenv import Installer
 
 LOCK_TEXT = """\
 # made by a tool

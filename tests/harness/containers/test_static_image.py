@@ -34,7 +34,7 @@ from splitbrain.harness.disk import syscall_interceptor_client
 from splitbrain.harness.disk.disk_fault_interface import SyncFault, TrapMode, TrapSpec
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.clock_skew import call_on_each_process_clock
+from splitbrain.harness.faults.process.clock import call_on_each_process_clock
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.faketime import CLOCK_REALTIME
 from splitbrain.harness.runner.run import run_plan

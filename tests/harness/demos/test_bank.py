@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS, OPENING_BALANCE
+from splitbrain.harness.adapters.clients.results import ACCOUNTS, OPENING_BALANCE
 from splitbrain.harness.demos.bank import BUGGY_BANK_BUILD, run_bank_demo
 from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.harness.cli import RunCli

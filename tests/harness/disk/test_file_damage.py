@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.disk.choose_file_to_damage import (
+from splitbrain.harness.disk.damage_targets import (
     ANY_FILE,
     DamageChooser,
     DamageRequest,

@@ -15,7 +15,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.runner import real_cluster_session, write_results
+from splitbrain.harness.runner import real_cluster_session, result_files
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
@@ -44,7 +44,7 @@ def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, progress: Recordin
         monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: fake)
         with monkeypatch.context() as patch:
             if not with_report:
-                patch.setattr(write_results, "_write_tables_and_reports", lambda *_: None)
+                patch.setattr(result_files, "_write_tables_and_reports", lambda *_: None)
             return run_plan(Plan(seconds=12.0, rate=rate, concurrency=10, out=str(tmp_path)), progress)
 
     return run_on_cluster

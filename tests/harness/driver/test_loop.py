@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from splitbrain.checker import check
-from splitbrain.harness.adapters.identify_responding_node import RESPONDERS_FILE, UNKNOWN_NODE, record_responding_node
+from splitbrain.harness.adapters.clients.responders import RESPONDERS_FILE, UNKNOWN_NODE, record_responding_node
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_workload_history
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
 from splitbrain.harness.analysis.run_log import RunLog
@@ -28,19 +28,19 @@ from splitbrain.harness.cluster import (
     Trigger,
 )
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.load_phases import OPS_PER_PROGRESS_UPDATE, update_progress_line
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import FolderRecording, MemoryRecording, Recording
-from splitbrain.harness.driver.run_workload_phases import OPS_PER_PROGRESS_UPDATE, update_progress_line
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
-from splitbrain.harness.faults.schedule import generate_schedule
+from splitbrain.harness.faults.scheduling.schedule import generate_schedule
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.sim.cluster import SimulatedCluster
-from splitbrain.harness.sim.env.environment_parameters import Conditions
-from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
+from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker
+from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import CURRENT
-from splitbrain.workloads.replay_recorded_operations import PlannedOp, extract_operations_to_replay
+from splitbrain.workloads.scripted_load import PlannedOp, extract_operations_to_replay
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
 PLAN = Plan(nodes=5, seconds=12.0, rate=60.0, concurrency=7)

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from splitbrain.checker import check
-from splitbrain.harness.adapter_check.run_conformance_checks import run_adapter_check
+from splitbrain.harness.adapter_check.conformance import run_adapter_check
 from splitbrain.harness.adapter_check.step_catalog import list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.analysis.consistency import check_workload_history
@@ -22,8 +22,8 @@ from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario,
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
-from splitbrain.workloads.combine_workloads import WorkloadMix
 from splitbrain.workloads.generator import GENERATOR_VERSION, UNWRITTEN_VALUE, Op, is_cas_on_missing_key
+from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.register import KV, REGISTER
 
 ADAPTERS = Path(__file__).parents[1] / "adapters" / "wrong" / "missing_keys.py"

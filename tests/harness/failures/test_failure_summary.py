@@ -16,12 +16,12 @@ from splitbrain.harness.failures.failure_summary import (
     simulate_and_summarize_failure,
     summarize_simulation,
 )
-from splitbrain.harness.faults.partition import describe_blocked_links
-from splitbrain.harness.sim.env.environment_parameters import Conditions
+from splitbrain.harness.faults.network.partition import describe_blocked_links
 from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.messages import Limits
-from splitbrain.workloads.replay_recorded_operations import PlannedOp
+from splitbrain.workloads.scripted_load import PlannedOp
 
 NODE_IDS = ("n1", "n2", "n3")
 PLAN = Plan(cluster="sim", nodes=3, faults=("chaos",), workloads=("append",), seconds=3.0, concurrency=3)

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.adapters.builtin.resolve_node_builds import (
+from splitbrain.harness.adapters.builtin.builds import (
     add_raft_settings_to_command_line,
     hash_simulator_sources,
     resolve_build,
@@ -18,17 +18,17 @@ from splitbrain.harness.adapters.builtin.resolve_node_builds import (
 from splitbrain.harness.analysis.findings import Failure, Finding, convert_violations_to_failure_records
 from splitbrain.harness.campaigns.seed_search import simulate_seed
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
-from splitbrain.harness.commands.print_run_results import print_run_result
 from splitbrain.harness.commands.replay import _format_recurrence
+from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, generate_scenario
-from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import (
-    convert_sim_faults_to_real_faults,
-    is_failure_reproduced,
-)
 from splitbrain.harness.failures.replay import _compute_replay_statistics, replay_in_simulator
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.run_timeline import format_run_timeline
+from splitbrain.harness.failures.sim_to_real import (
+    convert_sim_faults_to_real_faults,
+    is_failure_reproduced,
+)
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult

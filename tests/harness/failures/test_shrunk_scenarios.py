@@ -9,8 +9,8 @@ import pytest
 from splitbrain.harness.campaigns.bug_detection_stats import read_bug_detection_stats
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
 from splitbrain.harness.failures.failure_summary import MAX_SUMMARY_LINES, simulate_and_summarize_failure
-from splitbrain.harness.failures.shrink_metrics import FailureRate
-from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
+from splitbrain.harness.failures.shrink.metrics import FailureRate
+from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.sim.run import simulate
 from tests.support.harness.shrink_minimality import find_removable_parts, salt_if_accepted, single_removal_candidates

@@ -5,12 +5,12 @@ from msgspec.structs import replace
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.find_faults_that_caused_violation import (
+from splitbrain.harness.failures.suspect_faults import (
     rank_suspect_faults,
     shorten_scenario_around_faults,
 )
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.sim.env.environment_parameters import Conditions
+from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.role_samples import WEB_SERVICE, write_run_with_roles
 

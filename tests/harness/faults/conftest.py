@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from splitbrain.harness.disk.disk_fault_interface import Disks, SyncCounts, TrapState
-from splitbrain.harness.faults import crash_at_syscall
+from splitbrain.harness.faults.crashes import syscall_crash
 from tests.support.harness.fault_fixture import FaultFixture
 
 CRASH_WAIT_CONSTANTS = (
@@ -44,5 +44,5 @@ def mock_disks(fake_nodes: FaultFixture, monkeypatch: pytest.MonkeyPatch) -> Moc
         admin=Mock(maintenance_actions=["compact"]),
     )
     for name in CRASH_WAIT_CONSTANTS:
-        monkeypatch.setattr(crash_at_syscall, name, 0)
+        monkeypatch.setattr(syscall_crash, name, 0)
     return disks

@@ -12,8 +12,8 @@ import pytest
 
 from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
 from splitbrain.harness.adapters.api import Node
-from splitbrain.harness.adapters.custom_fault_api import CustomFaultRunner
-from splitbrain.harness.adapters.detect_adapter_bugs import is_programming_error
+from splitbrain.harness.adapters.clients.adapter_bugs import is_programming_error
+from splitbrain.harness.adapters.declarations.custom_faults import CustomFaultRunner
 from splitbrain.harness.adapters.loader import (
     AdapterChoice,
     AdapterError,
@@ -24,16 +24,16 @@ from splitbrain.harness.adapters.loader import (
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
-from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
+from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults import custom_fault
 from splitbrain.harness.faults.catalog import describe_fault
-from splitbrain.harness.faults.cluster_access_for_faults import FaultTargets
-from splitbrain.harness.faults.prevent_fault_overlap import FaultSequencer
+from splitbrain.harness.faults.context import FaultTargets
+from splitbrain.harness.faults.scheduling.sequencer import FaultSequencer
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fault_fixture import NODES, FaultFixture

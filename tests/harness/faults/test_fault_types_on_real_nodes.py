@@ -10,7 +10,7 @@ import pytest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
-from splitbrain.harness.faults.triggers import NO_TIME_LEFT
+from splitbrain.harness.faults.scheduling.triggers import NO_TIME_LEFT
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult

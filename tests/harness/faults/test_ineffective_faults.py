@@ -16,8 +16,8 @@ from splitbrain.harness.clusters.nemesis import Nemesis
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.file_damage import FileDamage
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
-from splitbrain.harness.faults import out_of_memory
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
+from splitbrain.harness.faults.process import memory
 from splitbrain.harness.net.network_rpc_client import RemoteNetwork
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.outcome import Outcome
@@ -76,7 +76,7 @@ DISABLING_PATCHES: dict[str, dict[tuple[Any, str], Callable[..., Any]]] = {
     "slow": {(ClusterNode, "suspend_temporarily"): leave_node_running},
     "clock": {(ProcessClocks, "skew_clock"): do_nothing},
     "point": {(ClusterOperator, "arm_failpoint"): lambda *_: True},
-    "memory": {(out_of_memory, "kill_largest_process"): lambda _pids: 0},
+    "memory": {(memory, "kill_largest_process"): lambda _pids: 0},
     "replace": {(ClusterOperator, "request_membership_change"): do_nothing},
     "version": {(ClusterNode, "kill_then_restart"): leave_node_running},
     "crash": {(DiskDaemonClient, "arm_trap"): do_nothing},

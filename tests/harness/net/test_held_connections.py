@@ -5,9 +5,9 @@ import socket
 import struct
 from random import Random
 
+from splitbrain.harness.net.connection_choice import SAMPLED_MESSAGES
 from splitbrain.harness.net.netns.packet_fault_daemon import IP_HEADER_OFFSET, ImpairedLink
-from splitbrain.harness.net.pick_connection_to_delay import SAMPLED_MESSAGES
-from splitbrain.harness.net.proxy.forward_tcp_data import RelayStream
+from splitbrain.harness.net.proxy.forwarding import RelayStream
 from tests.support.harness.relayed_connection import RelayedConnection, create_tcp_socket_pair, has_received_anything
 
 HEARTBEAT_PORT = 4001

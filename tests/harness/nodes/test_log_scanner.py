@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from splitbrain.harness.analysis.scan_node_logs import suggest_ignore_pattern
+from splitbrain.harness.analysis.logged_errors import suggest_ignore_pattern
 from splitbrain.harness.nodes.log_patterns import DEFAULT_PATTERNS
 from splitbrain.harness.nodes.log_scanner import scan_log
 

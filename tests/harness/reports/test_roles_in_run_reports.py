@@ -8,17 +8,20 @@ import msgspec
 import pytest
 
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.commands import show_run_summary
+from splitbrain.harness.commands import show
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.animation.chapters import build_step_by_step_animation
+from splitbrain.harness.reports.animation.page import write_run_animation_page
+from splitbrain.harness.reports.causes.explanation import (
+    describe_node_that_gave_wrong_response,
+    explain_violation_causes,
+)
+from splitbrain.harness.reports.causes.log_excerpts import select_violation_log_lines
 from splitbrain.harness.reports.counterexample import describe_faults_and_leader_at_violation
-from splitbrain.harness.reports.export_csv_and_parquet import build_unavailability_table
-from splitbrain.harness.reports.log_excerpts import select_violation_log_lines
-from splitbrain.harness.reports.outcome_explanation import explain_outcome
-from splitbrain.harness.reports.run_animation_chapters import build_step_by_step_animation
-from splitbrain.harness.reports.run_animation_page import write_run_animation_page
 from splitbrain.harness.reports.run_loader import list_elections, read_run
 from splitbrain.harness.reports.run_report import render_report, write_report
-from splitbrain.harness.reports.violation_causes import describe_node_that_gave_wrong_response, explain_violation_causes
+from splitbrain.harness.reports.tables import build_unavailability_table
+from splitbrain.harness.reports.text.outcome import explain_outcome
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
@@ -159,7 +162,7 @@ def test_pass_lists_the_roles_and_names_those_never_hit(tmp_path):
 
 
 def test_show_names_the_roles_that_a_pass_never_hit(tmp_path, capsys):
-    show_run_summary.print_saved_run_summary(str(write_passing_web_service_run(tmp_path)))
+    show.print_saved_run_summary(str(write_passing_web_service_run(tmp_path)))
     assert "never hit cache, by kill faults worker, by any fault" in " ".join(capsys.readouterr().out.split())
 
 

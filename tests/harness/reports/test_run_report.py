@@ -13,7 +13,7 @@ import pytest
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.reports import timeline
-from splitbrain.harness.reports.read_events_to_animate import estimate_clock_offset_ns
+from splitbrain.harness.reports.animation.events import estimate_clock_offset_ns
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import render_report, write_counterexample, write_report
 from splitbrain.harness.util.units import SECOND

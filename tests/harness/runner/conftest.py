@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.runner import real_cluster_session, write_results
+from splitbrain.harness.runner import real_cluster_session, result_files
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
@@ -22,7 +22,7 @@ def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., R
         plan = Plan(**{"seconds": 12.0, "rate": 100.0, "concurrency": 10, "out": str(tmp_path), **options})
         with monkeypatch.context() as patch:
             if not with_report:
-                patch.setattr(write_results, "_write_tables_and_reports", lambda *_: None)
+                patch.setattr(result_files, "_write_tables_and_reports", lambda *_: None)
             return run_plan(plan, SilentProgress())
 
     return run_on_cluster

@@ -12,10 +12,10 @@ from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.runner import real_cluster_session
 from splitbrain.harness.runner.run import run_scenario
-from splitbrain.harness.sim.env.environment_parameters import Conditions
+from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
-from splitbrain.workloads.replay_recorded_operations import PlannedOp
+from splitbrain.workloads.scripted_load import PlannedOp
 from tests.support.harness import fake_cluster
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 

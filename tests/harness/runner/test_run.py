@@ -33,7 +33,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver import scenario
 from splitbrain.harness.reports import run_report
 from splitbrain.harness.run_dir import ResultsWriteError, RunFolder, find_run_folder
-from splitbrain.harness.runner import cluster_lifecycle, real_cluster_session, write_results
+from splitbrain.harness.runner import cluster_lifecycle, real_cluster_session, result_files
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
@@ -343,7 +343,7 @@ def test_wall_clock_time_of_a_failure_is_derived_from_the_history_file(tmp_path:
     folder = write_run_folder(tmp_path / "run", violation=True)
     end = json.loads((folder / "history.jsonl").read_text().splitlines()[-1])["t"] / SECOND
     os.utime(folder / "history.jsonl", (1000 + end, 1000 + end))
-    assert write_results._unix_time_of_failure(folder) == pytest.approx(1005.12, abs=0.01)
+    assert result_files._unix_time_of_failure(folder) == pytest.approx(1005.12, abs=0.01)
 
 
 GARBAGE = ("garbage", 7, {"of": "another kind"}, True)
@@ -591,7 +591,7 @@ def test_interrupt_after_the_load_keeps_the_results_so_far(
     def raise_interrupt(*_: Any, **_options: Any) -> None:
         raise KeyboardInterrupt
 
-    owner = {"close": cluster, "check": analyze, "write_csv_and_parquet_tables": write_results}[where]
+    owner = {"close": cluster, "check": analyze, "write_csv_and_parquet_tables": result_files}[where]
     monkeypatch.setattr(owner, where, raise_interrupt)
     result = make_run(cluster, with_report=True)
     assert result.outcome == "inconclusive"
@@ -611,7 +611,7 @@ def test_interrupt_during_the_report_does_not_hide_a_violation(
 
     cluster = FakeCluster()
     cluster.respond = lose_all_updates
-    monkeypatch.setattr(write_results, "write_csv_and_parquet_tables", raise_interrupt)
+    monkeypatch.setattr(result_files, "write_csv_and_parquet_tables", raise_interrupt)
     assert make_run(cluster, with_report=True).outcome == "violation"
 
 

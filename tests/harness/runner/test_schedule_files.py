@@ -8,7 +8,7 @@ import pytest
 
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.failures.load_fault_schedule_file import load_fault_schedule_into_plan
+from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.progress import SilentProgress

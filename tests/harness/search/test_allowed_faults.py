@@ -5,7 +5,7 @@ import pytest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, summarize_fault_coverage
-from splitbrain.harness.search.tried_fault_counts import FaultKindStats, SearchHistory, SearchRunRecord, SearchTotals
+from splitbrain.harness.search.history import FaultKindStats, SearchHistory, SearchRunRecord, SearchTotals
 
 UNSYNCED_NAMES, STOPPED_CLOCK = "power:unsynced-names", "compound:stopped-clock"
 ZERO_TAILS = "power:zero-tails"

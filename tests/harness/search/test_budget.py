@@ -11,15 +11,15 @@ from typer.testing import CliRunner
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import run as run_command
-from splitbrain.harness.commands import run_multiple_seeds
-from splitbrain.harness.commands.parse_time_budget import parse_budget_seconds
+from splitbrain.harness.commands import seed_series
+from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import make_run_result
-from splitbrain.harness.search import tried_fault_counts_file
+from splitbrain.harness.search import history_file
 from splitbrain.harness.search.fault_coverage import SearchCoverage
-from splitbrain.harness.search.tried_fault_counts import SearchTotals
+from splitbrain.harness.search.history import SearchTotals
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 
@@ -43,9 +43,9 @@ def spend_budget(monkeypatch, outcome, operations):
         report_modes.append(report)
         return msgspec.structs.replace(make_run_result(plan, outcome, []), operations={"ok": operations})
 
-    monkeypatch.setattr(run_multiple_seeds, "run_plan", fake_run)
+    monkeypatch.setattr(seed_series, "run_plan", fake_run)
     monkeypatch.setattr("time.monotonic", lambda: 30.0 * len(report_modes))
-    run_multiple_seeds.run_seeds_sequentially(Plan(), range(1000), 100)
+    seed_series.run_seeds_sequentially(Plan(), range(1000), 100)
     return report_modes
 
 
@@ -78,7 +78,7 @@ def store_with_two_bugs(monkeypatch):
         result = make_run_result(plan, findings[0].outcome, [finding.evidence for finding in findings])
         return msgspec.structs.replace(result, findings=findings, run=f"folder-{plan.seed}", coverage=coverage)
 
-    monkeypatch.setattr(run_multiple_seeds, "run_plan", fake_run)
+    monkeypatch.setattr(seed_series, "run_plan", fake_run)
 
 
 @pytest.mark.parametrize("options, seeds", [([], [1, 2]), (["--keep-going"], [1, 2, 3, 4, 5])])
@@ -123,4 +123,4 @@ def test_second_run_continues_search_memory_unless_memory_is_disabled(tmp_path):
     for result in (first, second):
         assert Path(result.run, "report.html").exists() == (result.outcome != Outcome.PASS)
     assert run_plan(plan, SilentProgress(), report="unless-pass", use_search_memory=False).coverage is None
-    assert tried_fault_counts_file.load_tried_fault_counts(plan).totals.runs == 2
+    assert history_file.load_tried_fault_counts(plan).totals.runs == 2

@@ -13,7 +13,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, format_fault_type_and_variant
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
-from splitbrain.harness.search.tried_fault_counts import FaultAttempt, SearchHistory, SearchRunRecord, SearchTotals
+from splitbrain.harness.search.history import FaultAttempt, SearchHistory, SearchRunRecord, SearchTotals
 from splitbrain.harness.util.units import SECOND
 
 

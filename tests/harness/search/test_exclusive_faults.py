@@ -5,7 +5,7 @@ from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.triggers import FaultScheduler, MissedFault, StartFault
+from splitbrain.harness.faults.scheduling.triggers import FaultScheduler, MissedFault, StartFault
 from splitbrain.harness.util.units import SECOND
 
 TICK_NS = SECOND // 10

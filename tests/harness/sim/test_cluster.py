@@ -15,11 +15,11 @@ from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.cluster import MAX_EVENTS_PER_SECOND, EventStormDetector, SimulatedCluster
 from splitbrain.harness.sim.cluster_factory import look_up_node_build_by_name, open_simulated_cluster
-from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
-from splitbrain.harness.sim.env.scheduler import SimulationScheduler
-from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
+from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation, ObservedHost
 from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.simenv.environment_parameters import Conditions, NetworkConditions
+from splitbrain.harness.simenv.scheduler import SimulationScheduler
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND

@@ -12,7 +12,7 @@ import pytest
 from splitbrain.harness.cluster import FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.sim.cluster import SimulatedCluster
-from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
+from splitbrain.harness.simenv.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from tests.support.harness.manual_simulation import (
     advance_time,

@@ -10,14 +10,14 @@ from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.random_sim_run import generate_random_sim_run
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
-from splitbrain.harness.failures.validate_scenario import explain_unsurvivable_faults
+from splitbrain.harness.failures.scenario_validation import explain_unsurvivable_faults
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.sim.coverage.counters import Coverage
-from splitbrain.harness.sim.env.environment_parameters import Conditions, HostConditions
 from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.simenv.environment_parameters import Conditions, HostConditions
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.messages import Limits
-from splitbrain.workloads.replay_recorded_operations import PlannedOp
+from splitbrain.workloads.scripted_load import PlannedOp
 
 NODES = ("n1", "n2", "n3")
 SLOW_CLOCK_PPM = -700_000

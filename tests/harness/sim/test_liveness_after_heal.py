@@ -17,13 +17,13 @@ from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.sim import cluster_factory
-from splitbrain.harness.sim.env.environment_parameters import Conditions
-from splitbrain.harness.sim.env.host import StepObserver
 from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.simenv.environment_parameters import Conditions
+from splitbrain.harness.simenv.host import StepObserver
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import CURRENT
-from splitbrain.workloads.replay_recorded_operations import extract_operations_to_replay
+from splitbrain.workloads.scripted_load import extract_operations_to_replay
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 from tests.support.harness.manual_simulation import (
     advance_time,

@@ -15,9 +15,9 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.sim import cluster_factory
-from splitbrain.harness.sim.env import file_system, host, pending_requests
-from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.sim.run import SimulatedRun, simulate
+from splitbrain.harness.simenv import file_system, host, pending_requests
+from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.raftnode.build import CURRENT, Build
 from splitbrain.raftnode.core import step
 from splitbrain.raftnode.messages import Effect, Event, Send

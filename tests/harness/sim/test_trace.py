@@ -14,9 +14,9 @@ from splitbrain.harness.campaigns.seed_search import search_for_failing_seed
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.runner import write_results
+from splitbrain.harness.runner import result_files
 from splitbrain.harness.runner.run import run_plan
-from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
+from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.sim.trace import TraceRecorder
 from splitbrain.harness.util.progress import SilentProgress
@@ -81,7 +81,7 @@ def test_ctrl_c_while_the_trace_is_recorded_does_not_hide_the_violation(
         raise KeyboardInterrupt
 
     plan = find_failing_plan(tmp_path)
-    monkeypatch.setattr(write_results, "simulate", raise_keyboard_interrupt)
+    monkeypatch.setattr(result_files, "simulate", raise_keyboard_interrupt)
     result = run_plan(plan, SilentProgress())
     assert result.outcome == Outcome.VIOLATION
     assert Check.INTERRUPTED in [finding.check for finding in result.findings]

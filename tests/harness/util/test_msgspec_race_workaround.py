@@ -24,11 +24,11 @@ print(calls)
 @pytest.mark.parametrize(
     "module, name",
     [
-        ("faults.describe_crash", "Crash"),
+        ("faults.crashes.records", "Crash"),
         ("disk.disk_fault_interface", "SyncCounts"),
         ("disk.disk_fault_interface", "TrapState"),
         ("process.rpc_server", "RpcReply"),
-        ("adapters.watch_stream_readers", "WatchRequest"),
+        ("adapters.clients.watch_streams", "WatchRequest"),
         ("adapters.client_program.protocol", "Ready"),
         ("adapters.client_program.protocol", "Response"),
     ],

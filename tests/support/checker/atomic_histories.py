@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.checker.history import FAIL, INFO, OK, History, Op
-from splitbrain.checker.models.bank import Bank
 from splitbrain.checker.models.base import Model, State
 from splitbrain.checker.models.catalog import make_model
-from splitbrain.checker.models.etcd import EtcdModel
+from splitbrain.checker.models.invariants.bank import Bank
 from splitbrain.checker.models.locks import FencingLock
+from splitbrain.checker.models.revisions.etcd import EtcdModel
 from splitbrain.checker.models.transactions import Transactions
 from tests.support.checker import model_operations as families
 

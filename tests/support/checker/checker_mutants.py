@@ -3,7 +3,7 @@
 Each mutant replaces one piece of text in one module of the checker. The replacement is made in the current source, so
 `test_mutants.py` also fails if that text no longer exists.
 
-The numbered reductions that some mutants cite are listed in `checker/search/encode_operations_as_integers.py`.
+The numbered reductions that some mutants cite are listed in `checker/search/problem.py`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Mutant(NamedTuple):
 
 _DEPTH = "splitbrain.checker.search.depth_first"
 _SWEEP = "splitbrain.checker.search.breadth_first_search"
-_PROBLEM = "splitbrain.checker.search.encode_operations_as_integers"
+_PROBLEM = "splitbrain.checker.search.problem"
 _PREFIXES = "splitbrain.checker.fast.append_only"
 
 TWINS = [
@@ -253,7 +253,7 @@ TWINS = [
     ),
     Mutant(
         "classification: an operation that is legal in one state is legal in all",
-        "splitbrain.checker.search.classify_reads_and_writes",
+        "splitbrain.checker.search.operation_kinds",
         "np.where(is_always_legal, NONE,",
         "np.where(legal_count >= 1, NONE,",
         "an operation that is legal in only one state requires that state",
@@ -302,7 +302,7 @@ TWINS = [
 ]
 
 _COMPILED_DEPTH = "splitbrain.checker.search.compiled_depth_first"
-_SETTLING = "splitbrain.checker.search.resolve_info_ops"
+_SETTLING = "splitbrain.checker.search.info_ops"
 _ZONES = "splitbrain.checker.fast.unique_value_registers"
 
 KERNELS = [
@@ -468,7 +468,7 @@ KERNELS = [
     ),
     Mutant(
         "resolving indeterminate operations: operations with unknown effects are ignored",
-        "splitbrain.checker.search.encode_operations_as_arrays",
+        "splitbrain.checker.search.problem_arrays",
         "if None in problem.effects:",
         "if not any(problem.effects):",
         "an operation that does not work like a register's may observe a dropped operation (reductions 5 and 6)",

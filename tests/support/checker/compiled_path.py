@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from splitbrain.checker import Budget, History, Op, Verdict, check, choose_linearizability_algorithm, split_history
+from splitbrain.checker import Budget, History, Op, Verdict, algorithms, check, subhistories
 from splitbrain.checker.history import HistoryBuilder
 from splitbrain.checker.models import history_warnings
 from splitbrain.checker.models.base import Model
@@ -28,12 +28,12 @@ def verdict_matches(verdict: Verdict, *, expected: bool) -> bool:
 @contextmanager
 def force_compiled_algorithms() -> Iterator[None]:
     """Treats every history as large, so that columns, model inference and the compiled algorithms are used."""
-    original = choose_linearizability_algorithm.MIN_OPS_FOR_COMPILED_SEARCH, split_history._MIN_OPS_FOR_COLUMNS
-    choose_linearizability_algorithm.MIN_OPS_FOR_COMPILED_SEARCH, split_history._MIN_OPS_FOR_COLUMNS = 0, 0
+    original = algorithms.MIN_OPS_FOR_COMPILED_SEARCH, subhistories._MIN_OPS_FOR_COLUMNS
+    algorithms.MIN_OPS_FOR_COMPILED_SEARCH, subhistories._MIN_OPS_FOR_COLUMNS = 0, 0
     try:
         yield
     finally:
-        choose_linearizability_algorithm.MIN_OPS_FOR_COMPILED_SEARCH, split_history._MIN_OPS_FOR_COLUMNS = original
+        algorithms.MIN_OPS_FOR_COMPILED_SEARCH, subhistories._MIN_OPS_FOR_COLUMNS = original
 
 
 def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:

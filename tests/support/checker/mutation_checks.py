@@ -17,10 +17,10 @@ from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
-from splitbrain.checker.search import compiled_depth_first, depth_first, encode_operations_as_arrays, resolve_info_ops
+from splitbrain.checker.search import compiled_depth_first, depth_first, info_ops, problem_arrays
 from splitbrain.checker.search.breadth_first_search import Sweep
-from splitbrain.checker.search.encode_operations_as_arrays import OrderFound, Refuted
-from splitbrain.checker.search.encode_operations_as_integers import Problem
+from splitbrain.checker.search.problem import Problem
+from splitbrain.checker.search.problem_arrays import OrderFound, Refuted
 from splitbrain.checker.verdict import GaveUp, Valid
 from tests.checker import test_agreement, test_history, test_models, test_traps, test_verdicts
 from tests.checker.transactions import test_serial_orders
@@ -41,10 +41,10 @@ def _compare_array_algorithms(model: Model, operations: list[Op]) -> Iterator[st
     """Runs the array-based algorithms as plain Python. These are the checks of `test_compiled.py` that stay fast."""
     problem = Problem(model, operations)
     expected = referee.is_linearizable(model, operations)
-    columns = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
+    columns = problem_arrays.convert_search_input_lists_to_numpy(problem)
     outcomes: dict[str, OrderFound | Refuted | GaveUp] = {}
     if columns.has_assignment_form:
-        resolved = resolve_info_ops.resolve_indeterminate_operations(columns)
+        resolved = info_ops.resolve_indeterminate_operations(columns)
         if isinstance(resolved, Refuted):
             outcomes["resolving info operations"] = resolved
         else:
@@ -63,10 +63,10 @@ def _compare_array_algorithms(model: Model, operations: list[Op]) -> Iterator[st
             yield f"{algorithm}: {outcome}, expected {expected}"
 
 
-def _build_transition_table(problem: Problem, *, is_needed: bool) -> encode_operations_as_arrays.TransitionTable | None:
+def _build_transition_table(problem: Problem, *, is_needed: bool) -> problem_arrays.TransitionTable | None:
     if not is_needed:
         return None
-    return encode_operations_as_arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
+    return problem_arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
 
 
 def _compare_on_random_histories(model: Model, count: int) -> Iterator[str]:
@@ -180,7 +180,7 @@ def check_search_limits() -> Iterator[str]:
         expected = referee.is_linearizable(model, operations)
         problem = Problem(model, operations)
         meter = BudgetMeter(Budget(seconds=None))
-        columns = encode_operations_as_arrays.convert_search_input_lists_to_numpy(problem)
+        columns = problem_arrays.convert_search_input_lists_to_numpy(problem)
         table = _build_transition_table(problem, is_needed=not columns.has_assignment_form)
         for outcome in (
             depth_first.run_depth_first_search(problem, meter, 2),

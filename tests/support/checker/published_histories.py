@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from splitbrain.checker.budget import Budget
 from splitbrain.checker.check import check
-from splitbrain.checker.check_history_file import check_file
+from splitbrain.checker.file_check import check_file
 from splitbrain.checker.formats import history_loader
 from splitbrain.checker.history import HistoryError
 from splitbrain.checker.models.base import ModelError

@@ -17,8 +17,8 @@ from splitbrain.harness.cluster import STATUS_OK, STATUS_REJECTED, Completion, O
 from splitbrain.harness.driver.worker import Worker, classify_completion
 from splitbrain.workloads.bank import ACCOUNTS, OPENING_BALANCE
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.combine_workloads import WorkloadMix
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, DRAIN, Op
+from splitbrain.workloads.mix import WorkloadMix
 
 CLIENTS = 3
 ANOMALY_PROBABILITY = 0.3

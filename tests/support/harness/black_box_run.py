@@ -14,7 +14,7 @@ from splitbrain.checker import Budget, History, check
 from splitbrain.checker.models.catalog import make_model
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_FILE
+from splitbrain.harness.nodes.log_times import LOG_TIMES_FILE
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.run_file_edits import write_jsonl
 

@@ -7,7 +7,7 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.kill import heal_simulated_kill, inject_simulated_kill, kill_and_restart_nodes
+from splitbrain.harness.faults.process.kill import heal_simulated_kill, inject_simulated_kill, kill_and_restart_nodes
 
 EVICT = FaultType(
     name="evict",

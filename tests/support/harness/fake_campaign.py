@@ -15,12 +15,12 @@ from splitbrain.harness.analysis.findings import Finding, worst_outcome
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.execute_test_job import PlanRunner, run_job
-from splitbrain.harness.campaigns.expand_test_matrix import Cell, expand_campaign
+from splitbrain.harness.campaigns.jobs import PlanRunner, run_job
+from splitbrain.harness.campaigns.matrix import Cell, expand_campaign
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.format_findings import format_findings_as_lines
+from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from tests.support.harness.inline_pool import InlinePool

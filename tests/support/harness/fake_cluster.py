@@ -7,7 +7,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
-from splitbrain.harness.analysis.detect_leader_failover import isolates_leader
+from splitbrain.harness.analysis.failover import isolates_leader
 from splitbrain.harness.cluster import (
     REAL_TIME,
     ClusterReport,

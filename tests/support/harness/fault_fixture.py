@@ -16,7 +16,7 @@ from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.clusters.nemesis import INFRASTRUCTURE_ERRORS
 from splitbrain.harness.faults import fault_lifecycle as lifecycle_module
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
 from splitbrain.harness.net.partitions import PartitionTracker

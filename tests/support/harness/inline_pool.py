@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.campaigns.execute_test_job import Job, JobResult, run_job
 from splitbrain.harness.campaigns.executors.local_process_pool import JobRunner, WorkerPool
+from splitbrain.harness.campaigns.jobs import Job, JobResult, run_job
 
 
 class InlinePool(WorkerPool):

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
+from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
 from splitbrain.raftnode.messages import Effect, Event, Limits, Put, Ticked
 from splitbrain.raftnode.replica import Core

@@ -5,8 +5,8 @@ from __future__ import annotations
 from splitbrain.harness.cluster import Completion, Fault, NodeEvent, OperationRequest
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.coverage.counters import Coverage
-from splitbrain.harness.sim.env.environment_parameters import Conditions
-from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker
+from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker
+from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import CURRENT
 

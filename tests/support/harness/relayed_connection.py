@@ -7,7 +7,7 @@ import socket
 import time
 from collections.abc import Callable
 
-from splitbrain.harness.net.proxy.forward_tcp_data import ProxyLink, start_relaying
+from splitbrain.harness.net.proxy.forwarding import ProxyLink, start_relaying
 from splitbrain.harness.process.event_loop import EventLoop
 from tests.support.harness.real_time_polling import TIMEOUT_SECONDS
 

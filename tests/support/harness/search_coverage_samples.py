@@ -2,7 +2,7 @@
 
 from splitbrain.harness.disk.crash_point_coverage import NodePhase, PointSummary
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
-from splitbrain.harness.search.tried_fault_counts import FailedCrashPoint, SearchTotals
+from splitbrain.harness.search.history import FailedCrashPoint, SearchTotals
 from tests.support.harness.run_file_edits import update_json_file
 from tests.support.harness.sample_run_folder import write_run_folder
 

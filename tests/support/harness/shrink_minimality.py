@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures import shrink_passes
-from splitbrain.harness.failures.accept_or_reject_shrunk_scenario import AcceptanceRule
-from splitbrain.harness.failures.shrink_metrics import FailureRate
-from splitbrain.harness.failures.shrink_simulated_failure import check_reproduction_per_timing_seed, reproduces_failure
+from splitbrain.harness.failures.shrink import passes
+from splitbrain.harness.failures.shrink.acceptance import AcceptanceRule
+from splitbrain.harness.failures.shrink.metrics import FailureRate
+from splitbrain.harness.failures.shrink.simulated import check_reproduction_per_timing_seed, reproduces_failure
 
 
 def single_removal_candidates(scenario: Scenario) -> dict[str, Scenario]:
@@ -17,21 +17,21 @@ def single_removal_candidates(scenario: Scenario) -> dict[str, Scenario]:
     candidates = {}
     for fault in scenario.faults:
         other_faults = [other for other in scenario.faults if other != fault]
-        candidates[fault.id] = shrink_passes.restrict_scenario_to_faults(scenario, other_faults)
-    operations = shrink_passes.planned_operations(scenario)
+        candidates[fault.id] = passes.restrict_scenario_to_faults(scenario, other_faults)
+    operations = passes.planned_operations(scenario)
     for index in range(len(operations)):
         other_operations = operations[:index] + operations[index + 1 :]
-        candidates[f"operation {index}"] = shrink_passes.restrict_scenario_to_operations(scenario, other_operations)
+        candidates[f"operation {index}"] = passes.restrict_scenario_to_operations(scenario, other_operations)
     node_ids = scenario.plan.node_ids
     if len(node_ids) > 1:
         for node in node_ids:
-            candidates[node] = shrink_passes.restrict_scenario_to_nodes(
+            candidates[node] = passes.restrict_scenario_to_nodes(
                 scenario, [other for other in node_ids if other != node]
             )
-    workers = shrink_passes.list_workers_with_operations(scenario)
+    workers = passes.list_workers_with_operations(scenario)
     for worker in workers:
         other_workers = [other for other in workers if other != worker]
-        candidates[f"client {worker}"] = shrink_passes.restrict_scenario_to_workers(scenario, other_workers)
+        candidates[f"client {worker}"] = passes.restrict_scenario_to_workers(scenario, other_workers)
     return candidates
 
 

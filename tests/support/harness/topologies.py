@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.adapters.declare_node_roles import Role, RoleDefaults, assign_node_names_to_roles
+from splitbrain.harness.adapters.declarations.roles import Role, RoleDefaults, assign_node_names_to_roles
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.topology import Topology
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from splitbrain.harness.sim.env.file_system import PowerCutDamage, SimulatedFiles
+from splitbrain.harness.simenv.file_system import PowerCutDamage, SimulatedFiles
 from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.messages import (
     HardState,

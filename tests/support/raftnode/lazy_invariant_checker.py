@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker, ObservedHost
+from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker, ObservedHost
 from splitbrain.raftnode.messages import Event
 from splitbrain.raftnode.storage import Recovered
 

@@ -11,7 +11,7 @@ from random import Random
 
 import msgspec
 
-from splitbrain.harness.sim.invariants.check_after_each_event import InvariantChecker, ObservedHost
+from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker, ObservedHost
 from splitbrain.raftnode.configuration import everyone
 from splitbrain.raftnode.machine import KEY_VALUE, Machine
 from splitbrain.raftnode.messages import (

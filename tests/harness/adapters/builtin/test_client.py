@@ -12,7 +12,7 @@ import pytest
 
 from splitbrain.harness.adapters.api import Node, NotDone
 from splitbrain.harness.adapters.builtin.adapter import Splitbrain
-from splitbrain.harness.adapters.client_threads import ClientGroup
+from splitbrain.harness.adapters.clients.threads import ClientGroup
 from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
 from splitbrain.harness.util.units import MILLISECOND
 from tests.support.harness.scripted_nodes import (

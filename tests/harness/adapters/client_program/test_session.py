@@ -15,8 +15,8 @@ import pytest
 from splitbrain.harness.adapters.api import Node, System
 from splitbrain.harness.adapters.client_program import session
 from splitbrain.harness.adapters.client_program.client_program_config import ClientProgram
-from splitbrain.harness.adapters.client_threads import AdapterClient, ClientGroup
-from splitbrain.harness.adapters.identify_responding_node import get_node_recorded_in_history
+from splitbrain.harness.adapters.clients.responders import get_node_recorded_in_history
+from splitbrain.harness.adapters.clients.threads import AdapterClient, ClientGroup
 from splitbrain.harness.cluster import Completion, OperationRequest
 from splitbrain.harness.driver.worker import classify_completion
 from splitbrain.harness.util.units import SECOND

@@ -18,13 +18,13 @@ import pytest
 
 from splitbrain.harness.adapters.api import Node, NotDone, Unreachable
 from splitbrain.harness.adapters.catalog import find_adapter, find_and_set_up_adapter, fingerprint_code_under_test
-from splitbrain.harness.adapters.loader import AdapterError
-from splitbrain.harness.adapters.maelstrom.adapter import Maelstrom, build_grid_topology, encode_json_as_int_or_string
-from splitbrain.harness.adapters.maelstrom.node import MessageLog
-from splitbrain.harness.adapters.validate_operation_results import (
+from splitbrain.harness.adapters.clients.results import (
     convert_result_to_history_format,
     explain_invalid_return_value,
 )
+from splitbrain.harness.adapters.loader import AdapterError
+from splitbrain.harness.adapters.maelstrom.adapter import Maelstrom, build_grid_topology, encode_json_as_int_or_string
+from splitbrain.harness.adapters.maelstrom.node import MessageLog
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome

@@ -13,8 +13,8 @@ from splitbrain.harness.analysis.raft.invariants import RaftCheck, check_raft_ev
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.outcome import Check
-from splitbrain.harness.sim.env.host import StepObserver
 from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.simenv.host import StepObserver
 from tests.support.sampling import scaled_count, seeds
 
 EventFields = dict[str, object]

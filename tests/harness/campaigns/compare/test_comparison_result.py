@@ -14,7 +14,7 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
     render_comparison_page,
 )
 from splitbrain.harness.campaigns.compare.metrics import METRICS, compute_run_performance_metrics
-from splitbrain.harness.campaigns.execute_test_job import make_result_for_unstarted_run
+from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
 from splitbrain.harness.config.plan import Plan
 from tests.support.harness.comparison_samples import (
     compare_measured_runs,

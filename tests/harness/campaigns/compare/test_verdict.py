@@ -14,7 +14,7 @@ from splitbrain.harness.campaigns.compare.comparison_result import format_compar
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.format_findings import format_finding_as_line
+from splitbrain.harness.reports.text.findings import format_finding_as_line
 from tests.support.harness.comparison_samples import (
     compare_measured_runs,
     make_measured_run,

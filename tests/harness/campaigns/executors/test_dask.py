@@ -20,19 +20,19 @@ from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.execute_test_job import (
+from splitbrain.harness.campaigns.executors import dask_task
+from splitbrain.harness.campaigns.executors.dask import DaskPool, install_and_import, zip_source_tree
+from splitbrain.harness.campaigns.jobs import (
     Job,
     JobResult,
     make_result_for_unstarted_run,
     summarize_run_for_campaign,
 )
-from splitbrain.harness.campaigns.executors import dask_task
-from splitbrain.harness.campaigns.executors.dask import DaskPool, install_and_import, zip_source_tree
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.search import tried_fault_counts_file
-from splitbrain.harness.search.tried_fault_counts import SearchRunRecord, SearchTotals
+from splitbrain.harness.search import history_file
+from splitbrain.harness.search.history import SearchRunRecord, SearchTotals
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.inline_pool import InlinePool
 from tests.support.raftnode.loopback_cluster import find_free_ports
@@ -169,7 +169,7 @@ def test_zip_of_the_source_tree_is_reproducible() -> None:
 @pytest.mark.thorough
 def test_run_on_a_worker_reads_and_extends_the_search_memory_of_the_results_folder(tmp_path: Path) -> None:
     plan = Plan(nodes=3, faults=("chaos",), seconds=10, rate=50, concurrency=6, out=str(tmp_path), name="nightly")
-    tried_fault_counts_file.add_run_to_tried_fault_counts(plan, SearchRunRecord(SearchTotals(runs=41), []))
+    history_file.add_run_to_tried_fault_counts(plan, SearchRunRecord(SearchTotals(runs=41), []))
     with (
         start_in_process_dask_cluster(1, {"local": 1}) as cluster,
         closing(DaskPool(cluster.scheduler_address, tmp_path, ignore_message)) as pool,
@@ -177,6 +177,6 @@ def test_run_on_a_worker_reads_and_extends_the_search_memory_of_the_results_fold
         pool.submit_job(Job(0, 0, plan, (plan.seed,)))
         (result,) = wait_for_all_results(pool)
     assert result.record.coverage.so_far.runs == 42
-    memory = tried_fault_counts_file.load_tried_fault_counts(plan)
+    memory = history_file.load_tried_fault_counts(plan)
     assert memory.totals == result.record.coverage.so_far
     assert memory.kinds

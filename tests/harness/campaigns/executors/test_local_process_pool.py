@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.campaigns.execute_test_job import (
+from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
+from splitbrain.harness.campaigns.jobs import (
     Job,
     JobResult,
     make_result_for_unstarted_run,
     summarize_run_for_campaign,
 )
-from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError

@@ -12,7 +12,7 @@ import pytest
 SCRIPT = """
 import json, sys
 from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
-from splitbrain.harness.net.netns.configure_interfaces import NetworkInterfaces
+from splitbrain.harness.net.netns.interfaces import NetworkInterfaces
 from splitbrain.harness.net.netns.unshare import enter_new_namespaces
 from splitbrain.harness.process.setns import call_in_netns, create_netns
 from splitbrain.harness.util.errors import HostError

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 import pytest
 
 from splitbrain.harness.net.netns.bridge_network import create_packet_drop_nft_table
-from splitbrain.harness.net.netns.configure_interfaces import NetworkInterfaces
+from splitbrain.harness.net.netns.interfaces import NetworkInterfaces
 from splitbrain.harness.net.netns.nftables import AddressPairTable, _parse_packet_counts, remove_orphaned_tables
 from splitbrain.harness.util.errors import HostError
 

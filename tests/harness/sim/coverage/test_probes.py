@@ -18,7 +18,7 @@ from splitbrain.harness.sim.coverage.counters import (
     build_coverage_table_rows,
 )
 from splitbrain.harness.sim.coverage.state_hash import hash_abstract_state
-from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
+from splitbrain.harness.simenv.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.raftnode.messages import Limits
 from tests.support.harness.manual_simulation import (

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from splitbrain.harness.sim.invariants.check_after_each_event import MIN_CHANGES_BETWEEN_FULL_CHECKS
+from splitbrain.harness.sim.invariants.invariant_checker import MIN_CHANGES_BETWEEN_FULL_CHECKS
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
 from splitbrain.raftnode.messages import Entry, Noop, Put, Register
 from splitbrain.raftnode.replica import LEADER, Core

@@ -1,0 +1,1 @@
+"""Models that check invariants of the responses, without searching for an order."""

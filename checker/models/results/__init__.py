@@ -1,0 +1,1 @@
+"""What the results of updates mean, and how they are checked."""

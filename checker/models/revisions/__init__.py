@@ -1,0 +1,1 @@
+"""Models of stores that number their changes: versions, etcd and watches."""

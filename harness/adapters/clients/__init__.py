@@ -1,0 +1,1 @@
+"""The client processes, which run an adapter's operations."""

@@ -1,0 +1,1 @@
+"""What an adapter can declare, and how each declaration is read and validated."""

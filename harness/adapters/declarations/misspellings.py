@@ -1,0 +1,41 @@
+"""Finds attributes of an adapter that look like misspelled declarations, such as `fail_fast` for `fails_fast`."""
+
+from __future__ import annotations
+
+import difflib
+import inspect
+import re
+
+from splitbrain.harness.adapters.api import System
+from splitbrain.harness.adapters.declarations.aliases import CURRENT_NAMES
+
+DECLARATIONS = (*inspect.get_annotations(System), "client", "compose", *CURRENT_NAMES)
+MIN_SIMILARITY = 0.8
+
+
+def describe_misspelled_attributes(adapter: System, source: str) -> list[str]:
+    """Returns a warning for each such attribute. One that `source`, the adapter's code, reads is the adapter's own."""
+    warnings = []
+    for name in dir(adapter):
+        if name.startswith("_") or name in DECLARATIONS or hasattr(System, name):
+            continue
+        if not _is_unread_assignment(name, source) or callable(inspect.getattr_static(adapter, name, None)):
+            continue
+        if meant := _find_similar_declaration(name.lower()):
+            warnings.append(f"{type(adapter).__name__}.{name} is ignored: did you mean {meant}?")
+    return warnings
+
+
+def _is_unread_assignment(name: str, source: str) -> bool:
+    name = re.escape(name)
+    is_assigned = re.search(rf"\b{name}\s*[:=]", source)
+    is_read = re.search(rf"\.{name}\b(?!\s*=[^=])", source)
+    return bool(is_assigned and not is_read)
+
+
+def _find_similar_declaration(name: str) -> str | None:
+    matches = difflib.get_close_matches(name, DECLARATIONS, cutoff=MIN_SIMILARITY)
+    # Words may be missing or swapped, as in `consistency` and `ignore_log`.
+    words = set(name.split("_"))
+    matches += [known for known in DECLARATIONS if words <= set(known.split("_")) and 2 * len(name) > len(known)]
+    return next((CURRENT_NAMES.get(match, match) for match in matches), None)

@@ -1,0 +1,201 @@
+"""Reads and validates an adapter's optional attributes, such as `maintenance` and `custom_faults`.
+
+An older adapter may already use one of these names for something else, and must keep working. Take `maintenance`, which
+should be a list of method names:
+
+- If it is a class attribute that holds a list, it is used.
+- If it is a class attribute of the wrong type, it is ignored. The user gets a note, in case this is a mistake.
+- If it is a method or an instance attribute, it is ignored silently.
+
+This module runs in the adapter's environment, so it uses only the standard library.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from splitbrain.harness.adapters.api import System
+from splitbrain.harness.adapters.declarations.custom_faults import CustomFault, CustomFaultDeclaration, CustomFaultStep
+from splitbrain.harness.adapters.source_lines import locate_method_definition
+
+EXPECTED_SHAPES: dict[str, tuple[tuple[type, ...], str]] = {
+    "varied": ((Mapping,), 'a dict such as {"snapshot_count": (10, 1000)}'),
+    "maintenance": ((list, tuple), 'a list of method names such as ["compact"]'),
+    "log_errors": ((list, tuple), 'a list of regular expressions such as ["data corruption"]'),
+    "log_ignore": ((list, tuple), 'a list of regular expressions such as ["expected panic"]'),
+    "custom_faults": ((Mapping,), 'a dict from names to subclasses of CustomFault, such as {"reshard": Reshard}'),
+}
+CUSTOM_FAULT_PARAMETERS = {
+    CustomFaultStep.DO: ("node", "nodes", "rng"),
+    CustomFaultStep.EVIDENCE: ("node", "nodes"),
+    CustomFaultStep.UNDO: ("node", "nodes"),
+}
+
+
+class DeclarationError(Exception):
+    """An optional attribute of an adapter, such as `maintenance`, has the right type but invalid contents."""
+
+
+def describe_ignored_attributes(adapter: System) -> list[str]:
+    """Returns a warning message for each optional adapter attribute that is ignored because it has the wrong type."""
+    notes = []
+    for name, (types, expected) in EXPECTED_SHAPES.items():
+        value = getattr(type(adapter), name, None)
+        has_expected_shape = isinstance(value, types)
+        if name == "custom_faults" and has_expected_shape and value:
+            has_expected_shape = _has_custom_faults(value)
+        if value is None or has_expected_shape or isinstance(value, property) or callable(value):
+            continue
+        notes.append(f"{type(adapter).__name__}.{name} is ignored: it is {value!r}, not {expected}")
+    return notes
+
+
+def _read_declaration(adapter: System, name: str) -> Any:
+    """Returns the value of an adapter's optional attribute, or None if the adapter's class does not declare it.
+
+    The value is read from the instance, because the adapter's `prepare` method may have changed it.
+    """
+    types, expected = EXPECTED_SHAPES[name]
+    if not isinstance(getattr(type(adapter), name, None), types):
+        return None
+    value = getattr(adapter, name)
+    if not isinstance(value, types):
+        raise DeclarationError(f"{name} is {value!r}; it must be {expected}")
+    return value
+
+
+def read_candidate_values_of_random_settings(
+    adapter: System, allowed_values: Mapping[str, Sequence[Any]]
+) -> dict[str, list[Any]]:
+    """Validates and returns the adapter's attribute `varied`, which lists the candidate values of randomized settings.
+
+    For example, `{"snap_count": (10, 100)}` lets a run pick 10 or 100. `allowed_values` maps each of the adapter's
+    settings to its permitted values, with the default first.
+    """
+    varied = {}
+    for name, values in (_read_declaration(adapter, "varied") or {}).items():
+        if name not in allowed_values and _replaces_inherited_settings(type(adapter)):
+            continue
+        if name not in allowed_values:
+            raise DeclarationError(f"varied names {name!r}, which is not a setting; add its default to `settings`")
+        if not isinstance(values, list | tuple | range) or not values:
+            raise DeclarationError(f"varied[{name!r}] is {values!r}; it must be a list of at least one value")
+        for value in values:
+            _validate_varied_value(name, value, allowed_values[name])
+        varied[name] = list(values)
+    return varied
+
+
+def _replaces_inherited_settings(adapter_class: type[System]) -> bool:
+    """Returns whether an adapter class defines its own `settings`, but inherits `varied` from a base class.
+
+    `varied` lists the settings whose values a run picks at random. An inherited list refers to the base class's
+    settings, which this class may no longer have.
+    """
+    nearest = next(base for base in adapter_class.__mro__ if {"settings", "varied"} & vars(base).keys())
+    return "varied" not in vars(nearest)
+
+
+def _validate_varied_value(name: str, value: object, allowed: Sequence[Any]) -> None:
+    """Raises `DeclarationError` if a possible value of a randomized setting has the wrong type or is not allowed.
+
+    Each value must be valid for `--set`, because a run records its random choices as `--set` options for replay.
+    """
+    default = allowed[0]
+    if not isinstance(value, bool | int | float | str):
+        raise DeclarationError(f"varied[{name!r}] has {value!r}; values must be numbers, strings or booleans")
+    expected = type(default) if type(default) in {bool, int, float} else str
+    if type(value) is not expected and (type(value), expected) != (int, float):
+        raise DeclarationError(
+            f"varied[{name!r}] has {value!r}; values must have the type {expected.__name__}, like {default!r}"
+        )
+    if len(allowed) > 1 and value not in allowed:
+        raise DeclarationError(
+            f"varied[{name!r}] has {value!r}, but settings allows only {', '.join(map(repr, allowed))}"
+        )
+
+
+def read_maintenance_actions(adapter: System) -> list[str]:
+    """Returns the names of the adapter's methods for maintenance tasks, such as a compaction."""
+    actions = _read_declaration(adapter, "maintenance") or ()
+    for action in actions:
+        if not isinstance(action, str):
+            raise DeclarationError(f"maintenance has {action!r}; it must list the names of methods, as strings")
+        if not has_method_with_node_argument(adapter, action):
+            raise DeclarationError(f"maintenance names {action!r}, but there is no method {action}(self, node)")
+    return list(dict.fromkeys(actions))
+
+
+def read_custom_faults(adapter: System) -> dict[str, CustomFaultDeclaration]:
+    """Validates the adapter's user-defined faults (`custom_faults`), and returns their declarations by name."""
+    classes = _read_declaration(adapter, "custom_faults") or {}
+    if not _has_custom_faults(classes):
+        return {}
+    declarations = {}
+    for name, fault_class in classes.items():
+        if not isinstance(name, str) or not isinstance(fault_class, type) or not issubclass(fault_class, CustomFault):
+            _, expected = EXPECTED_SHAPES["custom_faults"]
+            raise DeclarationError(f"custom_faults has {name!r}: {fault_class!r}; it must be {expected}")
+        _validate_custom_fault_class(fault_class)
+        declarations[name] = CustomFaultDeclaration(has_undo=fault_class.undo is not CustomFault.undo)
+    return declarations
+
+
+def _has_custom_faults(values_by_name: Mapping[Any, Any]) -> bool:
+    """Returns whether a dict contains a subclass or an instance of `CustomFault`.
+
+    This check is needed because an older adapter may use the attribute name `custom_faults` for something else.
+    """
+    return any(
+        isinstance(value, CustomFault) or (isinstance(value, type) and issubclass(value, CustomFault))
+        for value in values_by_name.values()
+    )
+
+
+def _validate_custom_fault_class(fault_class: type[CustomFault]) -> None:
+    """Raises `DeclarationError` if a user-defined fault class lacks a required method or has a wrong signature."""
+    subject = f"custom_faults has {fault_class.__name__}"
+    try:
+        inspect.signature(fault_class).bind()
+    except TypeError as error:
+        raise DeclarationError(f"{subject}, whose __init__ must work without arguments: {error}") from error
+    for step, parameters in CUSTOM_FAULT_PARAMETERS.items():
+        method = getattr(fault_class, step)
+        signature = f"{step}(self, {', '.join(parameters)})"
+        if not callable(method) or (method is getattr(CustomFault, step) and step is not CustomFaultStep.UNDO):
+            raise DeclarationError(f"{subject}, which has no method {signature}")
+        try:
+            inspect.signature(method).bind("self", *parameters)
+        except TypeError as error:
+            raise DeclarationError(
+                f"{subject}, whose method must be {signature} ({locate_method_definition(method)})"
+            ) from error
+
+
+def read_log_patterns(adapter: System, name: str) -> list[str]:
+    """Validates and returns the regular expressions in the adapter's attribute `log_errors` or `log_ignore`."""
+    patterns = list(_read_declaration(adapter, name) or ())
+    for pattern in patterns:
+        if not isinstance(pattern, str):
+            raise DeclarationError(f"{name} has {pattern!r}; it must list regular expressions, as strings")
+        try:
+            expression = re.compile(pattern)
+        except re.error as error:
+            raise DeclarationError(f"{name} has {pattern!r}, which is not a regular expression: {error}") from error
+        if expression.search(""):
+            raise DeclarationError(f"{name} has {pattern!r}, which matches even an empty line")
+    return patterns
+
+
+def has_method_with_node_argument(adapter: System, name: str) -> bool:
+    """Returns whether the adapter has a method that can be called with a node as its only argument."""
+    if not callable(getattr(type(adapter), name, None)):
+        return False
+    try:
+        inspect.signature(getattr(adapter, name)).bind("node")
+    except (TypeError, ValueError):
+        return False
+    return True

@@ -1,0 +1,1 @@
+"""Makes a store ready to start: libraries, executables, builds and images."""

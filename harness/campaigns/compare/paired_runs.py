@@ -1,0 +1,218 @@
+"""Runs two builds at the same time, with the same seeds and faults, in order to compare them.
+
+Before the faults start, the two builds take turns to receive load, so that noise from the machine affects both alike
+(see `workloads/alternating_load.py`).
+
+One pair of runs is not enough, because two clusters also differ by chance, for example in which node leads. So the runs
+are repeated until the measurements are as precise as the user requested. `verdict.py` decides the outcome.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import math
+import re
+from collections.abc import Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+import msgspec
+import pandas as pd
+from msgspec.structs import replace
+
+from splitbrain.harness.adapters.catalog import BUILTIN, find_and_set_up_adapter, fingerprint_code_under_test
+from splitbrain.harness.campaigns.compare.comparison_result import (
+    METRIC_KEYS,
+    Comparison,
+    NewSignatureFinder,
+    PairedRuns,
+    is_comparison_decided,
+    render_comparison_markdown,
+    render_comparison_page,
+)
+from splitbrain.harness.campaigns.compare.metrics import RunMetrics, compute_run_performance_metrics
+from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
+from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
+from splitbrain.harness.campaigns.jobs import Job, PlanRunner, run_job, run_test_for_build_comparison
+from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
+from splitbrain.harness.config.plan import (
+    CHAOS,
+    COMPARISON_SIDES,
+    COMPARISON_TURNS_MS,
+    MAX_COMPARISON_BASELINE_SECONDS,
+    Plan,
+)
+from splitbrain.harness.config.plan_resolution import resolve_plan
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.reports.run_index import write_run_index_page
+from splitbrain.harness.run_dir import ResultsWriteError
+from splitbrain.harness.runner.revision_simulator import (
+    is_build_from_other_git_revision,
+    require_compatible_revision,
+)
+from splitbrain.harness.runner.run_result import RunResult, make_interrupted_result
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.files import write_atomically
+from splitbrain.harness.util.progress import ProgressReporter
+
+PERCENT_PATTERN = re.compile(r"(\d+(?:\.\d+)?)\s*%?")
+DEFAULT_SEEDS = range(1, 13)
+DEFAULT_TARGET_DIFFERENCE = 0.05
+# The length of the part of each run in which faults are injected. It is sized for a store that elects a leader within
+# one second.
+FAULT_PHASE_SECONDS = 6.0
+MIN_OPERATIONS_PER_TURN = 4
+
+
+class ComparisonSpec(msgspec.Struct, frozen=True):
+    """The settings of a comparison of build B with build A."""
+
+    # The settings of each run. If `plan.rate` is 0, clients send requests at a quarter of the build's measured
+    # throughput. If `plan.seconds` is 0, a duration is chosen that suits the store.
+    plan: Plan
+    a: str
+    b: str
+    seeds: Sequence[int] = DEFAULT_SEEDS  # Each seed is used for at most one pair of runs.
+    # How much worse than the baseline each metric of the tested build may be. For example, 0.2 means 20 %.
+    limits: Mapping[str, float] = {}
+    target_difference: float = DEFAULT_TARGET_DIFFERENCE
+    # Whether to stop before the last seed, once there are enough runs for a clear result.
+    stop_early: bool = True
+
+
+def parse_performance_limits(text: str) -> dict[str, float]:
+    """Parses the user's limits on how much worse than the baseline a build's metrics may be.
+
+    For example, `p99=20%,failover=50%` gives {"p99": 0.2, "failover": 0.5}. A bare `20%` applies to every metric.
+
+    Raises:
+        UsageError: The text is malformed, or names an unknown metric.
+    """
+    limits: dict[str, float] = {}
+    parts = [part.strip() for part in text.split(",") if part.strip()]
+    # Limits for a named metric are applied last, so that they override a limit for all metrics.
+    for part in sorted(parts, key=lambda part: "=" in part):
+        name, equals_sign, percent = part.rpartition("=")
+        match = PERCENT_PATTERN.fullmatch(percent.strip())
+        if match is None:
+            raise UsageError(f"a limit must be like 20% or p99=20%, not {part!r}")
+        keys = [require_known_name("figure", name.strip(), METRIC_KEYS)] if equals_sign else METRIC_KEYS
+        limits |= dict.fromkeys(keys, float(match[1]) / 100)
+    return limits
+
+
+def compare_builds(
+    spec: ComparisonSpec,
+    progress: ProgressReporter,
+    runner: PlanRunner = run_test_for_build_comparison,
+    find_new_signatures: NewSignatureFinder | None = None,
+) -> Comparison:
+    """Runs the plan on both builds, seed by seed, and writes compare.html, compare.md and compare.json.
+
+    Raises:
+        UsageError: The plan is invalid, a build does not exist, or there is no seed.
+        ClusterError: A build is not available, or this machine cannot run such a cluster.
+        ResultsWriteError: The results cannot be written.
+    """
+    plan = validate_builds_and_make_run_plan(spec, progress)
+    plan = replace(plan, name=f"compare-{dt.datetime.now(dt.UTC):%Y%m%dT%H%M%S.%fZ}")
+    runs: list[tuple[str, RunMetrics]] = []
+    pairs = PairedRuns(spec.a, spec.b, runs, find_new_signatures)
+    for number, seed in enumerate(spec.seeds, start=1):
+        progress.print_message(f"compare: pair {number} of {len(spec.seeds)}, seed {seed}")
+        records = _run_both_builds(replace(plan, seed=seed, turn_ms=choose_load_time_slice_ms(pairs)), spec, runner)
+        for side, record in zip(COMPARISON_SIDES, records, strict=True):
+            progress.print_message(f"  {side.upper()} = {record.build}: {record.outcome}, {record.reasons[0]}")
+            runs.append((side, compute_run_performance_metrics(record, _make_plan_for_side(plan, side))))
+        if any(record.is_interrupted for record in records):
+            break
+        if spec.stop_early and is_comparison_decided(pairs, spec.limits, spec.target_difference):
+            progress.print_message("compare: these runs are enough to detect a difference of the requested size")
+            break
+    folder = Path(plan.out).absolute() / plan.name
+    comparison = decide_build_comparison_verdict(pairs, folder, spec.limits, plan.rate, spec.target_difference)
+    _write_comparison_files(comparison, folder)
+    return comparison
+
+
+def _write_comparison_files(comparison: Comparison, folder: Path) -> None:
+    try:
+        as_json = msgspec.json.format(msgspec.json.encode(comparison), indent=1).decode()
+        write_atomically(folder / "compare.json", f"{as_json}\n")
+        write_atomically(folder / "compare.md", render_comparison_markdown(comparison))
+        write_atomically(folder / "compare.html", render_comparison_page(comparison))
+        write_run_index_page(folder.parent)
+    except OSError as error:
+        raise ResultsWriteError(f"cannot write the comparison to {folder}: {error.strerror or error}") from error
+
+
+def validate_builds_and_make_run_plan(spec: ComparisonSpec, progress: ProgressReporter) -> Plan:
+    """Checks that both builds can be run, and returns the settings for their runs.
+
+    If the user gave no duration, one is chosen that suits the store. Raises the same errors as `compare_builds`.
+    """
+    plan = replace(spec.plan, seconds=spec.plan.seconds or MAX_COMPARISON_BASELINE_SECONDS + FAULT_PHASE_SECONDS)
+    if not spec.seeds:
+        raise UsageError("a comparison needs at least one seed")
+    for build in (spec.a, spec.b):
+        validate_plan(resolve_plan(replace(plan, build=build)))
+        # The result is not needed. The call only checks that the build exists, and raises an error otherwise.
+        fingerprint_code_under_test(plan.system, build, plan.cluster, progress.print_message, plan.options)
+        if plan.cluster == "sim" and is_build_from_other_git_revision(build):
+            require_compatible_revision(build)
+    ensure_open_file_limit_suffices(plan)
+    if spec.plan.seconds or plan.system == BUILTIN or not plan.faults:
+        return plan
+    settings = {"cluster": plan.cluster, "seed": 1}
+    adapter = find_and_set_up_adapter(plan.system, spec.b, settings, progress.print_message, plan.options)
+    fault_seconds = FAULT_PHASE_SECONDS * max(1.0, adapter.capabilities.time_scale)
+    return replace(plan, seconds=MAX_COMPARISON_BASELINE_SECONDS + fault_seconds)
+
+
+def should_alternate_load_between_builds(plan: Plan) -> bool:
+    """Returns whether two builds that run side by side should take turns to receive load before the faults start.
+
+    Taking turns makes other activity on the machine slow both builds alike. Simulated runs do not need turns, because
+    the machine cannot affect simulated time. Runs with `--faults chaos` cannot have turns, because they have no period
+    without faults.
+    """
+    return plan.cluster != "sim" and CHAOS not in plan.faults
+
+
+def choose_load_time_slice_ms(pairs: PairedRuns) -> int:
+    """Returns how many milliseconds one build receives load before it is the other build's turn.
+
+    Short turns spread the machine's noise evenly over both builds. But an operation that outlasts its turn disturbs the
+    other build. So the result is the shortest turn in `COMPARISON_TURNS_MS` that is at least a few times the median
+    latency. If none is long enough, the longest is used.
+    """
+    latency_ms = pd.Series([run.metrics["p50"] for _, run in pairs.runs], dtype=float).median()
+    for turn_ms in COMPARISON_TURNS_MS:
+        if math.isnan(latency_ms) or turn_ms >= MIN_OPERATIONS_PER_TURN * latency_ms:
+            return turn_ms
+    return COMPARISON_TURNS_MS[-1]
+
+
+def _make_plan_for_side(plan: Plan, side: str) -> Plan:
+    return replace(plan, side=side) if should_alternate_load_between_builds(plan) else plan
+
+
+def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> list[RunResult]:
+    """Runs the plan on both builds at the same time. Ctrl-C interrupts both runs."""
+    pool = LocalProcessPool(job_runner=partial(run_job, runner=runner))
+    for index, (side, build) in enumerate(zip(COMPARISON_SIDES, (spec.a, spec.b), strict=True)):
+        side_plan = _make_plan_for_side(replace(plan, build=build), side)
+        # A job normally simulates a failing seed several more times, to help group similar failures. A comparison of
+        # two builds does not need that. Reruns skip that step, so mark the job as a rerun to save time.
+        pool.submit_job(Job(index, 0, side_plan, (plan.seed,), is_rerun=True))
+    records: dict[int, RunResult] = {}
+    while pool.count_active_jobs():
+        try:
+            records |= {result.cell: result.record for result in pool.poll_results()}
+        except KeyboardInterrupt:
+            pool.interrupt_jobs()
+    # The two builds' runs use marker files to tell each other that their clusters are ready. Both runs have now ended,
+    # so the files are deleted.
+    for ready_file in Path(plan.out, plan.name).glob(f".?-{plan.seed}"):
+        ready_file.unlink()
+    return [records.get(index) or make_interrupted_result(plan) for index in range(len(COMPARISON_SIDES))]

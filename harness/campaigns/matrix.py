@@ -1,0 +1,262 @@
+"""Expands a campaign's test matrices into "cells". A cell is one combination of settings, with the seeds to run.
+
+A campaign may request "fresh" seeds, which differ each time it runs. They are derived from the settings and from the
+name of the results folder, which contains the start time. So the same seeds can be recomputed later from the folder's
+name.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.harness.adapters.catalog import BUILTIN
+from splitbrain.harness.campaigns.config import Campaign, Matrix, parse_duration_seconds, read_campaign
+from splitbrain.harness.config.node_counts import parse_node_counts
+from splitbrain.harness.config.plan import (
+    FIELDS_DRAWN_BY_CHAOS,
+    Plan,
+    copy_plan_with_workloads,
+    parse_seed_range,
+    record_settings_given_by_user,
+)
+from splitbrain.harness.config.plan_resolution import resolve_plan
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
+from splitbrain.harness.failures.scenario_paths import rebase_file_paths
+from splitbrain.harness.faults.catalog import expand_short_fault_name
+from splitbrain.harness.run_dir import relative_to_cwd
+from splitbrain.harness.runner.revision_simulator import is_build_from_other_git_revision
+from splitbrain.harness.util.errors import UsageError
+
+MAX_JOBS = 100_000
+# With `seeds = "fresh"`, a test configuration gets a new range of consecutive seeds in every campaign. This is the size
+# of that range. Each range starts at a pseudo-random multiple of the size, so two different ranges never overlap.
+MAX_FRESH_SEEDS = 10_000_000
+FRESH_SEEDS_PATTERN = re.compile(r"fresh(?:\s+(\d+))?")
+# A comma separates two settings only if NAME= follows it, because a value may contain commas.
+SETTINGS_SEPARATOR = re.compile(r",\s*(?=[^,=]+=)")
+FRESH_SEEDS_PER_SIMULATED_JOB = 50
+
+
+class Cell(msgspec.Struct, frozen=True):
+    """One configuration in a campaign's test matrix, with the seeds to run.
+
+    The seeds are `listed_seeds`, or else `count` consecutive seeds that start at `plan.seed`.
+    """
+
+    plan: Plan
+    count: int
+    listed_seeds: tuple[int, ...] = msgspec.field(default=(), name="listed")
+    fresh: bool = False  # Whether new seeds are generated each time the campaign runs.
+    unlimited: bool = False  # Whether to keep running more seeds until the campaign's budget is spent.
+    weight: float = 1.0
+    budget_seconds: float = 0.0  # How long the configuration's runs may take in total. 0 means no limit.
+    min_runs: int = msgspec.field(default=1, name="least")
+    max_violations: int = msgspec.field(default=0, name="enough")
+    regression: bool = False  # Whether this is a regression test: an earlier failure that `splitbrain keep` has saved.
+    scenario: str = ""  # The path of a scenario file that every job runs, or "" to generate scenarios from the seeds.
+    against: str = ""  # A baseline build with which the tested build is compared at the end of the campaign.
+    limit: str = ""  # How much worse than the baseline the tested build's metrics may be, such as "p99=20%".
+
+    @property
+    def in_memory(self) -> bool:
+        """Returns whether each job simulates many seeds in one process, without writing a results folder for each seed.
+
+        Such a job uses the store code that is already imported, so it cannot test a build from another git revision.
+        """
+        has_many_seeds = self.fresh or self.plan.block > 1
+        return self.plan.cluster == "sim" and has_many_seeds and not is_build_from_other_git_revision(self.plan.build)
+
+    @property
+    def seeds_per_job(self) -> int:
+        if not self.in_memory:
+            return 1
+        return self.plan.block if self.plan.block > 1 else FRESH_SEEDS_PER_SIMULATED_JOB
+
+    @property
+    def job_count(self) -> int:
+        return (self.count + self.seeds_per_job - 1) // self.seeds_per_job
+
+    @property
+    def all_seeds(self) -> Sequence[int]:
+        return self.listed_seeds or range(self.plan.seed, self.plan.seed + self.count)
+
+    def select_seeds_of_job(self, job_number: int) -> Sequence[int]:
+        return self.all_seeds[job_number * self.seeds_per_job : (job_number + 1) * self.seeds_per_job]
+
+    def make_plan_for_seed(self, seed: int, out: str = "", folder_name: str = "runs") -> Plan:
+        return replace(self.plan, seed=seed, block=1, out=out or self.plan.out, name=folder_name)
+
+
+def expand_campaign(campaign: Campaign, file: Path, folder_name: str) -> tuple[Cell, ...]:
+    """Returns all configurations that a campaign will run, starting with its regression tests.
+
+    Raises:
+        UsageError: A configuration is invalid, a run is listed twice, or the campaign has no runs or too many.
+    """
+    cells = [*_load_regression_cells(campaign, file), *_generate_cells(campaign, folder_name, file)]
+    try:
+        # The settings of a scenario file are not validated. `splitbrain shrink` may have cut the scenario to less than
+        # the minimum duration of a run, which validation would reject.
+        cells = [
+            cell if cell.scenario else replace(cell, plan=validate_plan(resolve_plan(cell.plan))) for cell in cells
+        ]
+    except UsageError as error:
+        raise UsageError(f"the campaign {campaign.name}: {error}") from error
+    if not sum(cell.count for cell in cells):
+        raise UsageError(f"the campaign {campaign.name} has no runs: a [[matrix]] with seeds is expected")
+    if not (campaign.time or campaign.runs) and any(cell.unlimited and not cell.budget_seconds for cell in cells):
+        raise UsageError(
+            f'the campaign {campaign.name} would never end: give it a budget (time = "6h", or runs = 1000)'
+            ' or a number of fresh seeds (seeds = "fresh 20")'
+        )
+    if sum(cell.job_count for cell in cells if not cell.unlimited) > MAX_JOBS:
+        raise UsageError(f"the campaign {campaign.name} has more than {MAX_JOBS} runs, which is the limit")
+    _reject_duplicate_runs(campaign.name, cells)
+    return tuple(cells)
+
+
+def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
+    """Raises `UsageError` if a campaign lists the same settings and seed twice.
+
+    Regression tests and scenario files are exempt.
+    """
+    seeds_by_plan: dict[Plan, set[int]] = {}
+    for cell in cells:
+        if cell.regression or cell.scenario:
+            continue
+        earlier_seeds = seeds_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), set())
+        # Two configurations with equal settings are also duplicates if both have `seeds = "fresh"`. That option
+        # generates seeds from the settings, so both would get the same seeds. Use -1 to stand for all generated seeds,
+        # so that the loop below detects the duplicate.
+        seeds = (-1,) if cell.fresh else cell.all_seeds
+        for seed in seeds:
+            if seed in earlier_seeds:
+                noun, duplicate = ("runs", "fresh seeds") if cell.fresh else ("run", f"seed {seed}")
+                label = format_campaign_configuration_label(cell.plan)
+                raise UsageError(f"the campaign {campaign_name} has the same {noun} twice: {label}, {duplicate}")
+            earlier_seeds.add(seed)
+
+
+def _load_regression_cells(campaign: Campaign, file: Path) -> list[Cell]:
+    path = file.parent / campaign.regressions
+    if not campaign.regressions or not path.exists():
+        return []
+    cells = _generate_cells(read_campaign(path), campaign.name, path)
+    return [replace(cell, regression=True, min_runs=cell.count, max_violations=1) for cell in cells]
+
+
+def _generate_cells(campaign: Campaign, folder_name: str, file: Path) -> Iterator[Cell]:
+    """Yields a configuration for each `[[scenario]]` table, and then for each combination in a `[[matrix]]` table."""
+    for entry in campaign.scenario:
+        path = relative_to_cwd(file.parent / entry.file)
+        if not Path(path).is_file():
+            raise UsageError(f"{file} names the scenario {path}, and there is no such file")
+        plan = load_run_or_scenario_to_replay(Path(), path).scenario.plan
+        yield Cell(replace(plan, out="", block=1), entry.times, scenario=path)
+    for matrix in campaign.matrix:
+        for plan in _expand_matrix(matrix, file.parent):
+            yield _make_cell_with_seeds(matrix, plan, folder_name)
+
+
+def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
+    """Yields the run settings for each combination of values in a `[[matrix]]` table.
+
+    Paths of adapters and workloads are relative to `base`, the folder of the campaign's file. If no such file exists
+    there, they are relative to the working directory.
+    """
+    node_counts = parse_node_counts(None if matrix.nodes is msgspec.UNSET else matrix.nodes, "nodes")
+    optional_fields: dict[str, Any] = {
+        "nodes": msgspec.UNSET if node_counts.total is None else node_counts.total,
+        "seconds": matrix.time,
+        "rate": matrix.rate,
+        "concurrency": matrix.concurrency,
+        "workloads": matrix.workloads,
+        "faults": matrix.faults,
+    }
+    explicit_fields = {field: value for field, value in optional_fields.items() if value is not msgspec.UNSET}
+    numeric_fields = {field: explicit_fields[field] for field in FIELDS_DRAWN_BY_CHAOS if field in explicit_fields}
+    all_workloads = explicit_fields.get("workloads", [",".join(Plan().workloads)])
+    all_faults = explicit_fields.get("faults", [",".join(Plan().faults)])
+    for system, build, options, cluster, workloads, faults in itertools.product(
+        matrix.systems, matrix.builds, matrix.settings, matrix.clusters, all_workloads, all_faults
+    ):
+        plan = Plan(
+            system=rebase_file_paths(system, base, Path()),
+            cluster=cluster,
+            faults=tuple(map(expand_short_fault_name, _split_comma_list(faults))),
+            role_counts=node_counts.by_role,
+            block=matrix.block,
+            build=build,
+            options=tuple(filter(None, SETTINGS_SEPARATOR.split(options))),
+            skip_adapter_check=matrix.skip_adapter_check,
+            out="",
+            **numeric_fields,
+        )
+        plan = copy_plan_with_workloads(plan, _split_comma_list(rebase_file_paths(workloads, base, Path())))
+        yield record_settings_given_by_user(plan, explicit_fields)
+
+
+def _make_cell_with_seeds(matrix: Matrix, plan: Plan, folder_name: str) -> Cell:
+    if matrix.limit and not matrix.against:
+        raise UsageError(
+            '`limit` needs `against` in the same [[matrix]]: the build to compare with, such as "git:v1.4"'
+        )
+    cell = Cell(
+        plan,
+        count=0,
+        weight=matrix.weight,
+        budget_seconds=parse_duration_seconds(matrix.budget, "budget"),
+        min_runs=matrix.least,
+        max_violations=matrix.enough,
+        against=matrix.against,
+        limit=matrix.limit,
+    )
+    if isinstance(matrix.seeds, tuple):
+        first_seed = matrix.seeds[0] if matrix.seeds else 0
+        cell = replace(cell, count=len(matrix.seeds), listed_seeds=matrix.seeds)
+    elif match := FRESH_SEEDS_PATTERN.fullmatch(matrix.seeds):
+        first_seed = _derive_first_fresh_seed(folder_name, plan)
+        count = min(int(match[1] or MAX_FRESH_SEEDS), MAX_FRESH_SEEDS)
+        cell = replace(cell, count=count, fresh=True, unlimited=match[1] is None)
+    else:
+        try:
+            seeds = parse_seed_range(matrix.seeds, "seeds")
+        except UsageError as error:
+            raise UsageError(
+                f'{error}; or a list such as [1, 5]; or, for new seeds each time, "fresh 20" or "fresh"'
+            ) from error
+        first_seed = seeds[0]
+        cell = replace(cell, count=len(seeds))
+    return replace(cell, plan=replace(plan, seed=first_seed))
+
+
+def _derive_first_fresh_seed(folder_name: str, plan: Plan) -> int:
+    digest = hashlib.blake2b(
+        f"{folder_name} {format_campaign_configuration_label(plan)}".encode(), digest_size=8
+    ).digest()
+    return (int.from_bytes(digest) % 900_000 + 1) * MAX_FRESH_SEEDS
+
+
+def _split_comma_list(text: str) -> tuple[str, ...]:
+    return tuple(name.strip() for name in text.split(",") if name.strip() not in {"", "none"})
+
+
+def format_campaign_configuration_label(plan: Plan) -> str:
+    """Returns a short description of a campaign configuration, such as "current on local, register, kill"."""
+    parts = [f"{plan.target_name} on {plan.cluster}"]
+    # The description lists the workloads only if they are already known. If the user tests a third-party store and
+    # names no workload, the store's adapter chooses the workloads later, when the run starts.
+    if plan.system == BUILTIN or plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields:
+        parts.append("+".join(plan.workloads))
+    parts.append("+".join(plan.faults) or "no faults")
+    return ", ".join(parts) + format_non_default_settings_as_suffix(plan)

@@ -1,0 +1,180 @@
+"""Recovers run results that an interrupted campaign did not record, by reading them from the runs' own folders."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.legacy_results import load_stored_findings
+from splitbrain.harness.analysis.role_faults import FaultsByRole
+from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
+from splitbrain.harness.campaigns.jobs import (
+    Job,
+    JobKey,
+    JobResult,
+    is_interrupted_without_violation,
+    summarize_run_for_campaign,
+)
+from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.campaigns.scheduler import make_job_for_test_matrix_cell, make_job_to_rerun_failing_seed
+from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
+from splitbrain.harness.driver.recorder import read_json_lines
+from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.run_loader import list_elections, read_run
+from splitbrain.harness.reports.text.findings import format_findings_as_lines
+from splitbrain.harness.runner.run_result import RunResult, make_run_result
+from splitbrain.harness.util.progress import ProgressReporter
+
+
+class StoredRun(msgspec.Struct):
+    """The fields of run.json that campaigns need. `outcome` is empty if the run was never analyzed."""
+
+    plan: Plan
+    outcome: str = ""
+    reasons: list[str] = []
+    findings: list[Finding] = []
+    operations: dict[str, int] = {}
+    wall_seconds: float = 0.0
+    explanation: str | None = None
+    command: str = ""
+    faults_by_role: FaultsByRole = {}
+    caveats: list[str] = []
+
+    def to_run_result(self, folder: Path) -> RunResult:
+        return replace(
+            make_run_result(self.plan, Outcome(self.outcome), [], self.command),
+            run=str(folder),
+            reasons=self.reasons,
+            findings=self.findings,
+            operations=self.operations,
+            wall_seconds=self.wall_seconds,
+            explanation=self.explanation,
+            roles=self.plan.roles,
+            faults_by_role=self.faults_by_role,
+            caveats=self.caveats,
+        )
+
+
+def read_stored_run(path: Path) -> StoredRun:
+    """Reads a run.json that this release or an earlier one has written.
+
+    Raises `OSError` if the file cannot be read, and `msgspec.DecodeError` if it is malformed.
+    """
+    stored = msgspec.json.decode(path.read_bytes(), type=StoredRun)
+    stored.findings = load_stored_findings(stored)
+    return stored
+
+
+def try_read_stored_run(path: Path) -> StoredRun | None:
+    try:
+        return read_stored_run(path)
+    except (OSError, msgspec.DecodeError, RecursionError):
+        return None
+
+
+def recover_runs_missing_from_journal(
+    folder: Path,
+    cells: tuple[Cell, ...],
+    progress: ProgressReporter,
+    *,
+    skip: Collection[JobKey] = (),
+    only: JobKey | None = None,
+) -> Iterator[JobResult]:
+    """Recovers the results of runs whose process was killed before the result reached the campaign's journal.
+
+    The results are read from the runs' folders. If a run had already been checked, its stored result is yielded.
+    Otherwise its partial history is checked now, and a result is yielded only if that shows a violation.
+
+    The jobs in `skip` are ignored. If `only` is given, all other jobs are ignored.
+    """
+    for path in sorted(folder.glob("*/run.json")):
+        stored = try_read_stored_run(path)
+        if stored is None:
+            continue
+        job = _find_job_of_run(cells, stored)
+        if job is None or job.key in skip or only not in {None, job.key}:
+            continue
+        record: RunResult | None
+        if stored.outcome in list(Outcome) and stored.reasons:
+            record = stored.to_run_result(path.parent)
+        else:
+            record = _find_violation_in_partial_history(path.parent, stored, progress)
+        if record is None or is_interrupted_without_violation(record) or record.outcome == Outcome.INFRASTRUCTURE:
+            continue
+        progress.print_message(f"{path.parent.name} was interrupted: {record.outcome}: {record.reasons[0]}")
+        yield JobResult(job.cell, job.number, record, [summarize_run_for_campaign(record)], is_rerun=job.is_rerun)
+
+
+def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
+    """Returns the campaign job that produced a stored run, or None if no job matches.
+
+    A job matches if it has the same settings as the run, or the same command line. The command line is needed because
+    `--faults chaos` replaces some of a run's settings with random values.
+    """
+    seed = stored.plan.seed
+    for cell_index, cell in enumerate(cells):
+        plan = cell.make_plan_for_seed(seed)
+        if (
+            plan.as_requested() != stored.plan.as_requested()
+            and format_rerun_command_outside_campaign(plan) != stored.command
+        ):
+            continue
+        if cell.in_memory:
+            return make_job_to_rerun_failing_seed(cell_index, cell, seed, "", "")
+        if seed in cell.all_seeds:
+            return make_job_for_test_matrix_cell(cell_index, cell, cell.all_seeds.index(seed), "", "")
+    return None
+
+
+def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress: ProgressReporter) -> RunResult | None:
+    """Checks the history of a run that was killed before its analysis. Returns a result only for a violation."""
+    progress.print_message(f"{folder.name} was interrupted before it was evaluated: checking its history so far")
+    try:
+        log = _rebuild_run_log(folder, stored.plan)
+    except msgspec.DecodeError as error:
+        progress.print_message(f"its history is damaged ({error}): running it again")
+        return None
+    analysis = analyze_run(log)
+    if analysis.outcome != Outcome.VIOLATION:
+        return None
+    # Drop the findings that say that too few operations or faults happened. That is to be expected in a run that was
+    # killed early.
+    findings = [finding for finding in analysis.findings if finding.check != Check.PASS_CRITERION]
+    return replace(
+        stored,
+        outcome=analysis.outcome,
+        explanation=analysis.explanation,
+        findings=findings,
+        reasons=format_findings_as_lines(findings),
+    ).to_run_result(folder)
+
+
+def _rebuild_run_log(folder: Path, plan: Plan) -> RunLog:
+    history = read_json_lines(folder / "history.jsonl")
+    run = read_run(folder)
+    faults: tuple[Fault, ...] = ()
+    if (schedule_file := folder / "schedule.json").exists():
+        faults = msgspec.json.decode(schedule_file.read_bytes(), type=tuple[Fault, ...])
+    log = create_empty_run_log(plan, faults)
+    log.history = history
+    # Restore the elections and faults from the run's files. They show whether a node was a leader, a follower or just
+    # restarted when it responded. That is needed for failure labels such as `stale-read/follower`.
+    log.elections = [(election.start_ns, election.node, election.term) for election in list_elections(run)]
+    log.resignations = [
+        (event["t"], event["node"]) for event in run.cluster_events if event.get("kind") == EventKind.RESIGNED
+    ]
+    log.fault_steps = [
+        FaultProgress(fault.id, FaultPhase(step.phase), step.at_ns, fault.resolved, step.evidence)
+        for fault in (*run.faults, *run.unreached_faults)
+        for step in fault.phases
+    ]
+    return log

@@ -1,0 +1,163 @@
+"""Saves failures as regression tests in regressions.toml, for `splitbrain keep`. Campaigns run these tests first."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from splitbrain.checker.terminal_escaping import escape_single_line
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
+from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
+from splitbrain.harness.campaigns.progress_journal import read_campaign_metadata
+from splitbrain.harness.campaigns.recovery import read_stored_run
+from splitbrain.harness.config.node_counts import parse_node_counts
+from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, load_run_or_scenario_to_replay
+from splitbrain.harness.failures.scenario_paths import encode_portable_scenario, rebase_file_paths
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.files import write_atomically
+from splitbrain.harness.util.stats import DEFAULT_RUNS_TO_REPRODUCE, runs_needed_to_reproduce
+from splitbrain.harness.util.text import format_toml_value
+
+REGRESSIONS_FILE = "regressions.toml"
+REGRESSIONS_HEADER = """\
+# Regression tests, added by `splitbrain keep`. A campaign with `regressions = "regressions.toml"` runs them first.
+# `splitbrain campaign` with this file runs only them.
+
+name = "regressions"
+"""
+# A run is saved as a regression test by translating its command line into a `[[matrix]]` table of a campaign file. The
+# next two dicts give the TOML key for each command-line option.
+LIST_KEY_BY_OPTION = {
+    "--build": "builds",
+    "--cluster": "clusters",
+    "--workload": "workloads",
+    "--system": "systems",
+    "--faults": "faults",
+}
+NUMBER_KEY_BY_OPTION = {"--time": "time", "--nodes": "nodes", "--rate": "rate", "--concurrency": "concurrency"}
+OUTPUT_OPTIONS = {"--out", "--name"}  # These options only choose where results go, so a regression test omits them.
+SCHEMA_BY_TABLE = {"matrix": Matrix, "scenario": ScenarioEntry}
+
+
+class _RegressionEntry(NamedTuple):
+    """One regression test, as a `[[matrix]]` or `[[scenario]]` table for regressions.toml."""
+
+    table: str
+    values: dict[str, Any]
+    comment: str
+
+
+def choose_regressions_file(run: Path) -> Path:
+    """Returns the default file in which a failed run is saved as a regression test.
+
+    The file goes into the first of these folders that applies:
+
+    - the folder with the list of known failures, if the run was part of a campaign;
+    - the folder `campaigns`, if it exists;
+    - the working directory.
+    """
+    if metadata := read_campaign_metadata(run.parent):
+        return Path(metadata.known_failures_file).with_name(REGRESSIONS_FILE)
+    if Path("campaigns").is_dir():
+        return Path("campaigns", REGRESSIONS_FILE)
+    return Path(REGRESSIONS_FILE)
+
+
+def save_failure_as_regression_test(source: Path, file: Path) -> str:
+    """Adds a failure to a regressions file, and returns the added text, or "" if the file already has that failure.
+
+    `source` is the folder of a run, a folder that `shrink` has written, or a scenario file.
+
+    Raises:
+        UsageError: The run did not fail or cannot be read, or the file cannot be written.
+    """
+    text, campaign = REGRESSIONS_HEADER, Campaign("")
+    if file.exists():
+        text, campaign = file.read_text(encoding="utf-8"), read_campaign(file)
+    try:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        if (source / "run.json").is_file():
+            entry = _make_entry_for_run(source, file)
+        else:
+            entry = _make_entry_for_scenario(source / SCENARIO_FILE if source.is_dir() else source, file)
+        if msgspec.convert(entry.values, SCHEMA_BY_TABLE[entry.table]) in (*campaign.matrix, *campaign.scenario):
+            return ""
+        # The comment may quote a node's output. It is escaped because TOML forbids control characters in comments.
+        lines = [f"[[{entry.table}]] # {escape_single_line(entry.comment)}"]
+        lines += [f"{key} = {format_toml_value(value)}" for key, value in entry.values.items()]
+        added_text = "\n".join(lines) + "\n"
+        write_atomically(file, f"{text.rstrip()}\n\n{added_text}")
+    except OSError as error:
+        raise UsageError(f"cannot write {file}: {error.strerror}") from error
+    return added_text
+
+
+def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
+    """Returns a regression test that repeats a run from its seed and settings.
+
+    If the seed and settings cannot reproduce the run, the test uses a scenario file instead, which is saved next to
+    `file`.
+    """
+    try:
+        stored = read_stored_run(run / "run.json")
+    except msgspec.DecodeError as error:
+        raise UsageError(f"{run} cannot be kept: {error}") from error
+    if stored.outcome != Outcome.VIOLATION:
+        outcome = stored.outcome or "it was never checked"
+        raise UsageError(f"{run.name} did not fail ({outcome}): there is nothing to keep")
+    # If possible, save just the run's seed and options. That is not enough for a run that chose its faults based on
+    # what earlier runs had tried, because the same seed would now give different faults. For such a run, save a
+    # scenario file, which lists the faults explicitly.
+    if not should_track_faults_across_runs(stored.plan) and (
+        matrix := _convert_command_to_matrix(shlex.split(stored.command))
+    ):
+        for key in {"systems", "workloads"} & matrix.keys():
+            matrix[key] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[key]]
+        return _RegressionEntry("matrix", matrix, " ".join(compute_violation_signatures(stored.findings)))
+    scenario = load_run_or_scenario_to_replay(Path(), str(run)).scenario
+    scenario_file = file.with_name(f"{run.name}.json")
+    write_atomically(scenario_file, encode_portable_scenario(scenario, file.parent).decode())
+    return _make_entry_for_scenario(scenario_file, file)
+
+
+def _make_entry_for_scenario(scenario_file: Path, file: Path) -> _RegressionEntry:
+    """Returns a regression test for a scenario file. A scenario that fails only sometimes is run several times."""
+    scenario = load_run_or_scenario_to_replay(Path(), str(scenario_file)).scenario
+    if scenario.recurrence[0]:
+        times = runs_needed_to_reproduce(*scenario.recurrence)
+    elif scenario.plan.cluster == "sim":
+        times = 1
+    else:
+        times = DEFAULT_RUNS_TO_REPRODUCE
+    values = {"file": os.path.relpath(scenario_file, file.parent), "times": times}
+    return _RegressionEntry("scenario", values, str(scenario.failure))
+
+
+def _convert_command_to_matrix(argv: list[str]) -> dict[str, Any] | None:
+    """Converts a `splitbrain run` command to a `[[matrix]]` table. Returns None if a table cannot express it."""
+    matrix: dict[str, Any] = {}
+    # The loop below reads the arguments as pairs of option and value. --skip-adapter-check is the only option without a
+    # value, so it is taken out first.
+    if "--skip-adapter-check" in argv:
+        argv = [argument for argument in argv if argument != "--skip-adapter-check"]
+        matrix["skip_adapter_check"] = True
+    for option, value in zip(argv[2::2], argv[3::2], strict=False):
+        if option == "--seed":
+            matrix["seeds"] = [int(value)]
+        elif option in LIST_KEY_BY_OPTION:
+            matrix[LIST_KEY_BY_OPTION[option]] = [value]
+        elif option == "--set":
+            matrix["settings"] = [",".join([*matrix.get("settings", ()), value])]
+        elif option == "--nodes" and parse_node_counts(value).by_role:
+            matrix["nodes"] = value
+        elif option in NUMBER_KEY_BY_OPTION:
+            matrix[NUMBER_KEY_BY_OPTION[option]] = msgspec.json.decode(value)
+        elif option not in OUTPUT_OPTIONS:
+            return None
+    return matrix if "seeds" in matrix else None

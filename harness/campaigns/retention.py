@@ -1,0 +1,119 @@
+"""Deletes run folders that are too old or take too much disk space, according to a campaign's `[keep]` table.
+
+A failing run is never deleted for its age alone. To free space, passing runs are deleted first, and older runs before
+newer ones. At least one run is kept for each distinct failure. A campaign's summary, tables and pages are never
+deleted.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import shutil
+from collections import Counter
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
+from splitbrain.harness.campaigns.config import Retention
+from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER, METADATA_FILE, list_campaign_folders
+from splitbrain.harness.campaigns.recovery import try_read_stored_run
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.run_index import FOLDER_TIME_FORMAT
+from splitbrain.harness.util.files import lock_folder
+from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.text import format_count
+
+GIGABYTE = 10**9
+
+
+class _DeletableRun(msgspec.Struct, frozen=True):
+    folder: Path
+    started: dt.datetime
+    size_bytes: int
+    failure_signature: str | None  # A short label for the run's violation, or None if it had no violation.
+
+
+def delete_expired_runs(report: CampaignReport, retention: Retention, progress: ProgressReporter) -> None:
+    """Deletes the run folders that exceed the campaign's limits on age and disk space.
+
+    Runs from earlier campaigns with the same name are included.
+    """
+    if not retention.days and not retention.gigabytes:
+        return
+    runs = sorted(_list_deletable_runs(report), key=lambda run: run.started)
+    expired = []
+    if retention.days:
+        cutoff = dt.datetime.now(dt.UTC) - dt.timedelta(days=retention.days)
+        expired = [run for run in runs if run.failure_signature is None and run.started < cutoff]
+    if retention.gigabytes:
+        remaining = [run for run in runs if run not in expired]
+        expired += _select_runs_over_size_limit(remaining, retention.gigabytes * GIGABYTE)
+    for run in expired:
+        shutil.rmtree(run.folder, ignore_errors=True)
+    if expired:
+        gigabytes = sum(run.size_bytes for run in expired) / GIGABYTE
+        progress.print_message(
+            f"removed the folders of {format_count(len(expired), 'run')} ({gigabytes:.2g} GB),"
+            " as the campaign's [keep] table requests"
+        )
+
+
+def _select_runs_over_size_limit(runs_oldest_first: list[_DeletableRun], max_bytes: float) -> list[_DeletableRun]:
+    """Chooses runs to delete so that the rest fit into `max_bytes`. Runs without a violation are chosen first.
+
+    The last remaining run of each distinct failure is kept, even if the limit is then exceeded.
+    """
+    total_bytes = sum(run.size_bytes for run in runs_oldest_first)
+    runs_per_signature = Counter(run.failure_signature for run in runs_oldest_first)
+    selected = []
+    for run in sorted(runs_oldest_first, key=lambda run: run.failure_signature is not None):
+        if total_bytes <= max_bytes:
+            break
+        if run.failure_signature is not None and runs_per_signature[run.failure_signature] == 1:
+            continue
+        runs_per_signature[run.failure_signature] -= 1
+        total_bytes -= run.size_bytes
+        selected.append(run)
+    return selected
+
+
+def _list_deletable_runs(report: CampaignReport) -> list[_DeletableRun]:
+    """Lists the run folders that may be deleted to save space, from all campaigns with this campaign's name.
+
+    The list leaves out the runs of campaigns that are still in progress. It also leaves out the runs that this
+    campaign's report shows as examples of its failures.
+    """
+    example_folders = {bucket.example.run for bucket in report.results.buckets.values()}
+    runs = []
+    for folder in list_campaign_folders(report.folder.parent, report.metadata.campaign):
+        if not (folder / METADATA_FILE).exists():
+            continue
+        with lock_folder(folder, wait=False) as has_lock:
+            if not has_lock:
+                continue
+            for path in [*folder.glob("*/run.json"), *folder.glob(f"{COMPARISONS_FOLDER}/*/*/run.json")]:
+                if str(path.parent) not in example_folders and (run := _inspect_run_folder(path.parent)):
+                    runs.append(run)
+    return runs
+
+
+def _inspect_run_folder(folder: Path) -> _DeletableRun | None:
+    """Returns the start time, size and failure of a run, which decide whether its folder is deleted.
+
+    Returns None if the run is unreadable or unfinished. Such a folder is never deleted, because it may be the only
+    trace of a failure.
+    """
+    stored = try_read_stored_run(folder / "run.json")
+    if stored is None or not stored.outcome:
+        return None
+    try:
+        started = dt.datetime.strptime(folder.name.split("-", 1)[0], FOLDER_TIME_FORMAT).replace(tzinfo=dt.UTC)
+        size_bytes = sum(path.stat().st_size for path in folder.rglob("*") if path.is_file())
+    except (OSError, ValueError):
+        return None
+    signature = None
+    if stored.outcome == Outcome.VIOLATION:
+        signature = f"{stored.plan.system}: {'; '.join(compute_violation_signatures(stored.findings))}"
+    return _DeletableRun(folder, started, size_bytes, signature)

@@ -1,0 +1,305 @@
+"""Counts the outcomes of a campaign's runs for each configuration, and groups failures by their likely cause.
+
+A "cell" is one configuration in the campaign's test matrix. A failure's "signature" is a short label for its symptom,
+such as `stale-read/follower`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container, Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+import numpy as np
+from msgspec.structs import replace
+from scipy.cluster.hierarchy import fcluster, linkage
+from scipy.spatial.distance import pdist
+
+from splitbrain.harness.adapters.catalog import BUILTIN
+from splitbrain.harness.analysis.findings import worst_outcome
+from splitbrain.harness.analysis.stale_read_roles import RESTARTED
+from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
+from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
+from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.failures.replay import format_command_to_repeat_run
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.stats import Estimate, wilson_interval
+from splitbrain.harness.util.text import format_count
+
+# The maximum number of distinct error messages to keep, per configuration, from runs that ended without a verdict.
+MAX_NO_RESULT_REASONS = 20
+# How different two failures may look and still be attributed to the same bug. Each failure is described by a vector
+# that counts its symptoms over repeated simulations. This limit applies to the cosine distance between the vectors: 0
+# means the same mix of symptoms, and 1 means no symptom in common. `benchmarks/triage.py` measures how well the limit
+# works.
+MAX_DISTANCE_WITHIN_CAUSE = 0.7
+
+
+class FailureExample(msgspec.Struct, frozen=True):
+    """A failing run that the report shows as an example of one kind of failure."""
+
+    cell: int
+    seed: int
+    build: str
+    reason: str  # The message for this one failure. The run may have other failures too.
+    operation_count: int
+    command: str
+    run: str = ""  # The path of the run's folder, or "" if the run has no folder yet.
+    scenario: str = ""  # This is the path of the shrunk scenario, or "" if the run was not shrunk.
+    story: tuple[str, ...] = ()
+
+
+class FailureBucket(msgspec.Struct):
+    """The failures of one campaign configuration that have the same symptom. The shortest run is the `example`."""
+
+    signature: str
+    cell: int
+    example: FailureExample
+    runs: int = 0
+    # How often each symptom, such as `stale-read/follower`, appeared when failing runs were simulated again with
+    # different timing. One bug can cause several symptoms. So failures with a similar mix of symptoms are attributed to
+    # the same bug.
+    variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
+
+
+class FailureGroup(msgspec.Struct):
+    """A group of failures that probably have the same cause. The group is named after its most frequent symptom."""
+
+    buckets: list[FailureBucket]
+
+    @property
+    def signatures(self) -> list[str]:
+        """Returns the labels of the failures in this group, such as `stale-read/follower`, the most frequent first."""
+        counts: Counter[str] = Counter()
+        for bucket in self.buckets:
+            counts[bucket.signature] += bucket.runs
+        return sorted(counts, key=lambda signature: (-counts[signature], signature))
+
+    @property
+    def id(self) -> str:
+        return compute_failure_group_id(self.signatures[0])
+
+    @property
+    def run_count(self) -> int:
+        return sum(bucket.runs for bucket in self.buckets)
+
+    @property
+    def cell_indexes(self) -> list[int]:
+        return sorted({bucket.cell for bucket in self.buckets})
+
+    @property
+    def runs_by_build(self) -> dict[str, int]:
+        """Returns the number of failing runs of each build, the highest number first."""
+        counts: Counter[str] = Counter()
+        for bucket in self.buckets:
+            counts[bucket.example.build] += bucket.runs
+        return dict(counts.most_common())
+
+    @property
+    def build_signatures(self) -> list[tuple[str, str]]:
+        """Returns the distinct pairs of (tested build of the store, failure label) in this group of failures."""
+        return sorted({(bucket.example.build, bucket.signature) for bucket in self.buckets})
+
+    @property
+    def best_bucket(self) -> FailureBucket:
+        """Chooses the example run to show for this group of failures, and returns the `FailureBucket` holding it.
+
+        A run with a results folder is preferred. Ties go to a run that shows the group's most frequent symptom, and
+        then to the run with the fewest operations.
+        """
+        usual_signature = self.signatures[0]
+        return min(
+            self.buckets,
+            key=lambda bucket: (
+                not bucket.example.run,
+                bucket.signature != usual_signature,
+                bucket.example.operation_count,
+            ),
+        )
+
+
+class CellTally(msgspec.Struct):
+    """The totals over all runs of one campaign configuration."""
+
+    outcomes: Counter[str] = msgspec.field(default_factory=Counter)
+    idle_runs: int = 0  # The number of runs that were inconclusive only because too few operations or faults happened.
+    ok_operations: int = 0
+    wall_seconds: float = 0.0
+    simulated_seconds: float = 0.0
+    # The number of failing runs for each failure signature.
+    violations: Counter[str] = msgspec.field(default_factory=Counter)
+    retries: int = 0  # This counts the runs that were repeated after an infrastructure error.
+    # The number of runs without a verdict (inconclusive, or an infrastructure error), by error message.
+    no_result_reasons: Counter[str] = msgspec.field(default_factory=Counter)
+
+    @property
+    def run_count(self) -> int:
+        return sum(self.outcomes.values())
+
+    def decide_outcome(self, cell: Cell, known_signatures: Container[str]) -> Outcome:
+        """Returns the worst outcome among the runs of one campaign configuration, ignoring known failures.
+
+        Among many random runs, a few will be inconclusive just because too little happened in them. Those runs are
+        ignored too, as long as more than half of all runs ended in a pass or a violation.
+        """
+        outcomes = {outcome for outcome in Outcome if self.outcomes[outcome]} - {Outcome.VIOLATION}
+        if any(signature not in known_signatures for signature in self.violations):
+            outcomes.add(Outcome.VIOLATION)
+        conclusive_runs = self.outcomes[Outcome.PASS] + self.outcomes[Outcome.VIOLATION]
+        all_inconclusive_are_idle = self.outcomes[Outcome.INCONCLUSIVE] == self.idle_runs
+        if (cell.in_memory or cell.fresh) and all_inconclusive_are_idle and 2 * conclusive_runs > self.run_count:
+            outcomes.discard(Outcome.INCONCLUSIVE)
+        return worst_outcome(outcomes) if outcomes else Outcome.PASS
+
+
+class CampaignResults:
+    """Accumulates the results of a campaign's finished jobs."""
+
+    def __init__(self, cells: Sequence[Cell], folder: Path) -> None:
+        self.cells = cells
+        self.folder = folder
+        self.tallies = [CellTally() for _ in cells]
+        # The failures, by the index of their campaign configuration and by their failure signature.
+        self.buckets: dict[tuple[int, str], FailureBucket] = {}
+        self.records: list[RunResult] = []
+        self.records_by_cell: list[list[RunResult]] = [[] for _ in cells]
+        # The simulator measures coverage with named probes, each of which detects a rare event in Raft. This counter
+        # says in how many runs each probe fired.
+        self.probe_counts: Counter[str] = Counter()
+        self.elapsed_seconds = 0.0
+
+    @property
+    def run_count(self) -> int:
+        """Returns the number of finished runs in the campaign. Every simulated seed counts as a run of its own."""
+        return sum(tally.run_count for tally in self.tallies)
+
+    @property
+    def violation_count(self) -> int:
+        """Returns the number of runs with a violation, including known failures."""
+        return sum(tally.outcomes[Outcome.VIOLATION] for tally in self.tallies)
+
+    @property
+    def progress_text(self) -> str:
+        """Returns a text such as "3 of 20 runs", or "3 runs" if the total is unknown."""
+        planned_runs = sum(cell.count for cell in self.cells)
+        if not planned_runs or any(cell.unlimited for cell in self.cells):
+            return format_count(self.run_count, "run")
+        return f"{self.run_count:,} of {format_count(planned_runs, 'run')}"
+
+    def add_job_result(self, result: JobResult) -> None:
+        self.elapsed_seconds = max(self.elapsed_seconds, result.elapsed_seconds)
+        if result.is_rerun:
+            self._attach_rerun_folder(result)
+            return
+        self.records.append(result.record)
+        self.records_by_cell[result.cell].append(result.record)
+        self.probe_counts.update(result.probe_counts)
+        tally = self.tallies[result.cell]
+        tally.retries += result.tries - 1
+        tally.wall_seconds += result.record.wall_seconds
+        for row in result.rows:
+            tally.outcomes[row.outcome] += 1
+            tally.idle_runs += row.is_idle
+            tally.ok_operations += row.operations[0]
+            tally.simulated_seconds += row.simulated_seconds
+            for signature, reason in row.reasons_by_signature.items():
+                self._add_failure(result, row, signature, reason)
+            if row.outcome in {Outcome.VIOLATION, Outcome.PASS}:
+                continue
+            if len(tally.no_result_reasons) < MAX_NO_RESULT_REASONS or row.reasons[0] in tally.no_result_reasons:
+                tally.no_result_reasons[row.reasons[0]] += 1
+
+    def _add_failure(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> None:
+        """Counts one failure of a run, under the run's configuration and the failure's signature.
+
+        A run with several different failures is counted once for each of them.
+        """
+        signature = self.qualify_signature(result.cell, plain_signature)
+        self.tallies[result.cell].violations[signature] += 1
+        run_folder = command = ""
+        if row.run:
+            run_folder = str(self.folder / row.run)
+            command = format_command_to_repeat_run(
+                self.cells[result.cell].plan, Path(run_folder), result.record.command
+            )
+        example = FailureExample(
+            result.cell, row.seed, result.record.build, reason, sum(row.operations), command, run_folder
+        )
+        bucket = self.buckets.setdefault((result.cell, signature), FailureBucket(signature, result.cell, example))
+        bucket.runs += 1
+        # Collect the symptom counts that are later used to group failures by cause. If this failure was simulated again
+        # with different timing, add the symptoms of all those simulations. Otherwise add just this run's symptom.
+        bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {signature: 1}))
+        if run_folder and (not bucket.example.run or example.operation_count < bucket.example.operation_count):
+            bucket.example = example
+
+    def qualify_signature(self, cell_index: int, signature: str) -> str:
+        """Prefixes a failure's label with the store's name, as in `etcd: stale-read/follower`.
+
+        Failures are grouped by this label, and the prefix keeps different stores apart. The built-in store gets no
+        prefix.
+        """
+        system = self.cells[cell_index].plan.system
+        return signature if system == BUILTIN else f"{Path(system).stem}: {signature}"
+
+    def _attach_rerun_folder(self, rerun: JobResult) -> None:
+        """Links the recorded failures of a seed to the results folder that a rerun of that seed has written.
+
+        The first simulation of a seed writes no files, so a failing seed is run again to produce them.
+        """
+        for records in (self.records, self.records_by_cell[rerun.cell]):
+            for index, record in enumerate(records):
+                is_same_run = record.seed == rerun.number and record.build == rerun.record.build and not record.run
+                if is_same_run and record.outcome == Outcome.VIOLATION == rerun.record.outcome:
+                    records[index] = rerun.record
+        for bucket in self.buckets.values():
+            example = bucket.example
+            if not example.run and (example.cell, example.seed) == (rerun.cell, rerun.number):
+                bucket.example = replace(example, run=rerun.record.run, command=rerun.record.command)
+
+    def group_failures(self) -> list[FailureGroup]:
+        """Groups the failures by cause, and returns the group with the most runs first."""
+        buckets = [self.buckets[key] for key in sorted(self.buckets)]
+        all_signatures = {bucket.signature for bucket in buckets}
+        signature_counts: list[Mapping[str, int]] = []
+        for bucket in buckets:
+            general_signature = bucket.signature.removesuffix(f"/{RESTARTED}")
+            if len(bucket.variant_signatures) > 1:
+                signature_counts.append(bucket.variant_signatures)
+            elif general_signature in all_signatures:
+                # Group "stale-read/restarted" (a stale read from a restarted node) with plain "stale-read" if both
+                # occurred. The failure evidently happens without a restart too, so the restart does not point to a
+                # separate bug.
+                signature_counts.append({general_signature: 1})
+            else:
+                signature_counts.append({bucket.signature: 1})
+        buckets_by_cause: dict[int, list[FailureBucket]] = {}
+        for bucket, cause in zip(buckets, group_failures_by_similar_symptoms(signature_counts), strict=True):
+            buckets_by_cause.setdefault(cause, []).append(bucket)
+        return sorted(map(FailureGroup, buckets_by_cause.values()), key=lambda group: (-group.run_count, group.id))
+
+    def estimate_failure_rate(self, group: FailureGroup) -> Estimate:
+        """Estimates the fraction of runs that show the failures in `group`.
+
+        Only the configurations in which those failures occurred at least once are counted.
+        """
+        total_runs = sum(self.tallies[index].run_count for index in group.cell_indexes)
+        # `group.run_count` counts a run once per failure, so it can exceed the number of runs. Cap it, so that the
+        # failure rate is at most 100 %.
+        return wilson_interval(min(group.run_count, total_runs), total_runs)
+
+
+def group_failures_by_similar_symptoms(failures: Sequence[Mapping[str, int]]) -> list[int]:
+    """Groups failures that have similar symptoms, and returns the group number of each failure.
+
+    Each item of `failures` says how often one failure showed each symptom, as in {"stale-read/follower": 3}. The method
+    is hierarchical clustering with average linkage and cosine distance.
+    """
+    if len(failures) < 2:
+        return [0] * len(failures)
+    signatures = sorted({signature for counts in failures for signature in counts})
+    matrix = np.array([[counts.get(signature, 0) for signature in signatures] for counts in failures], dtype=float)
+    clusters = fcluster(linkage(pdist(matrix, "cosine"), "average"), MAX_DISTANCE_WITHIN_CAUSE, "distance")
+    return [int(cluster) for cluster in clusters]

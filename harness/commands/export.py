@@ -1,0 +1,107 @@
+"""Implements `splitbrain export`, which saves a failing run as a scenario that others can replay on real nodes."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+import typer
+
+from splitbrain.harness.commands.shrink import write_bug_report_and_exit
+from splitbrain.harness.commands.terminal_output import (
+    FailingRunArgument,
+    JsonOption,
+    ResultsOption,
+    print_json,
+    print_lines_with_label,
+    print_plain,
+)
+from splitbrain.harness.driver.scenario import encode_scenario
+from splitbrain.harness.failures.export import NODE_START_NS, ExportResult, convert_scenario_for_real_cluster
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
+from splitbrain.harness.failures.scenario_validation import require_builtin_store
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.program_name import PROGRAM
+from splitbrain.harness.util.progress import make_progress_reporter
+
+HELP = """Export a failing run, so that others can reproduce it on real nodes.
+
+A run on real nodes becomes a folder that you can share, like the one that `shrink` writes. It has a scenario for
+`replay`, a test for pytest, a report, and the text for an issue. A few runs first measure how often the failure occurs.
+
+A simulated run becomes a scenario for --cluster local or docker, in which faults are triggered by events instead of
+times. Faults that the cluster does not support are translated or left out, and listed. Simulations that resemble the
+cluster then measure how often the failure occurs. Run the scenario with `replay`. To get a smaller one, shrink the
+result and export it again.
+
+Exit status: 0 written, 2 usage error or the run does not fail, 3 interrupted, or written although the failure did not
+occur in any of those simulations.
+
+Examples:
+  splitbrain export latest-violation tests/lost-update
+  splitbrain export latest-violation figure-8.json --cluster docker
+  splitbrain shrink figure-8.json --out small.json
+  splitbrain export small.json final.json --cluster docker
+  splitbrain replay final.json --cluster docker --times 10
+"""
+
+EXIT_NOT_REPRODUCED = 3
+MEASUREMENT_BUDGET_SECONDS = 240.0  # The time limit for the runs that measure how often a failure occurs on real nodes.
+
+
+def export_failing_run(
+    run: FailingRunArgument,
+    file: Annotated[
+        str,
+        typer.Argument(
+            metavar="PLACE",
+            help="The folder or scenario file to write. Default: a new folder next to the adapter or, for a simulated"
+            " run, a file in the run's folder.",
+        ),
+    ] = "",
+    cluster: Annotated[str, typer.Option(metavar="docker|local", help="The cluster that will run the scenario.")] = "",
+    docker: Annotated[bool, typer.Option("--docker", help="The same as --cluster docker.")] = False,
+    local: Annotated[bool, typer.Option("--local", help="The same as --cluster local.")] = False,
+    out: ResultsOption = "results",
+    json: JsonOption = False,
+) -> None:
+    requested_clusters = {name for name, is_given in {"docker": docker, "local": local}.items() if is_given}
+    if cluster:
+        requested_clusters.add(cluster)
+    source = load_run_or_scenario_to_replay(Path(out), run)
+    original_cluster = source.scenario.plan.cluster
+    if original_cluster != "sim" and requested_clusters <= {original_cluster}:
+        write_bug_report_and_exit(source, MEASUREMENT_BUDGET_SECONDS, Path(out), file, json=json, only_measure=True)
+    if len(requested_clusters) != 1:
+        raise UsageError("choose a cluster: --cluster local or --cluster docker")
+    cluster = require_known_name("cluster", requested_clusters.pop(), NODE_START_NS)
+    require_builtin_store(source.scenario, run)
+    target = Path(file) if file else source.scenario_path.with_name(f"{source.scenario_path.stem}-{cluster}.json")
+    if not target.absolute().parent.is_dir():
+        raise UsageError(f"{target} cannot be written: there is no folder {target.absolute().parent}")
+    result = convert_scenario_for_real_cluster(source.scenario, cluster, make_progress_reporter())
+    target.write_bytes(encode_scenario(result.scenario))
+    if json:
+        print_json({**msgspec.to_builtins(result), "scenario": str(target)})
+    else:
+        _print_export_result(result, target, cluster)
+    raise typer.Exit(0 if result.is_reproduced else EXIT_NOT_REPRODUCED)
+
+
+def _print_export_result(result: ExportResult, target: Path, cluster: str) -> None:
+    for timing in result.fault_timings:
+        print_plain(timing)
+    for change in result.changed:
+        print_plain(f"changed: {change}")
+    for omission in result.left_out:
+        print_plain(f"left out: {omission}")
+    if not result.is_reproduced:
+        print_plain(f"the failure did not occur in any simulation like {cluster}: try another run")
+    print_plain(
+        f"in simulations like {cluster}, with only the checks that work there, it fails in {result.rate_with_triggers}"
+        f" (with fixed fault times: {result.rate_with_fixed_times})"
+    )
+    print_lines_with_label("scenario", str(target))
+    print_lines_with_label("again", shlex.join([PROGRAM, "replay", str(target), "--cluster", cluster, "--times", "10"]))

@@ -1,0 +1,162 @@
+"""Implements `splitbrain list`, which lists the available stores, workloads, faults, planted bugs and models."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Annotated
+
+import typer
+from rich.markup import escape
+from rich.table import Column, Table
+
+from splitbrain.checker import MODELS
+from splitbrain.harness.adapters.builtin.builds import list_planted_bugs
+from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
+from splitbrain.harness.campaigns.bug_detection_stats import (
+    COLUMN_HEADINGS,
+    format_bug_detection_row,
+    format_date_range_and_python_versions,
+    read_bug_detection_stats,
+)
+from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json
+from splitbrain.harness.config.chaos_strategies import STRATEGIES
+from splitbrain.harness.config.plan import CHAOS
+from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES, list_all_fault_variants
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.program_name import PROGRAM
+from splitbrain.workloads.catalog import WORKLOADS
+
+HELP = """List systems, workloads, faults, planted bugs or models.
+
+Each type of fault has several kinds, which you can select individually: `run --faults isolate-leader,kill:all`. Planted
+bugs are deliberately broken builds of the built-in Raft store. Those that ordinary runs can find are listed first.
+
+Examples:
+  splitbrain list bugs
+  splitbrain list bugs --measured
+  splitbrain list faults --json
+"""
+
+CHAOS_DESCRIPTION = (
+    "combines all types of fault, and on real nodes starts with those that it has tried least; with --cluster sim, the"
+    " seed also chooses the cluster, the load and the environment; `chaos,-kill` leaves out a type"
+)
+
+AIMED_FAULTS_NOTE = """\
+To aim a fault at a role or a node, write TYPE:ROLE or TYPE:NODE, and optionally a kind: kill:cache, pause:n2,
+kill:db:leader. partition:app/cache cuts the links between two roles or nodes."""
+
+ListEntry = dict[str, str | list[str]]
+"""One item that `splitbrain list` prints. Its keys serve as JSON keys with `--json`, and otherwise as labels."""
+
+
+def print_available_choices(
+    category: Annotated[
+        str, typer.Argument(metavar="LIST", help="systems, workloads, faults, bugs or models.", show_default=False)
+    ] = "",
+    measured: Annotated[
+        bool, typer.Option("--measured", help="With bugs: show how quickly the simulator finds each one.")
+    ] = False,
+    json: JsonOption = False,
+) -> None:
+    if not category:
+        raise UsageError(f"choose a list: {', '.join(LISTERS)}")
+    if measured and category != "bugs":
+        raise UsageError(f"--measured works only with bugs, not with {category}")
+    if measured:
+        _print_detection_table(json=json)
+        return
+    entries = LISTERS[require_known_name("list", category, LISTERS)]()
+    if json:
+        print_json({category: entries})
+        return
+    for entry in entries:
+        _print_list_entry(entry)
+    if category == "faults":
+        make_stdout_console().print(f"\n{AIMED_FAULTS_NOTE}")
+
+
+def _print_list_entry(entry: ListEntry) -> None:
+    labels = Column(style="dim", min_width=9)
+    table = Table(labels, "", box=None, show_header=False, pad_edge=False, padding=(0, 2, 0, 0))
+    for key, value in entry.items():
+        if key != "name" and value:
+            text = ", ".join(value) if isinstance(value, list) else str(value)
+            table.add_row(f"  {key.replace('_', ' ')}", escape(text))
+    console = make_stdout_console()
+    console.print(f"[bold]{entry['name']}[/]")
+    console.print(table)
+
+
+def _print_detection_table(*, json: bool) -> None:
+    detections = read_bug_detection_stats()
+    if json:
+        print_json({"bugs": detections})
+        return
+    table = Table(*COLUMN_HEADINGS, box=None, pad_edge=False, padding=(0, 2, 0, 0))
+    table.columns[0].no_wrap = True
+    for detection in detections:
+        table.add_row(*map(escape, format_bug_detection_row(detection)))
+    console = make_stdout_console()
+    console.print(table)
+    method = "medians of several searches in the simulator, each on one core"
+    console.print(f"Measured {format_date_range_and_python_versions(detections)}; {method}.", style="dim")
+
+
+def _list_systems() -> list[ListEntry]:
+    return [
+        {"name": name, "says": store.description, "adapter": store.file} for name, store in SHIPPED_ADAPTERS.items()
+    ]
+
+
+def _list_workloads() -> list[ListEntry]:
+    return [
+        {"name": workload.name, "says": workload.description, "model": workload.model}
+        for workload in WORKLOADS.values()
+    ]
+
+
+def _list_faults() -> list[ListEntry]:
+    """Lists the fault types that the user can pass to --faults, including `chaos`, which is a random mix.
+
+    The list ends with the types that cannot be selected by name and occur only as part of `chaos`.
+    """
+    entries: list[ListEntry] = []
+    for fault_type in sorted(FAULT_TYPES.values(), key=lambda fault_type: fault_type.schedule_policy is None):
+        description = fault_type.description
+        if not fault_type.schedule_policy:
+            description = f"only with --cluster sim --faults chaos: {description}"
+        kinds = list(list_all_fault_variants(fault_type.name) or [fault_type.name])
+        entries.append({"name": fault_type.name, "says": description, "kinds": kinds})
+    entries.insert(len(SCHEDULABLE_TYPES), {"name": CHAOS, "says": CHAOS_DESCRIPTION, "kinds": list(STRATEGIES)})
+    return entries
+
+
+def _list_planted_bugs() -> list[ListEntry]:
+    """Lists the deliberate bugs of the built-in store, starting with those that ordinary test runs can find."""
+    return [
+        {
+            "name": bug.name,
+            "breaks": bug.breaks,
+            "caught_by": bug.caught_by,
+            "resembles": bug.source,
+            "shown_by": "ordinary runs on real processes"
+            if bug.bare
+            else "the simulator, or a run that is made for it",
+            "command": bug.command.replace("./splitbrain", PROGRAM),
+        }
+        for bug in sorted(list_planted_bugs(), key=lambda bug: not bug.bare)
+    ]
+
+
+def _list_models() -> list[ListEntry]:
+    return [{"name": name, "says": (model.__doc__ or "").splitlines()[0]} for name, model in MODELS.items()]
+
+
+LISTERS: dict[str, Callable[[], list[ListEntry]]] = {
+    "systems": _list_systems,
+    "workloads": _list_workloads,
+    "faults": _list_faults,
+    "bugs": _list_planted_bugs,
+    "models": _list_models,
+}

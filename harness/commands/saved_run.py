@@ -1,0 +1,220 @@
+"""Lets `splitbrain check` recheck the history in a run's results folder.
+
+A run may mix several workloads in one history. As in the original run, each workload is checked separately.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from splitbrain.checker import History, HistoryError, Model, Verdict, check
+from splitbrain.checker.file_check import read_history
+from splitbrain.checker.terminal_escaping import escape_single_line
+from splitbrain.checker.untested_history import downgrade_if_untested
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_workload_history
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.legacy_results import load_stored_findings
+from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
+from splitbrain.harness.commands.history_checker_options import CheckSettings
+from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.text.findings import format_finding_as_line
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.workloads.catalog import WORKLOADS
+
+HISTORY_FILE = "history.jsonl"
+# To check a saved run again, `splitbrain check` needs these fields in every event of the run's history. A history that
+# Splitbrain has recorded always has them.
+REQUIRED_EVENT_FIELDS = (
+    "process",
+    "workload",
+)
+
+
+class HistoryToCheck(NamedTuple):
+    """A history file, and the workload whose operations are checked. If `workload` is None, all are checked."""
+
+    file: Path
+    workload: str | None
+
+
+class _EventWorkload(msgspec.Struct):
+    workload: str = ""
+
+
+class _StoredPlanFields(msgspec.Struct, frozen=True):
+    consistency_model: str = msgspec.field(default=LINEARIZABLE, name="promises")
+    workload_files: tuple[str, ...] = msgspec.field(default=(), name="own_workloads")
+
+
+class _StoredRunFields(msgspec.Struct):
+    """The fields of run.json that `check` needs."""
+
+    plan: _StoredPlanFields = _StoredPlanFields()
+    # If this folder was created by `check --report` from an external history, such as one from Jepsen, this is the path
+    # of the original file.
+    imported_from: str = msgspec.field(default="", name="history_of")
+    outcome: str = ""
+    reasons: list[str] = []
+    findings: list[Finding] = []
+
+
+def _read_run_of_history(history: Path) -> _StoredRunFields | None:
+    """Reads the run.json next to a history, or returns None if the history does not belong to a run."""
+    if history.name != HISTORY_FILE:
+        return None
+    try:
+        run = msgspec.json.decode((history.parent / "run.json").read_bytes(), type=_StoredRunFields)
+    except (OSError, msgspec.DecodeError):
+        return None
+    run.findings = load_stored_findings(run)
+    return run
+
+
+def list_histories_to_check(path: Path, settings: CheckSettings) -> list[HistoryToCheck]:
+    """Expands one path argument of `splitbrain check` into the histories to check.
+
+    For a run's results folder, the list has one entry for each known workload in the run's history. With --model, only
+    the workloads that use that model are listed.
+    """
+    history = path / HISTORY_FILE
+    if not history.is_file():
+        return [HistoryToCheck(path, settings.workload)]
+    run = _read_run_of_history(history) or _StoredRunFields()
+    # An imported Jepsen history can contain EDN values that JSON cannot represent exactly. The import then also saves
+    # the history as EDN (see `runner/external_history.py`), and that exact copy is checked.
+    exact_copy = history.with_suffix(".edn")
+    if run.imported_from and exact_copy.is_file():
+        return [HistoryToCheck(exact_copy, settings.workload)]
+    if settings.workload is not None or not (path / "run.json").is_file():
+        return [HistoryToCheck(history, settings.workload)]
+    load_error = load_user_workloads_of_saved_run(path)
+    present = _read_workload_names(history)
+    # Do not silently check only a part of the history. Suppose that it contains the workloads A and B, and that the
+    # Python file which defines B has moved. Checking only A could print "valid" although B was never checked, so raise
+    # an error instead.
+    #
+    # If B is the only workload, nothing is skipped. The whole history is then checked against a model that the checker
+    # guesses from the operations, or that the user names with --model.
+    if load_error and settings.model is None and len(present) > 1 and not present <= WORKLOADS.keys():
+        missing = escape_single_line(", ".join(sorted(present - WORKLOADS.keys())))
+        raise UsageError(f"{missing} cannot be checked: {load_error}; --workload selects another workload of this run")
+    workloads = [name for name in WORKLOADS if name in present and settings.model in {None, WORKLOADS[name].model}]
+    return [HistoryToCheck(history, workload) for workload in workloads] or [HistoryToCheck(history, None)]
+
+
+def require_known_workload(name: str, files: list[Path]) -> None:
+    """Raises `UsageError` unless the workload is built in, belongs to one of the runs, or occurs in a file."""
+    names: set[str] = set()
+    for file in files:
+        load_user_workloads_of_saved_run(file)
+        if name not in WORKLOADS and file.is_file():
+            with suppress(OSError):
+                names |= _read_workload_names(file) - {""}
+    require_known_name("workload", name, [*WORKLOADS, *names])
+
+
+def load_user_workloads_of_saved_run(path: Path) -> UserWorkloadError | None:
+    """Loads the user-defined workloads that a run used. `path` is the run's folder or its history file.
+
+    If a workload file cannot be loaded, the error is returned instead of raised.
+    """
+    run = _read_run_of_history(path / HISTORY_FILE if path.is_dir() else path) or _StoredRunFields()
+    load_error = None
+    for workload_file in run.plan.workload_files:
+        try:
+            register_workload_file(workload_file)
+        except UserWorkloadError as error:
+            load_error = error
+    return load_error
+
+
+def _read_workload_names(history: Path) -> set[str]:
+    """Returns the workloads in a history. Malformed lines are skipped here, because the check reports them later."""
+    decoder = msgspec.json.Decoder(_EventWorkload)
+    names = set()
+    with history.open("rb") as lines:
+        for line in lines:
+            with suppress(msgspec.DecodeError):
+                names.add(decoder.decode(line).workload)
+    return names
+
+
+def describe_violation_not_visible_in_history(history: Path) -> str | None:
+    """Returns a warning if this history comes from a run whose violation is not visible in the history.
+
+    For example, a node may have crashed while all responses were correct. The verdict "valid" alone would then suggest
+    that the run had passed.
+    """
+    run = _read_run_of_history(history)
+    if run is None:
+        return None
+    violations = [finding for finding in run.findings if finding.outcome == Outcome.VIOLATION]
+    if not violations or any(finding.check == Check.HISTORY for finding in violations):
+        return None
+    page = history.with_name("report.html")
+    location = escape_single_line(page if page.is_file() else history.parent)
+    reason = format_finding_as_line(violations[0])
+    return f"the run was a violation for another reason than its history: {reason} (see {location})"
+
+
+def find_run_consistency_model(history: Path, settings: CheckSettings) -> str | None:
+    """Returns the consistency model that the original run checked this history against.
+
+    Returns None if `splitbrain run` did not record the history, or if the user's options request a different check.
+    """
+    run = _read_run_of_history(history)
+    if run is None or run.imported_from or settings.workload not in WORKLOADS or settings.overrides_check_of_run:
+        return None
+    return run.plan.consistency_model
+
+
+def recheck_history_with_run_settings(
+    history: Path, settings: CheckSettings, display: CheckProgressDisplay
+) -> Verdict | None:
+    """Checks a history from a Splitbrain run again, in exactly the way that the run itself checked it.
+
+    Only the operations of `settings.workload` are checked. Returns None if this is not possible, for example because
+    the history is not from a run. The caller then checks it like any other history.
+    """
+    consistency_model = find_run_consistency_model(history, settings)
+    if consistency_model is None or settings.workload is None:
+        return None
+    # This import is slow, and is needed only for histories that Splitbrain itself has recorded.
+    from splitbrain.harness.driver.recorder import decode_json_lines
+
+    # The file is parsed twice. `read_history` comes first, because it reports the line of a syntax error and respects
+    # the time and memory limits. `decode_json_lines` then produces the format that `check_workload_history` needs.
+    parsed = read_history(history, "jsonl", settings.budget, allow_torn_tail=settings.allow_torn_tail)
+    if isinstance(parsed, Verdict):
+        return parsed
+    content = history.read_bytes()
+    # Append a newline in case the file does not end in one, because `decode_json_lines` would ignore the last line
+    # otherwise. Do not append it if parsing the file gave a warning: the last line may then be truncated, and should be
+    # ignored.
+    events = decode_json_lines(content if parsed.warnings else content + b"\n")
+    if settings.workload not in parsed.workloads():
+        # The history has no operations of this workload. Returning None lets the ordinary check report that.
+        return None
+    for line_number, event in enumerate(events, 1):
+        if missing := [field for field in REQUIRED_EVENT_FIELDS if field not in event]:
+            raise HistoryError(f'an event of a run needs a "{missing[0]}", but this one has none', line_number)
+        event.setdefault("value", None)
+
+    def check_with_user_budget(operations: History, model: Model) -> Verdict:
+        return check(
+            operations,
+            model,
+            settings.budget,
+            workers=settings.workers,
+            progress=display.show_check_progress,
+            require_success=False,
+        )
+
+    verdict = check_workload_history(settings.workload, events, consistency_model, check_with_user_budget)
+    verdict.warnings = [*parsed.warnings, *verdict.warnings]
+    return downgrade_if_untested(verdict, parsed.of_workload(settings.workload), Model())

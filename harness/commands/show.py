@@ -1,0 +1,123 @@
+"""Implements `splitbrain show`, which prints a summary of a stored run, with the operations of its counterexample."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+from rich.markup import escape
+from rich.table import Column, Table
+
+from splitbrain.harness.analysis.role_faults import describe_roles_missed_by_faults
+from splitbrain.harness.commands.terminal_output import (
+    JsonOption,
+    ResultsOption,
+    RunArgument,
+    make_stdout_console,
+    print_client_errors,
+    print_json,
+    print_lines_with_label,
+    print_plain,
+    print_verdict,
+)
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.causes.explanation import explain_violation_causes
+from splitbrain.harness.reports.counterexample import (
+    CounterexampleRow,
+    build_counterexample_table_rows,
+    describe_faults_and_leader_at_violation,
+)
+from splitbrain.harness.reports.coverage.summary import summarize_faults_tried_so_far
+from splitbrain.harness.reports.run_loader import RunFiles, read_run
+from splitbrain.harness.reports.text.outcome import explain_outcome, get_recorded_run_outcome
+from splitbrain.harness.reports.text.rules import find_violated_rule
+from splitbrain.harness.run_dir import find_run_folder, relative_to_cwd
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS
+from splitbrain.harness.util.program_name import PROGRAM
+
+HELP = """Print a summary of a run.
+
+The summary has the reason for the outcome, the rule that was broken, the relevant operations, and commands for
+investigating further.
+
+Examples:
+  splitbrain show
+  splitbrain show latest-violation
+  splitbrain show results/sample --json
+"""
+
+MAX_PRINTED_OPERATIONS = 12
+
+
+def print_saved_run_summary(
+    run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False
+) -> None:
+    folder = find_run_folder(Path(out), run)
+    try:
+        files = read_run(folder)
+    except JSON_DECODE_ERRORS as error:
+        raise UsageError(f"{folder / 'run.json'} is damaged: {error}") from error
+    outcome = get_recorded_run_outcome(files)
+    rule = find_violated_rule(files.findings) if outcome == Outcome.VIOLATION else None
+    if json:
+        print_json(
+            {
+                "run": str(folder),
+                "outcome": outcome,
+                "reasons": files.metadata.get("reasons") or [],
+                "caveats": files.metadata.get("caveats", []),
+                "rule": rule,
+                "causes": explain_violation_causes(files),
+                "client_errors": files.client_errors,
+                "operations": build_counterexample_table_rows(files),
+                "surroundings": describe_faults_and_leader_at_violation(files),
+                "next": _suggest_next_commands(files),
+            }
+        )
+        return
+    headline, *details = explain_outcome(files)
+    print_verdict(outcome, headline, details)
+    print_lines_with_label("led to it", *explain_violation_causes(files))
+    if rule:
+        print_lines_with_label("the rule", f"{rule.statement} ({rule.source})")
+    print_client_errors(files.client_errors, outcome)
+    print_lines_with_label("caveats", *files.metadata.get("caveats", []))
+    if outcome == Outcome.PASS:
+        print_lines_with_label("never hit", *describe_roles_missed_by_faults(files.metadata.get("faults_by_role", {})))
+    if coverage := files.coverage:
+        print_lines_with_label("coverage", *summarize_faults_tried_so_far(coverage))
+    _print_counterexample(build_counterexample_table_rows(files))
+    for fact in describe_faults_and_leader_at_violation(files):
+        print_plain(f"{fact.name.lower():<18}  {fact.description}")
+    for label, command_line in _suggest_next_commands(files):
+        print_plain(f"{label:<18}  {command_line}")
+
+
+def _print_counterexample(rows: list[CounterexampleRow]) -> None:
+    """Prints the last few operations of a counterexample, and highlights the one whose result is impossible."""
+    if not rows:
+        return
+    time_column = Column("at, s", justify="right")
+    table = Table(time_column, "client", "operation", "result", "node", box=None, pad_edge=False, padding=(0, 2, 0, 0))
+    for row in rows[-MAX_PRINTED_OPERATIONS:]:
+        cells = [
+            escape(cell) for cell in (f"{row.start_ms / 1000:.4f}", row.process, row.operation, row.result, row.node)
+        ]
+        if row.impossible:
+            cells = [f"[bold red]{cell}[/]" for cell in cells]
+        table.add_row(*cells)
+    make_stdout_console().print(table)
+    if len(rows) > MAX_PRINTED_OPERATIONS:
+        print_plain(f"    and {len(rows) - MAX_PRINTED_OPERATIONS} earlier operations, in counterexample/explain.md")
+
+
+def _suggest_next_commands(files: RunFiles) -> list[tuple[str, str]]:
+    """Returns a label and a command line for each way to investigate the run further."""
+    folder = relative_to_cwd(files.folder)
+    commands = [("step by step", shlex.join([PROGRAM, "visualise", folder]))]
+    if original_command := files.metadata.get("command"):
+        commands.append(("again", str(original_command)))
+    if get_recorded_run_outcome(files) == Outcome.VIOLATION and not files.imported_from:
+        commands += [(name, shlex.join([PROGRAM, name, folder])) for name in ("replay", "shrink")]
+    return commands

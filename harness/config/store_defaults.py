@@ -1,0 +1,315 @@
+"""Adjusts a run's workloads, faults and timeouts to what the store and its adapter support."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.adapters.api import LINEARIZABLE, STALE_READS
+from splitbrain.harness.adapters.declarations.consistency_levels import (
+    choose_consistency_model_to_check,
+    explain_why_workload_is_unsupported,
+)
+from splitbrain.harness.adapters.loader import FALLBACK_METHODS, AdapterCapabilities
+from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
+from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
+from splitbrain.harness.config.node_counts import validate_node_counts_against_roles
+from splitbrain.harness.config.plan import CHAOS, EXTERNAL_CLUSTER, Plan
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.faults.admin.maintenance import MAINTENANCE, NO_MAINTENANCE_ACTIONS
+from splitbrain.harness.faults.catalog import (
+    FAULT_TYPES,
+    SCHEDULABLE_TYPES,
+    expand_short_fault_name,
+    list_all_fault_variants,
+    parse_fault_type_from_name,
+)
+from splitbrain.harness.faults.compound.catalog import (
+    expand_compound_fault_name,
+    list_compound_faults_needing_leader,
+)
+from splitbrain.harness.faults.scheduling.aims import (
+    does_fault_name_specify_target,
+    expand_fault_name_per_target,
+)
+from splitbrain.harness.faults.storage.disk import DISK
+from splitbrain.harness.faults.storage.power import POWER
+from splitbrain.harness.topology import Topology
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.text import join_with_and
+from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.workload import Workload
+
+# Each tuple lists alternative workloads in order of preference. By default, a run uses one workload from each tuple:
+# the first one that the store's adapter supports.
+DEFAULT_WORKLOAD_GROUPS = (
+    ("register", "read-write"),
+    ("append", "set"),
+    ("txn-list-append",),
+    ("bank",),
+    ("work-queue", "queue"),
+    ("stack",),
+    ("fenced-lock", "reentrant-lock", "owned-lock", "lock"),
+    ("counter",),
+    ("elements",),
+    ("unique-ids",),
+)
+WORKLOADS_WITH_DELETES = ("kv", "strings")
+DEFAULT_FAULTS_FOR_VOLATILE_STORES = ("partition", "pause")
+# The default requests per second for a system with several kinds of node, such as an application and its database. Each
+# request then passes through several programs on one machine. At the usual, higher rate, almost every request could
+# time out, and the run would test nothing.
+DEFAULT_RATE_WITH_ROLES = 60.0
+MIN_CLIENTS_WITH_ROLES = 12
+CLIENTS_PER_NODE_WITH_ROLES = 3
+
+
+def fit_plan_to_adapter(
+    plan: Plan, capabilities: AdapterCapabilities, log_message: Callable[[str], None] = lambda _: None
+) -> Plan:
+    """Returns the run's settings with the workloads, faults and timeouts adjusted to what the adapter supports.
+
+    Raises:
+        UsageError: The adapter supports no workload, or does not support a workload or fault that the user requested.
+    """
+    plan = apply_adapter_node_roles_to_plan(plan, capabilities)
+    validate_custom_fault_names(plan.system, capabilities.custom_faults, plan.faults)
+    consistency_model = plan.promises if "promises" in plan.explicit_fields else capabilities.consistency_model
+    has_default_workloads = plan.workloads == Plan().workloads and "workloads" not in plan.explicit_fields
+    chosen = plan
+    if has_default_workloads and capabilities.workloads:
+        chosen = set_plan_workloads_from_adapter(plan, capabilities.workloads)
+    use_defaults = has_default_workloads and not capabilities.workloads
+    workloads = _choose_workloads(chosen, capabilities, consistency_model, use_defaults=use_defaults)
+
+    faults = plan.faults
+    if faults == Plan().faults and "faults" not in plan.explicit_fields and not plan.schedule:
+        faults = _choose_default_faults(plan, capabilities, log_message)
+    has_other_faults = faults != plan.faults
+    if CHAOS in faults:
+        exclusions = [f"-{fault_type}" for fault_type in _list_unsuitable_fault_types(plan.cluster, capabilities)]
+        faults = (*faults, *(exclusion for exclusion in exclusions if exclusion not in faults))
+        faults = _exclude_power_cuts_from_chaos(faults, plan.topology, capabilities, log_message)
+    expanded_faults = _expand_compound_faults(plan, faults, capabilities)
+    if CHAOS not in expanded_faults:
+        for name in expanded_faults:
+            _require_adapter_supports_fault(plan, name, capabilities)
+    _require_faults_fit_nodes(plan, expanded_faults, capabilities)
+
+    if use_defaults or workloads != plan.workloads:
+        subject = "the workload is" if len(workloads) == 1 else "the workloads are"
+        log_message(f"{subject} {join_with_and(workloads)}, to suit {plan.system}; choose others with --workload")
+    return msgspec.structs.replace(
+        plan,
+        workloads=workloads,
+        workload_files=chosen.workload_files,
+        requested_workloads=plan.workloads if workloads != plan.workloads else (),
+        faults=expanded_faults,
+        requested_faults=plan.faults if has_other_faults or expanded_faults != faults else (),
+        promises=consistency_model,
+        operation_timeout_ms=round(plan.operation_timeout_ms * capabilities.client_timeout_seconds),
+        attempt_timeout_ms=round(plan.attempt_timeout_ms * capabilities.client_timeout_seconds),
+        time_scale=plan.time_scale * capabilities.time_scale,
+        has_leader=capabilities.has_leader,
+        varied_options=capabilities.varied_options,
+    )
+
+
+def apply_adapter_node_roles_to_plan(plan: Plan, capabilities: AdapterCapabilities) -> Plan:
+    """Returns the plan with the node roles and custom faults that the adapter declares.
+
+    If there are roles, the default request rate and number of clients are adjusted too. Raises `UsageError` if
+    `--nodes` contradicts the roles.
+    """
+    if capabilities.roles and plan.cluster == EXTERNAL_CLUSTER:
+        raise UsageError(
+            "--cluster external cannot test a store with roles yet: --at does not say which node has which"
+        )
+    if capabilities.compose:
+        plan = msgspec.structs.replace(plan, cluster="docker")
+    validate_node_counts_against_roles(plan.node_counts, capabilities.roles)
+    plan = msgspec.structs.replace(plan, custom_faults=tuple(capabilities.custom_faults))
+    if not capabilities.roles:
+        return plan
+    topology = Topology(capabilities.roles)
+    defaults: dict[str, Any] = {
+        "nodes": len(topology.node_ids),
+        "rate": DEFAULT_RATE_WITH_ROLES,
+        "concurrency": max(MIN_CLIENTS_WITH_ROLES, CLIENTS_PER_NODE_WITH_ROLES * len(topology.client_nodes)),
+    }
+    fields = {name: value for name, value in defaults.items() if plan.has_default(name)}
+    return msgspec.structs.replace(plan, roles=capabilities.roles, fields_set_by_roles=tuple(fields), **fields)
+
+
+def _choose_default_faults(
+    plan: Plan, capabilities: AdapterCapabilities, log_message: Callable[[str], None]
+) -> tuple[str, ...]:
+    """Returns the fault types to inject if the user has not passed --faults."""
+    if capabilities.default_faults is not None:
+        names = [name.strip() for name in capabilities.default_faults.split(",")]
+        faults = tuple(expand_short_fault_name(name) for name in names if name not in {"", "none"})
+        try:
+            validate_plan(msgspec.structs.replace(plan, faults=faults))
+            validate_custom_fault_names(plan.system, capabilities.custom_faults, faults)
+            _require_faults_fit_nodes(plan, faults, capabilities)
+        except UsageError as error:
+            raise UsageError(f"{capabilities.name}.faults is {capabilities.default_faults!r}: {error}") from error
+        log_message(f"the faults are {join_with_and(faults) or 'none'}, set by the adapter; --faults overrides that")
+        return faults
+    if not capabilities.durable:
+        faults = DEFAULT_FAULTS_FOR_VOLATILE_STORES
+        log_message(f"the faults are {' and '.join(faults)}, since killed nodes of this store lose their data")
+        return faults
+    return plan.faults
+
+
+def _require_faults_fit_nodes(plan: Plan, faults: Sequence[str], capabilities: AdapterCapabilities) -> None:
+    """Raises `UsageError` if a fault targets nodes that this store does not have, or that the fault cannot affect."""
+    if plan.schedule:
+        _require_schedule_fits_nodes(plan)
+        return
+    topology = capabilities.describe_topology(plan.node_ids)
+    for name in faults:
+        fault_type, colon, rest = name.partition(":")
+        if fault_type not in (*SCHEDULABLE_TYPES, *plan.custom_faults):
+            continue
+        if plan.roles or (colon and rest not in list_all_fault_variants(fault_type)):
+            expand_fault_name_per_target(name, topology)
+            _require_adapter_supports_fault(plan, name, capabilities)
+
+
+def _require_schedule_fits_nodes(plan: Plan) -> None:
+    """Raises `UsageError` if the fault schedule names nodes that this store does not have."""
+    nodes = {node for fault in plan.scheduled_faults for node in fault.parameters["order"]}
+    if not nodes.issubset(plan.node_ids):
+        raise UsageError(
+            f"{plan.schedule} is for the nodes {join_with_and(sorted(nodes))},"
+            f" but this store has {join_with_and(plan.node_ids)}"
+        )
+
+
+def _choose_workloads(
+    plan: Plan, capabilities: AdapterCapabilities, consistency_model: str, *, use_defaults: bool
+) -> tuple[str, ...]:
+    """Returns the workloads that the user requested, or else the adapter's default workloads.
+
+    Raises `UsageError` if the adapter cannot run one of them.
+    """
+    unsupported_reasons = {
+        name: _describe_missing_methods(workload, capabilities)
+        or explain_why_workload_is_unsupported(workload, consistency_model)
+        for name, workload in WORKLOADS.items()
+    }
+    workloads = plan.workloads
+    if use_defaults:
+        supported = [name for name, reason in unsupported_reasons.items() if not reason]
+        workloads = _choose_default_workloads(supported, consistency_model)
+    if not workloads:
+        methods = ", ".join(sorted(capabilities.methods)) or "no methods for operations"
+        raise UsageError(
+            f"no workload fits {plan.system}: its adapter has {methods};"
+            " it needs at least read and write, or append and elements"
+        )
+    for name in workloads:
+        if reason := unsupported_reasons[require_known_name("workload", name, WORKLOADS)]:
+            raise UsageError(f"workload {name!r} {reason}")
+    return workloads
+
+
+def _choose_default_workloads(supported: Sequence[str], consistency_model: str) -> tuple[str, ...]:
+    """Returns one workload for each data type that the adapter supports, and one workload that deletes keys."""
+    groups = list(DEFAULT_WORKLOAD_GROUPS)
+    # Leave out the workload that deletes keys if only session guarantees, such as read-your-writes, are checked. That
+    # check must know which update each read saw, and a "not found" response does not show which delete caused it.
+    delete_workload = WORKLOADS[WORKLOADS_WITH_DELETES[0]]
+    if choose_consistency_model_to_check(consistency_model, delete_workload) in {LINEARIZABLE, STALE_READS}:
+        groups.append(WORKLOADS_WITH_DELETES)
+    candidates = [[name for name in group if name in supported] for group in groups]
+    return tuple(names[0] for names in candidates if names) or tuple(supported[:1])
+
+
+def _describe_missing_methods(workload: Workload, capabilities: AdapterCapabilities) -> str | None:
+    """Returns a message that lists the methods that the workload needs and the adapter lacks, or None."""
+    needed = [workload.asked(kind).replace("-", "_") for kind in workload.kinds]
+    missing = [method for method in needed if not {method, FALLBACK_METHODS.get(method)} & set(capabilities.methods)]
+    if not missing:
+        return None
+    return f"needs methods that the adapter lacks: {', '.join(sorted(missing))}"
+
+
+def _exclude_power_cuts_from_chaos(
+    faults: tuple[str, ...], topology: Topology, capabilities: AdapterCapabilities, log_message: Callable[[str], None]
+) -> tuple[str, ...]:
+    """Keeps `--faults chaos` from injecting faults that lose unsynced data, such as power cuts.
+
+    Such faults stay enabled if the store promises to survive them, or if the user has named them.
+    """
+    if capabilities.survives_power_cuts:
+        return faults
+    # This store does not promise to survive the loss of unsynced writes. Two fault types cause such a loss: power cuts,
+    # and I/O errors (`disk`), which end by discarding the node's unsynced writes.
+    descriptions = {POWER.name: "power cuts", DISK.name: "failing disks"}
+    # The user can turn on random power cuts by adding `power` to --faults. Names with a target do not count: `power:n2`
+    # cuts the power of n2 only, and must not turn on power cuts for the other nodes.
+    unaimed_names = [name for name in faults if not does_fault_name_specify_target(name, topology)]
+    named_types = {parse_fault_type_from_name(name.removeprefix("-")) for name in unaimed_names}
+    excluded_types = [fault_type for fault_type in descriptions if fault_type not in named_types]
+    if excluded_types:
+        left_out = " and ".join(descriptions[fault_type] for fault_type in excluded_types)
+        log_message(f"chaos leaves out {left_out}: with these settings, the store does not promise to survive them")
+    return (*faults, *(f"-{fault_type}" for fault_type in excluded_types))
+
+
+def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: AdapterCapabilities) -> tuple[str, ...]:
+    """Replaces the name `compound` in the fault list with the multi-step faults that this store can be tested with.
+
+    Raises `UsageError` if a requested fault needs a leader and the store has none.
+    """
+    if not capabilities.has_leader and (names := list_compound_faults_needing_leader(faults)):
+        raise UsageError(
+            f"the adapter of {plan.system} has no method `is_leader`, which {join_with_and(names)} faults need"
+        )
+    if plan.roles:
+        return faults  # The store has several kinds of node. The faults for each kind are chosen later.
+    unsuitable_types = _list_unsuitable_fault_types(plan.cluster, capabilities)
+    return expand_compound_fault_name(
+        faults, unsuitable_types, node_count=plan.nodes, has_leader=capabilities.has_leader
+    )
+
+
+def _list_unsuitable_fault_types(cluster: str, capabilities: AdapterCapabilities) -> list[str]:
+    return [fault_type for fault_type in SCHEDULABLE_TYPES if not _is_suitable_fault(fault_type, cluster, capabilities)]
+
+
+def _is_suitable_fault(fault_type: str, cluster: str, capabilities: AdapterCapabilities) -> bool:
+    """Returns whether this store can be tested with a fault type.
+
+    The store's adapter must have all the methods that the fault calls. Kills and disk errors also require a store that
+    promises durability, because otherwise losing data would not be a bug.
+    """
+    if fault_type == MAINTENANCE.name:
+        return bool(capabilities.maintenance)
+    if FAULT_TYPES[fault_type].needs_durable_store and not capabilities.durable:
+        return False
+    required_methods = _required_adapter_methods(fault_type, cluster)
+    return required_methods is not None and required_methods <= set(capabilities.methods)
+
+
+def _require_adapter_supports_fault(plan: Plan, name: str, capabilities: AdapterCapabilities) -> None:
+    required_methods = _required_adapter_methods(parse_fault_type_from_name(name), plan.cluster)
+    if required_methods is None:
+        raise UsageError(f"{name} faults are not available on an external cluster")
+    if missing := sorted(required_methods - set(capabilities.methods)):
+        raise UsageError(f"the adapter of {plan.system} has no methods for {name} faults ({', '.join(missing)})")
+    if parse_fault_type_from_name(name) == MAINTENANCE.name and not capabilities.maintenance:
+        raise UsageError(f"{plan.system} cannot have {name} faults: {NO_MAINTENANCE_ACTIONS} (docs/systems.md)")
+
+
+def _required_adapter_methods(fault_type: str, cluster: str) -> frozenset[str] | None:
+    """Returns the adapter methods that a fault type needs, or None if this type of cluster never supports the fault."""
+    implementation = FAULT_TYPES[fault_type].real
+    if implementation is None:
+        return frozenset()
+    return implementation.external_methods if cluster == EXTERNAL_CLUSTER else implementation.adapter_methods

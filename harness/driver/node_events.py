@@ -1,0 +1,83 @@
+"""Records the events of nodes, such as elections, exits and broken invariants, in the run log and the timeline."""
+
+from __future__ import annotations
+
+from splitbrain.harness.analysis.failover import find_leader_isolation_period
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.node_exits import record_node_exit
+from splitbrain.harness.cluster import NodeEvent
+from splitbrain.harness.driver.loop_state import LoopState
+from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+
+REQUIRED_EVENT_KINDS = frozenset(
+    {
+        EventKind.LEADER_ELECTED,
+        EventKind.RESIGNED,
+        EventKind.PROCESS_EXITED,
+        EventKind.INVARIANT_BROKEN,
+        EventKind.START_REFUSED,
+    }
+)
+"""The main loop always subscribes to these node events, even if they are not recorded and no fault waits for them."""
+
+COMMIT_SAMPLE_INTERVAL_NS = 500 * MILLISECOND
+
+
+def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
+    """Updates the run log with an event, and appends the event to the timeline in cluster.jsonl."""
+    at_ns = event.at - loop.start_ns
+    match event.kind:
+        case EventKind.LEADER_ELECTED:
+            loop.log.elections.append((at_ns, event.node, int(event.fields["term"])))
+            if loop.cluster.timing.measures_time_scale:
+                _update_longest_failover(loop)
+        case EventKind.PROCESS_EXITED:
+            record_node_exit(loop.log, event, loop.elapsed_ns())
+        case EventKind.RESIGNED:
+            loop.log.resignations.append((at_ns, event.node))
+        case EventKind.START_REFUSED:
+            # The node is right to refuse to start, because data that it had synced has been corrupted on its disk.
+            loop.log.refused_starts.append(event.node)
+        case EventKind.INVARIANT_BROKEN:
+            loop.log.findings.append(_broken_invariant_finding(event))
+        case EventKind.COMMITTED:
+            _sample_commit_index(loop, event, at_ns)
+            return
+        case EventKind.APPENDED | EventKind.TRUNCATED | EventKind.VOTE_GRANTED | EventKind.DURABLE:
+            # These events are too frequent to be written to cluster.jsonl. The harness collects them only to decide
+            # when a fault starts or ends, as in "kill the node after its next vote".
+            return
+    loop.recording.append_line("cluster.jsonl", {"t": at_ns, "node": event.node, "kind": event.kind, **event.fields})
+
+
+def _update_longest_failover(loop: LoopState) -> None:
+    """Updates the longest failover time: how long the cluster took to replace a leader that was lost to a fault."""
+    log = loop.log
+    for fault in log.schedule:
+        if fault.id not in loop.unrecovered_faults:
+            continue
+        absence = find_leader_isolation_period(fault, log)
+        if absence is not None and absence.replaced_at_ns is not None:
+            log.failover_seconds = max(log.failover_seconds, (absence.replaced_at_ns - absence.start_ns) / SECOND)
+
+
+def _broken_invariant_finding(event: NodeEvent) -> Finding:
+    rule, cause, evidence = (str(event.fields[name]) for name in ("rule", "cause", "evidence"))
+    return Finding(Outcome.VIOLATION, Check.INVARIANT, rule, cause, node=event.node, evidence=evidence)
+
+
+def _sample_commit_index(loop: LoopState, event: NodeEvent, at_ns: int) -> None:
+    """Writes the latest commit index of each node to the timeline twice a second. Nodes report it far more often."""
+    loop.pending_commit_samples[event.node] = {
+        "t": at_ns,
+        "node": event.node,
+        **event.fields,
+        "kind": EventKind.COMMITTED,
+    }
+    if at_ns >= loop.next_commit_sample_ns:
+        for line in loop.pending_commit_samples.values():
+            loop.recording.append_line("cluster.jsonl", line)
+        loop.pending_commit_samples.clear()
+        loop.next_commit_sample_ns = at_ns + COMMIT_SAMPLE_INTERVAL_NS

@@ -1,0 +1,209 @@
+"""Submits operations to the cluster, and records their invocations and completions in the history."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.adapters.clients.responders import (
+    RESPONDERS_FILE,
+    get_actual_responding_node,
+    get_node_recorded_in_history,
+)
+from splitbrain.harness.analysis.client_errors import is_failed_operation
+from splitbrain.harness.analysis.consistency import SESSION_CONSISTENCY_LEVELS
+from splitbrain.harness.analysis.final_state import order_independent_repr
+from splitbrain.harness.analysis.recovery import is_normal_rejection, list_proving_updates
+from splitbrain.harness.cluster import ANY_NODE, Completion
+from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, ReadId
+from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
+from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.util.units import MILLISECOND
+from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
+from splitbrain.workloads.load import Invocation
+
+ANY_IDLE_WORKER = -1
+SESSION_LOST_ERROR = ("session-lost", "the client had to reconnect before it got a response")
+
+
+def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: str = ANY_NODE) -> None:
+    """Assigns an operation to a worker, records its invocation, and submits it to the cluster."""
+    if invocation.op.process not in {ASKED_BY_ANYBODY, loop.workers[invocation.worker].process}:
+        # In a replay, each operation belongs to a fixed Jepsen process. If that process has already had an `info`
+        # result in this run, it may not send any more operations, so skip this one.
+        return
+    if invocation.worker < 0:
+        worker = loop.workers[loop.idle_workers.pop(0)]
+    else:
+        worker = loop.workers[invocation.worker]
+        loop.idle_workers.remove(worker.number)
+    op = worker.begin_operation(invocation.op)
+    details: dict[str, Any] = {"patience": [invocation.deadline_ms, invocation.attempt_ms]}
+    if loop.is_final_phase and _is_known_to_be_healed(loop, preferred_node):
+        details["final"] = True
+    if op.f in WORKLOADS[op.workload].reads:
+        # Mark the operation as a read in the history. Only the workload knows which operations are reads, and the
+        # report generator does not load the workload.
+        details["readonly"] = True
+    # The start time is recorded before the request is sent. If it were recorded afterwards, the operation might take
+    # effect before its recorded start, and the checker could report a violation in a correct store.
+    _append_history_event(loop, worker, op, loop.elapsed_ns(), details)
+    deadline_ns, attempt_timeout_ns = invocation.deadline_ms * MILLISECOND, invocation.attempt_ms * MILLISECOND
+    loop.cluster.submit(build_request(worker, preferred_node, deadline_ns, attempt_timeout_ns))
+    loop.fault_scheduler.record_event(
+        EventKind.OP_INVOKED, preferred_node or loop.home_node_of(worker), loop.elapsed_ns()
+    )
+
+
+def _is_known_to_be_healed(loop: LoopState, node: str) -> bool:
+    if node == ANY_NODE:
+        return not loop.unhealed_nodes
+    return node not in loop.unhealed_nodes
+
+
+def _append_history_event(loop: LoopState, worker: Worker, op: Op, at_ns: int, details: dict[str, Any]) -> None:
+    loop.recording.append_history_event(
+        {
+            "t": at_ns,
+            "type": op.type,
+            "process": op.process,
+            "worker": worker.number,
+            "workload": op.workload,
+            "f": op.f,
+            "key": op.key,
+            "value": op.value,
+            "op": worker.op_id,
+            **details,
+        }
+    )
+
+
+def handle_completion(loop: LoopState, completion: Completion) -> None:
+    """Records an operation as ok, fail or info, passes it back to the workload, and frees its worker."""
+    at_ns, worker = loop.elapsed_ns(), loop.workers[completion.worker]
+    invoked = worker.open_op
+    if invoked is None or completion.op != worker.op_id:
+        raise AssertionError(f"worker {worker.number} has {worker.op_id} open, the cluster completed {completion.op}")
+    workload = WORKLOADS[invoked.workload]
+    completed, error = classify_completion(invoked, completion)
+    details = _completion_details(completion, error)
+    session_lost = _has_lost_session(loop, invoked, completion)
+    if session_lost and completed.type == "ok" and workload.is_read(invoked.f, invoked.value):
+        # The client reconnected during this read. Guarantees such as read-your-writes hold only within one connection,
+        # so even a correct store may have returned a stale value. Record the read as `fail`, so that the checker
+        # ignores it.
+        details["error"] = list(SESSION_LOST_ERROR)
+        _append_history_event(loop, worker, msgspec.structs.replace(invoked, type="fail"), at_ns, details)
+    else:
+        _append_history_event(loop, worker, completed, at_ns, details)
+    if (responder := get_actual_responding_node(completion.attempts)) is not None:
+        loop.recording.append_line(RESPONDERS_FILE, {"op": completion.op, "node": responder})
+    loop.load.observe(completed)
+    loop.final_phases[workload.final_phase].observe(workload, completed)
+    loop.log.completions.append((at_ns, completed.workload, completed.f, completed.type))
+    if completed.type == "ok":
+        _track_successful_operation(loop, invoked, completed, details["node"], at_ns)
+    elif is_failed_operation(completion):
+        _track_failed_update(loop, invoked, completion, at_ns)
+    if loop.is_final_phase:
+        _track_final_operation(loop, invoked, completed, completion)
+    elif loop.convergence_results is not None and _was_served(completed, completion):
+        read_id = ReadId.from_op(invoked)
+        loop.served_convergence_reads.update((read_id, node) for node in _nodes_that_served_read(loop, completion))
+    worker.end_operation(completed, session_lost=session_lost)
+    loop.idle_workers.append(worker.number)
+    loop.error_tracker.record_completion(invoked, completion, at_ns)
+
+
+def _completion_details(completion: Completion, error: list[Any] | None) -> dict[str, Any]:
+    """Returns the extra fields for an operation's result in the history, such as the node and the error."""
+    attempts = completion.attempts
+    details: dict[str, Any] = {"node": ""}
+    if attempts:
+        details["node"] = get_node_recorded_in_history(attempts[-1])
+    if completion.waited_ns:
+        details["waited"] = completion.waited_ns
+    if error:
+        details["error"] = error
+    if error or len(attempts) > 1:
+        details["attempts"] = [{"node": attempt.node, "error": attempt.error} for attempt in attempts]
+    return details
+
+
+def _has_lost_session(loop: LoopState, op: Op, completion: Completion) -> bool:
+    """Returns whether the client's connection failed during an operation, and so ended the client's session.
+
+    Session guarantees, such as read-your-writes, hold only within one connection. For a store that does not use session
+    guarantees, the result is always False.
+    """
+    if loop.plan.promises not in SESSION_CONSISTENCY_LEVELS or WORKLOADS[op.workload].owned:
+        return False
+    return any(not attempt.has_response and not attempt.definite for attempt in completion.attempts)
+
+
+def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, node: str, at_ns: int) -> None:
+    """Updates the loop's bookkeeping after a successful operation, such as the results of reads."""
+    workload = WORKLOADS[completed.workload]
+    if not workload.is_read(invoked.f, invoked.value):
+        loop.fault_timing.record_update(at_ns)
+        if invoked.f in list_proving_updates(workload):
+            loop.log.recovery.last_update_ns[workload.name] = at_ns
+    elif loop.convergence_results is not None:
+        loop.convergence_results.setdefault(ReadId.from_op(invoked), set()).add(order_independent_repr(completed.value))
+    if at_ns < loop.log.baseline_end_ns and completed.f == workload.final:
+        loop.baseline_read_nodes.add(node)
+    loop.fault_scheduler.record_event(EventKind.OP_OK, node, at_ns)
+
+
+def _track_failed_update(loop: LoopState, op: Op, completion: Completion, at_ns: int) -> None:
+    workload, recovery = WORKLOADS[op.workload], loop.log.recovery
+    if op.f not in list_proving_updates(workload) or workload.is_read(op.f, op.value):
+        return
+    has_come_back = 0 < recovery.start_ns < recovery.last_update_ns.get(op.workload, 0)
+    if not has_come_back and not is_normal_rejection(workload, completion.attempts):
+        recovery.last_failed_update_ns[op.workload] = at_ns
+
+
+def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completion: Completion) -> None:
+    """Records the result of a read or write that tests the cluster after all faults have ended."""
+    workload = WORKLOADS[completed.workload]
+    if completed.f == workload.final:
+        loop.error_tracker.record_final_read(ReadId.from_op(invoked), completion)
+    if not _was_served(completed, completion):
+        return
+    if (completed.f, completed.key) == (workload.update, workload.key or RECOVERY_PROBE_KEY):
+        loop.has_committed_probe = True
+    elif completed.f == workload.final:
+        read_id = ReadId.from_op(invoked)
+        loop.served_final_reads.update((read_id, node) for node in _nodes_that_served_read(loop, completion))
+
+
+def _was_served(completed: Op, completion: Completion) -> bool:
+    """Returns whether an operation's result shows that the store works."""
+    if completed.type == "ok":
+        return True
+    # In some workloads a rejection, such as "the lock is taken", is a normal response.
+    return (
+        WORKLOADS[completed.workload].allows_rejection
+        and bool(completion.attempts)
+        and completion.attempts[-1].was_rejected
+    )
+
+
+def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str]:
+    """Returns the nodes that a successful read has shown to be working.
+
+    These are the node that served the read, and any nodes that redirected the client on the way.
+    """
+    # Decide whether the response "unavailable" shows that a node is working. It does in a store where only the leader
+    # serves reads, because a healthy follower may give that response instead of a redirect. Assume such a store if some
+    # node served no reads even before the first fault.
+    unavailable_means_redirect = len(loop.baseline_read_nodes) < len(loop.client_nodes)
+    redirecting_nodes = [
+        attempt.node
+        for attempt in completion.attempts
+        if attempt.was_redirected or (unavailable_means_redirect and attempt.was_unavailable)
+    ]
+    return [completion.attempts[-1].node, *redirecting_nodes]

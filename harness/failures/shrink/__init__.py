@@ -1,0 +1,1 @@
+"""Reduces a failing scenario, in the simulator or on real nodes."""

@@ -1,0 +1,1 @@
+"""Faults that are an operator's actions, such as a change of membership."""

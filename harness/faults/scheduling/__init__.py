@@ -1,0 +1,1 @@
+"""Decides which faults a run has, and when they start and end."""

@@ -1,0 +1,1 @@
+"""Faults of a node's disk and files."""

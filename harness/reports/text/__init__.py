@@ -1,0 +1,1 @@
+"""Words for findings, faults, operations and rules, shared by pages and the terminal."""

@@ -1,0 +1,198 @@
+"""Formats the findings of a run as messages for people.
+
+Programs compare the fields of a finding, and never parse these messages. The exception is analysis/legacy_results.py,
+which reads the messages that earlier releases stored. It relies on prefixes such as "safety: " and "liveness: ".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from splitbrain.checker import rules
+from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
+from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
+from splitbrain.harness.analysis.liveness import FIRST_START_RULE, SLOW_RULE
+from splitbrain.harness.faults.storage.power import POWER, UNSYNCED_NAMES
+from splitbrain.harness.faults.storage.rot import BIT_ROT
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.text.sentences import (
+    SENTENCE_GAP,
+    capitalize_sentence,
+    split_outside_quotes_and_brackets,
+)
+from splitbrain.workloads.watch import WATCH_GUARANTEES
+
+# The length above which a line of a verdict is split. It leaves room for a label such as "violation" on a terminal with
+# 120 columns.
+MAX_VERDICT_LINE_LENGTH = 108
+CLAUSE_GAP = r"[:;] "
+
+EXPECTED_VIOLATION_NOTE = (
+    "expected: a disk lied about its syncs, which no protocol of this kind survives; what follows shows that it is seen"
+)
+UNSYNCED_NAMES_NOTE = (
+    f"note: power:{UNSYNCED_NAMES} undid creations, renames or removals of files whose directory was not synced;"
+    " POSIX allows that, but ext4 and XFS save them with the next sync of any file"
+)
+REASON_TEMPLATES: dict[str, str] = {
+    Check.INVARIANT: "safety: {rule}: {evidence}",
+    Check.ASSERTION: "safety: {evidence}",
+    Check.LOG: "safety: log: {evidence}",
+    Check.REPLICAS: "safety: replicas: {evidence}",
+    Check.UNDECIDED: "the checker could not decide {subject}: {evidence}",
+    Check.EVENTS: "events of {node} may be missing, since they were not read in time: {evidence}",
+    Check.HEAL: "{subject} could not be ended: {evidence}",
+    Check.PASS_CRITERION: "not earned: {subject}: {evidence}",
+    Check.INTERRUPTED: INTERRUPTED_MESSAGE,
+    Check.STOPPED: "stopped before the end, at the first violation",
+    Check.ENDED: "the run ended early",
+    Check.CONTROL: EXPECTED_VIOLATION_NOTE,
+    Check.GUARANTEE_HELD: "{promise}; {evidence}, and every coverage requirement was met",
+}
+RULE_PHRASES = {
+    rules.STALE: "a stale read",
+    rules.LOST: "an acknowledged update was lost",
+    rules.LOST_WRITE: "an acknowledged write was lost",
+    MISSED_UPDATE: "a transaction that missed what another one did",
+    rules.REFUSED: "an update that was refused took effect",
+    rules.TWICE: "an update took effect twice",
+    rules.REPLACED_TWICE: "two updates took the same value away, so one of them was lost",
+    rules.REORDERED: "two clients saw the same updates in different orders",
+    rules.DIVERGED: "two clients saw different updates at the same place",
+    rules.INVENTED: "a value that nobody had written",
+    "bank": "money was made or lost",
+    rules.NO_ORDER: "responses that fit no valid order",
+    "liveness": "the cluster did not recover after the faults were healed",
+    f"liveness/{FIRST_START_RULE}": "the cluster did not come up after a crash in its first start",
+    f"liveness/{SLOW_RULE}": "the cluster recovered more slowly than its adapter allows",
+    "exit": "a node exited unexpectedly",
+    "assertion": "an assertion of a node failed",
+    "log": "a node logged an error",
+    "replicas": "the replicas differ",
+}
+NODE_ROLE_PHRASES = {
+    "follower": "by a follower that lagged",
+    "deposed-leader": "by a deposed leader",
+    "restarted": "by a node that had just restarted",
+    "new-leader": "by a node that was elected at about that time",
+    "leader": "by a healthy leader",
+}
+UNORDERED_WORKLOADS = frozenset({"echo", "kafka", "unique-ids", "unordered-work-queue", "work-queue"})
+"""The workloads whose verdicts must not use the word "linearizable".
+
+Their checkers test specific rules, such as "no element is lost", and do not search for an order of the operations.
+"""
+
+
+def describe_failure_signature(signature: str) -> str:
+    """Translates a failure signature (a short label such as `stale-read/follower`) into plain words.
+
+    For any store but Splitbrain's built-in one, the signature has a prefix such as `etcd: `. The result keeps that
+    prefix.
+    """
+    store, colon, failure = signature.partition(": ")
+    if colon and "/" not in store:
+        return f"{store}: {_describe_rule_and_role(failure)}"
+    return _describe_rule_and_role(signature)
+
+
+def _describe_rule_and_role(failure: str) -> str:
+    rule, slash, detail = failure.partition("/")
+    if rule == rules.BROKEN_INVARIANT and detail:
+        return detail
+    if failure in RULE_PHRASES:
+        return RULE_PHRASES[failure]
+    phrase = RULE_PHRASES.get(rule, rule)
+    if detail in NODE_ROLE_PHRASES:
+        return f"{phrase} {NODE_ROLE_PHRASES[detail]}"
+    if slash:
+        return f"{phrase}: {detail}"
+    return phrase
+
+
+def format_finding_as_line(finding: Finding) -> str:
+    """Formats a finding, such as a violation, as a single line. These lines are listed to explain a run's outcome."""
+    summary, *details = finding.lines
+    return "; ".join([_prefix_with_check(finding, summary), *details])
+
+
+def format_findings_as_lines(findings: Iterable[Finding]) -> list[str]:
+    return [format_finding_as_line(finding) for finding in findings]
+
+
+def format_finding_as_headline(finding: Finding) -> str:
+    """Formats a finding as a headline. For a violation, it says what happened without a prefix such as `safety:`."""
+    if finding.is_broken_user_invariant:
+        return finding.lines[0]
+    if finding.outcome == Outcome.VIOLATION and finding.evidence:
+        return "; ".join(finding.lines)
+    return format_finding_as_line(finding)
+
+
+def format_finding_for_terminal(finding: Finding) -> list[str]:
+    """Returns a finding for the terminal: a short first line, and then one fact per line."""
+    if finding.is_broken_user_invariant:
+        return finding.lines
+    if finding.check == Check.HISTORY:
+        return [_summarize_invalid_history(finding), *split_explanation_into_short_lines(finding.evidence)]
+    summary, *details = finding.lines
+    first_line = _prefix_with_check(finding, summary)
+    # A long message is split into shorter lines below. A message that already has several lines is left as it is,
+    # because it may quote a node's log, and splitting would distort the quote.
+    if details or len(first_line) <= MAX_VERDICT_LINE_LENGTH:
+        return [first_line, *details]
+    if finding.check == Check.INVARIANT:
+        first_clause, *other_clauses = split_outside_quotes_and_brackets(summary, CLAUSE_GAP)
+        return [_prefix_with_check(finding, first_clause), *other_clauses]
+    return split_outside_quotes_and_brackets(first_line, SENTENCE_GAP)
+
+
+def split_explanation_into_short_lines(explanation: str) -> list[str]:
+    """Splits the checker's explanation into sentences, and splits the long sentences further into clauses."""
+    facts = []
+    for line in explanation.splitlines():
+        for sentence in split_outside_quotes_and_brackets(line, SENTENCE_GAP):
+            if len(sentence) <= MAX_VERDICT_LINE_LENGTH:
+                facts.append(sentence)
+                continue
+            *leading_clauses, last_clause = split_outside_quotes_and_brackets(sentence, CLAUSE_GAP)
+            clauses = [*(f"{clause}." for clause in leading_clauses), last_clause]
+            facts += [clauses[0], *map(capitalize_sentence, clauses[1:])]
+    return facts
+
+
+def _summarize_invalid_history(finding: Finding) -> str:
+    if finding.promise == WATCH_GUARANTEES:
+        # A watch (a stream of changes, as in etcd) has several guarantees, and one run often breaks more than one. Name
+        # the one that this finding is about, so that the reader can look it up in the manual.
+        return f"safety: {finding.subject} is not as promised ({finding.rule})"
+    if finding.promise not in {LINEARIZABLE, EVENTUAL}:
+        return f"safety: {finding.subject} is not as promised ({finding.promise})"
+    if finding.subject in UNORDERED_WORKLOADS:
+        return f"safety: {finding.subject} gave wrong answers"
+    return f"safety: {finding.subject} is not {finding.promise}"
+
+
+def _prefix_with_check(finding: Finding, evidence: str) -> str:
+    """Prefixes the text `evidence` with the name of the failed check, such as `liveness:`."""
+    fields = msgspec.structs.asdict(finding) | {"evidence": evidence}
+    match finding.check:
+        case Check.HISTORY if finding.is_broken_user_invariant:
+            return f"safety: {finding.subject}: {evidence}"
+        case Check.HISTORY:
+            return f"{_summarize_invalid_history(finding)}: {evidence}"
+        case Check.GUARANTEE_HELD if finding.subject in UNORDERED_WORKLOADS and finding.promise == LINEARIZABLE:
+            fields["promise"] = "right answers"
+        case Check.CONTROL if finding.subject == UNSYNCED_NAMES:
+            return UNSYNCED_NAMES_NOTE
+        case Check.CONTROL if finding.subject in {BIT_ROT.name, POWER.name}:
+            return f"note: {evidence}"
+        case Check.LIVENESS if finding.rule == "reads":
+            return f"liveness: {evidence}"
+        case Check.LIVENESS:
+            return f"liveness: {finding.rule}: {evidence}"
+        case Check.EXIT if finding.outcome == Outcome.VIOLATION:
+            return f"safety: exit: {evidence}"
+    return REASON_TEMPLATES.get(finding.check, "{evidence}").format(**fields)

@@ -1,0 +1,153 @@
+"""Tests that each cause of the anomalies in a run gets a finding, so that no cause hides another."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from splitbrain.checker import check
+from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.consistency import check_workload_history
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
+from splitbrain.harness.analysis.findings import sort_root_causes_first
+from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS, find_violated_rule
+from splitbrain.harness.util.units import SECOND
+
+
+def make_history(text: str, workload: str = "register") -> list[dict[str, Any]]:
+    """Builds a history of sequential operations from a short notation.
+
+    In "w5@1 r5@2/b R5@3", n1 accepts a write of 5, n2 returns 5 for key b, and n3 returns 5 for a final read.
+    """
+    events = []
+    for number, word in enumerate(text.split()):
+        (token, _, node), key = word.partition("/")[0].partition("@"), word.partition("/")[2] or "a"
+        value: Any = int(token[1:]) if token[0] == "w" else [int(digit) for digit in token[1:]]
+        if workload == "register" and token[0] != "w":
+            (value,) = value
+        common = {"process": number, "workload": workload, "key": key, "final": token[0] == "R"}
+        common["f"] = ("write" if workload == "register" else "append") if token[0] == "w" else "read"
+        start_ns = (number + 1) * SECOND
+        events += [
+            {**common, "type": "invoke", "t": start_ns, "value": value if token[0] == "w" else None},
+            {**common, "type": "ok", "t": start_ns + SECOND // 2, "value": value, "node": f"n{node}"},
+        ]
+    return [{**event, "i": index} for index, event in enumerate(events)]
+
+
+@pytest.mark.parametrize(
+    "workload, notation, signatures",
+    [
+        ("register", "w1@1 w2@1 r1@2 r1@3 R2@1 R2@2", {"stale-read/follower"}),
+        ("register", "w1@1 w2@1 r1@2 r1@2 r1@3 r1@1 R2@1 R2@2", {"stale-read/follower", "stale-read/leader"}),
+        ("register", "w1@1 w2@1 r1@2 r1@3 R1@2 R1@3", {"lost-update"}),
+        ("append", "w1@1 r@2 w2@1/b w3@1/b r3@1/b R1@1 R1@2 R3@1/b R3@2/b", {"stale-read/follower", "lost-update"}),
+        ("register", "w1@1 w2@1 r1@2 w1@1/b r7@1/b R2@1 R2@2", {"stale-read/follower", "value-from-nowhere"}),
+    ],
+)
+def test_each_independent_cause_gets_its_own_finding(workload: str, notation: str, signatures: set[str]) -> None:
+    log = create_empty_run_log(Plan(workloads=(workload,), system="my_store.py", nodes=3, faults=()), ())
+    log.history, log.elections, log.completed = make_history(notation, workload), [(-SECOND, "n1", 1)], True
+    analysis = analyze_run(log)
+    assert set(compute_violation_signatures(analysis.findings)) == signatures
+    violations = [finding for finding in analysis.findings if finding.outcome == "violation"]
+    assert len({finding.evidence for finding in violations}) == len(violations) == len(signatures)
+
+
+@pytest.mark.parametrize(
+    "elected_at_seconds, role",
+    [(2.4, "leader"), (2.6, "new-leader"), (3.2, "new-leader"), (3.9, "new-leader"), (4.1, "follower")],
+)
+def test_stale_read_near_an_election_is_attributed_to_a_new_leader(elected_at_seconds: float, role: str) -> None:
+    """The stale read lasts from 3 s to 3.5 s."""
+    log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
+    log.history, log.completed = make_history("w1@1 w2@1 r1@2 R2@1 R2@2"), True
+    log.elections = [(-SECOND, "n1", 1), (round(elected_at_seconds * SECOND), "n2", 2)]
+    assert compute_violation_signatures(analyze_run(log).findings) == (f"stale-read/{role}",)
+
+
+def test_corrected_responder_changes_the_message_but_not_the_signature() -> None:
+    log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
+    history = make_history("w1@1 w2@1 r1@2 w3@1 r2@2 w4@1 r3@1 R4@1 R4@2")
+    log.history = [{**event, "op": f"op-{index // 2}"} for index, event in enumerate(history)]
+    log.elections, log.completed = [(-SECOND, "n1", 1)], True
+    uncorrected = analyze_run(log).findings
+    assert any(finding.evidence.startswith("n1 was another cause, as leader") for finding in uncorrected)
+    log.responders = {"op-6": ""}
+    corrected = analyze_run(log).findings
+    assert any(finding.evidence.startswith("a node was another cause: ") for finding in corrected)
+    assert compute_violation_signatures(corrected) == compute_violation_signatures(uncorrected)
+
+
+@pytest.mark.parametrize("promise", ["sequential", "sessions", "stale reads"])
+def test_model_that_allows_stale_reads_does_not_hide_an_invented_value(promise: str) -> None:
+    """The result must not depend on which of the two keys becomes invalid first."""
+    for notation in ("w1@1 w2@1 r1@2 r7@1/b", "r7@1/b w1@1 w2@1 r1@2"):
+        verdict = check_workload_history("register", make_history(notation), promise, check)
+        assert (verdict.verdict, verdict.rule, verdict.key) == ("invalid", "value-from-nowhere", "b")
+
+
+@pytest.mark.parametrize(
+    "notation, signatures",
+    [
+        ("w1@1 w2@1 r1@2 w1@1/b r7@1/b R2@1 R2@2", {"value-from-nowhere"}),
+        ("w1@1 w2@1 w1@1/b r7@1/b R2@1 R1@2", {"value-from-nowhere", "stale-read/follower"}),
+    ],
+)
+def test_allowed_stale_read_is_not_reported_next_to_another_anomaly(notation: str, signatures: set[str]) -> None:
+    """The promise "stale reads" allows stale reads until the faults have healed, but not among the final reads."""
+    plan = Plan(workloads=("register",), system="my_store.py", nodes=3, faults=(), promises="stale reads")
+    log = create_empty_run_log(plan, ())
+    log.history, log.elections, log.completed = make_history(notation), [(-SECOND, "n1", 1)], True
+    assert set(compute_violation_signatures(analyze_run(log).findings)) == signatures
+
+
+def test_most_severe_anomaly_comes_first_in_any_order_of_workloads() -> None:
+    """The run has a stale read of a register, and later a lost append."""
+    stale, lost = make_history("w1@1 w2@1 r1@2 R2@1 R2@2"), make_history("w1@1/l w2@1/l r1@2/l R1@1/l R1@2/l", "append")
+    events = [*stale, *({**event, "process": event["process"] + 100, "i": event["i"] + 1000} for event in lost)]
+    for workloads in (("register", "append"), ("append", "register")):
+        log = create_empty_run_log(Plan(workloads=workloads, system="my_store.py", nodes=3, faults=()), ())
+        log.history, log.elections, log.completed = events, [(-SECOND, "n1", 1)], True
+        findings = analyze_run(log).findings
+        first, second, *_ = sort_root_causes_first(findings)
+        assert (first.rule, first.subject, second.rule) == ("lost-update", "append", "stale-read")
+        assert compute_violation_signatures(findings) == ("lost-update", "stale-read/follower")
+        assert "which shows a lost update" in first.evidence
+        assert find_violated_rule(findings) == RULE_DESCRIPTIONS["done-stays-done"]
+
+
+def test_transactions_that_replace_the_same_version_are_a_missed_update() -> None:
+    """Elle calls this anomaly a lost update, but no acknowledged data is lost."""
+    events: list[dict[str, Any]] = []
+    for process, element in ((1, 5), (2, 6)):
+        common = {"process": process, "workload": "txn-list-append", "f": "txn", "key": "txn", "t": process}
+        events.append({**common, "type": "invoke", "value": [["r", "x", None], ["append", "x", element]]})
+    events += [
+        {**event, "type": "ok", "t": SECOND, "node": "n1", "value": [["r", "x", []], event["value"][1]]}
+        for event in events
+    ]
+    last = {"process": 3, "workload": "txn-list-append", "f": "txn", "key": "txn", "final": True, "t": 2 * SECOND}
+    events += [
+        {**last, "type": "invoke", "value": [["r", "x", None]]},
+        {**last, "type": "ok", "t": 3 * SECOND, "node": "n2", "value": [["r", "x", [5, 6]]]},
+    ]
+    log = create_empty_run_log(Plan(workloads=("txn-list-append",), system="my_store.py", nodes=3, faults=()), ())
+    log.history, log.completed = [{**event, "i": index} for index, event in enumerate(events)], True
+    findings = analyze_run(log).findings
+    assert compute_violation_signatures(findings) == ("missed-update",)
+    assert find_violated_rule(findings) is RULE_DESCRIPTIONS["isolated"]
+
+
+def test_workload_that_fails_first_is_reported_first() -> None:
+    early, late = make_history("w1@1 w2@1 r1@2 r1@3 R2@1 R2@2", "append"), make_history("w1@1 w2@1 r1@2 R2@1 R2@2")
+    events = [*early, *({**event, "t": event["t"] + 60 * SECOND, "process": event["process"] + 50} for event in late)]
+    log = create_empty_run_log(Plan(workloads=("register", "append"), system="my_store.py", nodes=3, faults=()), ())
+    log.history, log.completed = [{**event, "i": index} for index, event in enumerate(events)], True
+    assert [finding.subject for finding in sort_root_causes_first(analyze_run(log).findings)][:2] == [
+        "append",
+        "register",
+    ]

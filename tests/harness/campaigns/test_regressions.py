@@ -1,0 +1,45 @@
+"""Tests saving failures as regression tests, which later campaigns run first."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from splitbrain.harness.campaigns.config import read_campaign
+from splitbrain.harness.campaigns.regressions import choose_regressions_file, save_failure_as_regression_test
+from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.fake_campaign import FakeRunner, run_nightly_campaign
+from tests.support.harness.run_file_edits import update_json_file
+
+
+def test_saved_failure_is_added_once_and_runs_first_in_later_campaigns(tmp_path: Path) -> None:
+    failing_run = run_nightly_campaign(tmp_path, "bug:vote-twice").results.records_by_cell[1][0]
+    file = tmp_path / "regressions.toml"
+    assert f"seeds = [{failing_run.seed}]" in save_failure_as_regression_test(Path(failing_run.run), file)
+    assert save_failure_as_regression_test(Path(failing_run.run), file) == ""
+    assert len(read_campaign(file).matrix) == 1
+    runner = FakeRunner()
+    run_nightly_campaign(tmp_path, runner=runner, regressions="regressions.toml")
+    assert runner.seeds[0] == failing_run.seed
+
+
+def test_passing_run_cannot_be_saved_as_a_regression(tmp_path: Path) -> None:
+    passing_run = run_nightly_campaign(tmp_path).results.records[0]
+    with pytest.raises(UsageError, match="did not fail"):
+        save_failure_as_regression_test(Path(passing_run.run), tmp_path / "regressions.toml")
+
+
+def test_default_file_is_in_the_campaigns_folder_if_it_exists(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert choose_regressions_file(Path("my_store-stale-read")) == Path("regressions.toml")
+    Path("campaigns").mkdir()
+    assert choose_regressions_file(Path("my_store-stale-read")) == Path("campaigns/regressions.toml")
+
+
+@pytest.mark.parametrize("option, expected", [("app=3,cache=2", "app=3,cache=2"), ("3", 3)])
+def test_regression_keeps_the_number_of_nodes(tmp_path: Path, option: str, expected: str | int) -> None:
+    run = Path(run_nightly_campaign(tmp_path, "bug:vote-twice").results.records_by_cell[1][0].run)
+    update_json_file(run / "run.json", command=f"splitbrain run --nodes {option} --seed 1")
+    save_failure_as_regression_test(run, tmp_path / "regressions.toml")
+    assert read_campaign(tmp_path / "regressions.toml").matrix[0].nodes == expected
