@@ -128,7 +128,7 @@ def test_bad_file_exits_with_status_2_and_a_located_message(
     assert f"{tmp_path / name}: " in err
     assert message in err
     assert "Traceback" not in err
-    assert len(err) < 400 + len(str(tmp_path))
+    assert len(err.replace(str(tmp_path), "").replace(sys.executable, "")) < 400
 
 
 @pytest.mark.parametrize(

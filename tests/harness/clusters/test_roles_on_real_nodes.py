@@ -85,7 +85,7 @@ def test_a_node_that_never_gets_ready_is_reported_with_the_reason(tmp_path, monk
 )
 def test_mistakes_in_a_hand_written_schedule_are_named(tmp_path, entry, message):
     with pytest.raises(UsageError, match=message):
-        load_fault_schedule_into_plan(Plan(system=ADAPTER), write_schedule(tmp_path, entry))
+        load_fault_schedule_into_plan(Plan(system=ADAPTER), write_schedule(tmp_path, entry), {"seconds"})
 
 
 @pytest.mark.thorough

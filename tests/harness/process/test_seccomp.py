@@ -9,6 +9,7 @@ import pytest
 
 from splitbrain.harness.net.proxy.connect_intercept import CONNECT_SYSCALLS
 from splitbrain.harness.process.seccomp import (
+    FILE_CHANGE_SYSCALLS,
     SECCOMP_RET_ALLOW,
     SECCOMP_RET_ERRNO,
     SECCOMP_RET_KILL_PROCESS,
@@ -61,13 +62,14 @@ def test_connect_filter_intercepts_connect_and_rejects_io_uring_and_32_bit_calls
 
 
 @pytest.mark.parametrize("machine, fsync, fdatasync, openat", [("x86_64", 74, 75, 257), ("aarch64", 82, 83, 56)])
-def test_sync_filter_intercepts_fsync_and_only_opens_with_o_sync(
+def test_sync_filter_intercepts_fsync_and_only_opens_for_writing(
     machine: str, fsync: int, fdatasync: int, openat: int
 ) -> None:
     audit_arch = ARCHITECTURES[machine].audit_arch
-    program = build_bpf_filter(ARCHITECTURES[machine], SYNC_SYSCALLS)
+    program = build_bpf_filter(ARCHITECTURES[machine], SYNC_SYSCALLS | FILE_CHANGE_SYSCALLS)
     assert run_bpf_filter(program, audit_arch, fsync, 3) == SECCOMP_RET_USER_NOTIF
     assert run_bpf_filter(program, audit_arch, fdatasync, 3) == SECCOMP_RET_USER_NOTIF
     assert run_bpf_filter(program, audit_arch, openat, 0, 0, O_WRONLY | O_SYNC) == SECCOMP_RET_USER_NOTIF
-    assert run_bpf_filter(program, audit_arch, openat, 0, 0, O_WRONLY) == SECCOMP_RET_ALLOW
+    assert run_bpf_filter(program, audit_arch, openat, 0, 0, O_WRONLY) == SECCOMP_RET_USER_NOTIF
+    assert run_bpf_filter(program, audit_arch, openat, 0, 0, 0) == SECCOMP_RET_ALLOW
     assert run_bpf_filter(program, audit_arch, IO_URING_SETUP) == SECCOMP_RET_ERRNO | errno.ENOSYS
