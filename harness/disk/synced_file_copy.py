@@ -79,7 +79,7 @@ class DurableFile:
         self._aio_ranges: set[tuple[int, int]] = set()
         self._committed_resizes: list[Resize] = []
         self._uncommitted_resizes: list[Resize] = []
-        self._truncation_probe: TruncationProbe | None = None  # for the last uncommitted resize
+        self._pending_truncation: tuple[Resize, TruncationProbe] | None = None  # It has failed, or not run yet.
         self._copied_mtime_ns: int | None = None
         self._is_copy_exact = False  # The copy was made at a sync, and not later.
         self._next_copy_time = -math.inf
@@ -122,8 +122,8 @@ class DurableFile:
         self.replaces_old_content = False
         self._is_copy_exact = False
         self._committed_resizes.clear()
+        self._confirm_truncation()
         self._uncommitted_resizes.clear()
-        self._truncation_probe = None
         interval_seconds = max(MIN_COPY_INTERVAL_SECONDS, (time.monotonic() - start_time) / MAX_COPY_TIME_FRACTION)
         allowance_start_time = min(start_time, max(self._next_copy_time, start_time - COPY_BURST_SECONDS))
         self._next_copy_time = allowance_start_time + interval_seconds
@@ -136,6 +136,7 @@ class DurableFile:
 
     def is_plain_overwrite(self, start: int, end: int) -> bool:
         """Returns whether a range can be synced without a change to the file's size or extents on the disk."""
+        self._confirm_truncation()
         # Preallocated extents change when they are first written to, but SEEK_DATA does not reliably show that.
         if self.has_deferred_sync or not self._is_copy_exact or self._uncommitted_resizes or self.is_preallocated:
             return False
@@ -178,21 +179,24 @@ class DurableFile:
 
     def record_resize(self, size: int, thread_id: int) -> None:
         """Records that a thread is about to set the file's size."""
-        self._forget_failed_truncation()
+        self._confirm_truncation()
         status = os.fstat(self.fd)
-        if size != status.st_size or self.has_unsynced_writes:
-            self._uncommitted_resizes.append(Resize(size, thread_id, (status.st_ctime_ns, status.st_size)))
+        resize = Resize(size, thread_id, (status.st_ctime_ns, status.st_size))
         if size < status.st_size:
-            self._truncation_probe = TruncationProbe(self.fd, status.st_size, size)
+            self._pending_truncation = resize, TruncationProbe(self.fd, status.st_size, size)
+        elif size > status.st_size or self.has_unsynced_writes:
+            self._uncommitted_resizes.append(resize)
 
-    def _forget_failed_truncation(self) -> None:
-        if self._truncation_probe and not self._truncation_probe.has_truncated():
-            self._uncommitted_resizes.pop()
-        self._truncation_probe = None
+    def _confirm_truncation(self) -> None:
+        if self._pending_truncation:
+            resize, probe = self._pending_truncation
+            if probe.has_truncated():
+                self._uncommitted_resizes.append(resize)
+                self._pending_truncation = None
 
     def commit_resizes(self) -> None:
         """Makes the recorded sizes durable, but not the data that was written in between."""
-        self._forget_failed_truncation()
+        self._confirm_truncation()
         if self._uncommitted_resizes:
             status = os.fstat(self.fd)
             state = status.st_ctime_ns, status.st_size
@@ -206,7 +210,7 @@ class DurableFile:
 
         The new content still counts as unsynced.
         """
-        self._forget_failed_truncation()
+        self._confirm_truncation()
         resizes = self._uncommitted_resizes or self._committed_resizes
         if not resizes or resizes[-1].size or not os.fstat(self.fd).st_size:
             return
@@ -242,7 +246,7 @@ class DurableFile:
         Afterwards, the backup holds the data that survives. That always includes synced data and synchronous writes. If
         `rng` is given, it also includes a random part of the unsynced data.
         """
-        self._forget_failed_truncation()
+        self._confirm_truncation()
         if self.has_deferred_sync or self.are_all_writes_synchronous:
             self.update_copy()
         for byte_range in (*self._running_writes.values(), *self._aio_ranges):

@@ -18,7 +18,7 @@ MARKER = bytes.fromhex("f5c19e07b2d84a63")
 class TruncationProbe:
     """Watches one call that is about to shrink a file.
 
-    If no whole page is removed, or the file cannot be mapped, a change of the file's last bytes counts as proof.
+    If no whole page is removed, only a shorter file is proof. If the file cannot be mapped, a changed end is, too.
     """
 
     def __init__(self, fd: int, old_size: int, new_size: int) -> None:
@@ -28,7 +28,8 @@ class TruncationProbe:
         self._tail = os.pread(fd, old_size - self._tail_offset, self._tail_offset)
         self._marker = MARKER[: old_size - last_page_offset]
         self._page: mmap.mmap | None = None
-        if new_size <= last_page_offset:
+        self._removes_page = new_size <= last_page_offset
+        if self._removes_page:
             with suppress(OSError, ValueError):
                 page = mmap.mmap(fd, len(self._marker), access=mmap.ACCESS_COPY, offset=last_page_offset)
                 _copy_through_kernel(self._marker, page)
@@ -36,7 +37,8 @@ class TruncationProbe:
 
     def has_truncated(self) -> bool:
         if self._page is None:
-            return os.pread(self._fd, len(self._tail), self._tail_offset) != self._tail
+            tail = os.pread(self._fd, len(self._tail), self._tail_offset)
+            return tail != self._tail if self._removes_page else len(tail) < len(self._tail)
         content = bytearray(len(self._marker))
         try:
             _copy_through_kernel(self._page, content)
