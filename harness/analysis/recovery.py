@@ -1,13 +1,15 @@
-"""Says which updates must succeed after the last fault, and how users can give a store more time for that."""
+"""Tracks whether and when a store's reads and updates succeed again after the last fault."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.cluster import OperationAttempt
+from splitbrain.harness.analysis.client_errors import is_failed_operation
+from splitbrain.harness.analysis.run_log import Recovery, RunLog
+from splitbrain.harness.cluster import Completion, OperationAttempt
 from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.generator import Op
 from splitbrain.workloads.workload import Workload
 
 ADVICE_RECOVERY_TIMEOUT = "if the store needs longer to recover, raise `recovery_timeout_seconds` in its adapter"
@@ -38,28 +40,35 @@ def find_slow_recoveries(log: RunLog) -> dict[str, int]:
     """Returns the outages of "reads" and "updates" that ended, but too late."""
     outages_ns = dict(log.recovery.outage_ns)
     if log.recovery.stuck_workloads == []:
-        for name in log.plan.workloads:
-            workload = WORKLOADS[name]
-            reads = [kind for kind in workload.kinds if workload.is_read(kind, ())]
-            for operations, kinds in (("updates", list_proving_updates(workload)), ("reads", reads)):
-                outages_ns[operations] = max(outages_ns.get(operations, 0), _measure_outage_ns(log, name, kinds))
+        for (workload, operations), invoked_ns in log.recovery.unserved_ns.items():
+            if (workload, operations) in log.recovery.served:
+                outages_ns[operations] = max(outages_ns.get(operations, 0), invoked_ns - log.last_heal_ns)
     return {operations: ns for operations, ns in outages_ns.items() if ns > log.max_outage_ns}
 
 
-def _measure_outage_ns(log: RunLog, workload: str, kinds: list[str]) -> int:
-    """Returns the time from the last heal to the last failure that preceded the first success."""
-    heal_ns = log.last_heal_ns
-    successes_ns = (at for at, name, f, type_ in log.completions if (name, type_) == (workload, "ok") and f in kinds)
-    success_ns = next((at for at in successes_ns if at > heal_ns), heal_ns)
-    failures_ns = [
-        op.at_ns - heal_ns
-        for op in log.failed
-        if op.workload == workload
-        and op.f in kinds
-        and heal_ns < op.at_ns < success_ns
-        and not is_normal_rejection(WORKLOADS[workload], op.attempts)
-    ]
-    return max(failures_ns, default=0)
+def track_recovery(recovery: Recovery, op: Op, completion: Completion, invoked_ns: int, *, is_ok: bool) -> None:
+    """Records what an operation shows about the store's recovery.
+
+    It counts at its invocation, so that the time that a client waits for a lost response is not held against the store.
+    """
+    workload = WORKLOADS[op.workload]
+    is_update = not workload.is_read(op.f, op.value)
+    if is_update and op.f not in list_proving_updates(workload):
+        return
+    kind = op.workload, "updates" if is_update else "reads"
+    last_update_ns = recovery.last_update_ns.get(op.workload, 0)
+    if is_ok:
+        recovery.served.add(kind)
+        if is_update:
+            recovery.last_update_ns[op.workload] = max(last_update_ns, invoked_ns)
+    elif is_failed_operation(completion) and not is_normal_rejection(workload, completion.attempts):
+        if kind not in recovery.served:
+            recovery.unserved_ns[kind] = max(recovery.unserved_ns.get(kind, 0), invoked_ns)
+        last_failure_ns = recovery.last_failed_update_ns.get(op.workload, 0)
+        # While the harness waits for another workload, a chance failure must not undo this one's recovery.
+        has_come_back = recovery.start_ns and kind in recovery.served and last_update_ns > last_failure_ns
+        if is_update and not has_come_back:
+            recovery.last_failed_update_ns[op.workload] = max(last_failure_ns, invoked_ns)
 
 
 def is_normal_rejection(workload: Workload, attempts: Sequence[OperationAttempt]) -> bool:

@@ -136,6 +136,8 @@ def record_fault_phase_change(loop: LoopState, step: FaultProgress) -> None:
     if is_file_damage_event(loop.log, step):
         loop.progress.print_message(describe_file_damage(step))
     loop.fault_scheduler.record_fault_progress(step)
+    if step.phase == FaultPhase.HEALED:
+        loop.log.recovery.served.clear()
     if step.phase in FINAL_PHASES:
         loop.unrecovered_faults.discard(step.fault)
 

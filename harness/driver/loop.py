@@ -16,6 +16,7 @@ are:
 | `polling.py` | waiting for the cluster, and dispatching its reports |
 | `operations.py` | invoking operations and recording their completions |
 | `fault_injection.py` | starting and ending faults, and recording their progress |
+| `fault_timing.py` | delaying and prolonging faults for a slow store |
 | `node_events.py` | recording elections, exits and broken invariants |
 """
 

@@ -74,6 +74,7 @@ class LoopState:
     read_replica: ReadReplica | None = None
 
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
+    invoked_ns: dict[int, int] = field(default_factory=dict)  # when each worker's latest operation was invoked
     # These are the ids of the faults that have started and are not over yet.
     unrecovered_faults: set[str] = field(default_factory=set)
     # Faults that kill the leader wait here while the cluster has no leader. The keys are fault ids.

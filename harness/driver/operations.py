@@ -11,10 +11,9 @@ from splitbrain.harness.adapters.clients.responders import (
     get_actual_responding_node,
     get_node_recorded_in_history,
 )
-from splitbrain.harness.analysis.client_errors import is_failed_operation
 from splitbrain.harness.analysis.consistency import SESSION_CONSISTENCY_LEVELS
 from splitbrain.harness.analysis.final_state import order_independent_repr
-from splitbrain.harness.analysis.recovery import is_normal_rejection, list_proving_updates
+from splitbrain.harness.analysis.recovery import track_recovery
 from splitbrain.harness.cluster import ANY_NODE, Completion
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, ReadId
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
@@ -49,7 +48,8 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
         details["readonly"] = True
     # The start time is recorded before the request is sent. If it were recorded afterwards, the operation might take
     # effect before its recorded start, and the checker could report a violation in a correct store.
-    _append_history_event(loop, worker, op, loop.elapsed_ns(), details)
+    invoked_ns = loop.invoked_ns[worker.number] = loop.elapsed_ns()
+    _append_history_event(loop, worker, op, invoked_ns, details)
     deadline_ns, attempt_timeout_ns = invocation.deadline_ms * MILLISECOND, invocation.attempt_ms * MILLISECOND
     loop.cluster.submit(build_request(worker, preferred_node, deadline_ns, attempt_timeout_ns))
     loop.fault_scheduler.record_event(
@@ -105,8 +105,7 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     loop.log.completions.append((at_ns, completed.workload, completed.f, completed.type))
     if completed.type == "ok":
         _track_successful_operation(loop, invoked, completed, details["node"], at_ns)
-    elif is_failed_operation(completion):
-        _track_failed_update(loop, invoked, completion, at_ns)
+    track_recovery(loop.log.recovery, invoked, completion, loop.invoked_ns[worker.number], is_ok=completed.type == "ok")
     if loop.is_final_phase:
         _track_final_operation(loop, invoked, completed, completion)
     elif loop.convergence_results is not None and _was_served(completed, completion):
@@ -148,22 +147,11 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
     workload = WORKLOADS[completed.workload]
     if not workload.is_read(invoked.f, invoked.value):
         loop.fault_timing.record_update(at_ns)
-        if invoked.f in list_proving_updates(workload):
-            loop.log.recovery.last_update_ns[workload.name] = at_ns
     elif loop.convergence_results is not None:
         loop.convergence_results.setdefault(ReadId.from_op(invoked), set()).add(order_independent_repr(completed.value))
     if at_ns < loop.log.baseline_end_ns and completed.f == workload.final:
         loop.baseline_read_nodes.add(node)
     loop.fault_scheduler.record_event(EventKind.OP_OK, node, at_ns)
-
-
-def _track_failed_update(loop: LoopState, op: Op, completion: Completion, at_ns: int) -> None:
-    workload, recovery = WORKLOADS[op.workload], loop.log.recovery
-    if op.f not in list_proving_updates(workload) or workload.is_read(op.f, op.value):
-        return
-    has_come_back = 0 < recovery.start_ns < recovery.last_update_ns.get(op.workload, 0)
-    if not has_come_back and not is_normal_rejection(workload, completion.attempts):
-        recovery.last_failed_update_ns[op.workload] = at_ns
 
 
 def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completion: Completion) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
-from splitbrain.harness.cluster import Fault, OperationAttempt
+from splitbrain.harness.cluster import Completion, Fault, OperationAttempt
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
@@ -118,3 +118,17 @@ def test_declared_timeout_counts_from_the_heal(make_run, tmp_path, failing):
     (tmp_path / "store.py").write_text(ADAPTER.format(1))
     result = make_run(make_cluster(failing, -1), system=str(tmp_path / "store.py"), skip_adapter_check=True, **FAULTS)
     assert compute_violation_signatures(result.findings) == ("liveness/slow",)
+
+
+def test_waiting_for_a_response_that_the_fault_has_lost_is_no_outage(make_run, tmp_path):
+    class LosingCluster(FakeCluster):
+        def submit(self, request):
+            if PAUSE.at <= self.now() < PAUSE.until:
+                attempts = (OperationAttempt("n1", error="timeout"),)
+                self._schedule_report(3 * SECOND, Completion(request.worker, request.op, attempts))
+            else:
+                super().submit(request)
+
+    (tmp_path / "store.py").write_text(ADAPTER.format(1))
+    result = make_run(LosingCluster(), system=str(tmp_path / "store.py"), skip_adapter_check=True, **FAULTS)
+    assert result.outcome == "pass", result.reasons
