@@ -208,7 +208,7 @@ class SweepMemory(NamedTuple):
 class SweepInput(NamedTuple):
     """Holds the input arrays of the compiled breadth-first search, and lookup tables of running operations."""
 
-    events: Int32Array  # `encode_operations_as_arrays.encode_invoke_and_return_order` describes the encoding.
+    events: Int32Array  # `problem_arrays.encode_invoke_and_return_order` describes the encoding.
     classes: Int64Array
     kinds: Int8Array
     returned: Int64Array

@@ -167,7 +167,7 @@ class _EventTable(NamedTuple):
     """Holds the input of the search, which does not change while the search runs."""
 
     operations: Int32Array
-    events: Int32Array  # `encode_operations_as_arrays.encode_invoke_and_return_order` describes the encoding.
+    events: Int32Array  # `problem_arrays.encode_invoke_and_return_order` describes the encoding.
     # The indeterminate operations. Identical ones are adjacent and form a group. Each group is in invocation order.
     info_ops: Int64Array
     group_starts: Int64Array  # The index in `info_ops` at which each run of identical operations starts.

@@ -19,7 +19,7 @@ from splitbrain.harness.faults.admin.transfer import TRANSFER
 from splitbrain.harness.faults.admin.version import VERSION
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.crashes.crash import CRASH
-from splitbrain.harness.faults.crashes.failpoint import FAILPOINT
+from splitbrain.harness.faults.crashes.point import FAILPOINT
 from splitbrain.harness.faults.custom_fault import FaultTypesByName
 from splitbrain.harness.faults.descriptions import describe_trigger
 from splitbrain.harness.faults.fault_type import SchedulePolicy

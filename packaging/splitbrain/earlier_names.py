@@ -234,7 +234,7 @@ MOVED_MODULES = {
         "faults.delay_faults_until_recovery": "faults.scheduling.pacer",
         "faults.describe_crash": "faults.crashes.records",
         "faults.disk_errors": "faults.storage.disk",
-        "faults.failpoint": "faults.crashes.failpoint",
+        "faults.failpoint": "faults.crashes.point",
         "faults.force_snapshot": "faults.admin.snapshot",
         "faults.format_fault_descriptions": "faults.descriptions",
         "faults.graceful_stop": "faults.process.stop",

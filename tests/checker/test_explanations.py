@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from splitbrain.checker import Budget, History, Op, Verdict, check
-from splitbrain.checker.explain import explanation as explain_invalid_history
+from splitbrain.checker.explain import explanation as explanation_module
 from splitbrain.checker.explain import text_formatting
 from splitbrain.checker.explain.first_nonlinearizable_event import truncate_history_at
 from splitbrain.checker.history import OK
@@ -286,7 +286,7 @@ def test_each_of_300_concurrent_writes_gives_a_possible_state() -> None:
 def test_possible_states_are_found_despite_hundreds_of_indeterminate_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression test: a sweep over the unobserved writes timed out, so the message named no possible states."""
     monkeypatch.setattr(sys.modules["splitbrain.checker.check"], "_EXPLAIN_SECONDS", 300.0)  # for a busy machine
-    monkeypatch.setattr(explain_invalid_history, "_MIN_SECONDS", 300.0)
+    monkeypatch.setattr(explanation_module, "_MIN_SECONDS", 300.0)
     history = simulate.register_history(Random(4), operations=3000, clients=20, unanswered=0.3)
     last = max(op.returned or op.invoked for op in history) + 1
     write = Op(process=10**6, f="write", key="k0", value=-1, type=OK, invoked=last, returned=last + 1)

@@ -158,9 +158,7 @@ def test_exception_in_the_explanation_keeps_the_invalid_verdict(monkeypatch: pyt
 
 
 def test_core_is_discarded_if_brute_force_linearizes_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        minimal_counterexample.choose_linearizability_algorithm, "can_quickly_prove_nonlinearizable", lambda *_: True
-    )
+    monkeypatch.setattr(minimal_counterexample.algorithms, "can_quickly_prove_nonlinearizable", lambda *_: True)
     operations = [
         Op(process=0, f="write", value=1, type=OK, invoked=0, returned=1),
         Op(process=0, f="write", value=2, type=OK, invoked=2, returned=3),

@@ -47,9 +47,9 @@ time.sleep(600)
     "simulator of another revision": """
 import subprocess, types
 from pathlib import Path
-from splitbrain.harness.runner import simulate_git_revision
-simulate_git_revision.resolve_build = lambda *_: types.SimpleNamespace(source=Path(sys.argv[1]))
-with simulate_git_revision._python_with_revision("git:HEAD") as (python, environment):
+from splitbrain.harness.runner import revision_simulator
+revision_simulator.resolve_build = lambda *_: types.SimpleNamespace(source=Path(sys.argv[1]))
+with revision_simulator._python_with_revision("git:HEAD") as (python, environment):
     child = "import os, time; print(os.getpid(), flush=True); time.sleep(600)"
     subprocess.run([*python, "-c", child], env=environment)
 """,

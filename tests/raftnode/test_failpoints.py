@@ -12,7 +12,7 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from splitbrain.harness.faults.crashes.failpoint import FAILPOINT_ACTIONS, FAILPOINTS
+from splitbrain.harness.faults.crashes.point import FAILPOINT_ACTIONS, FAILPOINTS
 from splitbrain.raftnode.bodies import PointBody
 from splitbrain.raftnode.failpoints import ENVIRONMENT_VARIABLE, STALL_SECONDS
 from tests.support.raftnode.loopback_cluster import HTTP, LoopbackCluster, LoopbackNode, wait_for

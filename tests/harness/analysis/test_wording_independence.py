@@ -15,7 +15,7 @@ from splitbrain.harness.analysis.failure_signature import compute_violation_sign
 from splitbrain.harness.analysis.findings import Finding, convert_violations_to_failure_records, label_broken_guarantees
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.reports.text import findings as format_findings
+from splitbrain.harness.reports.text import findings as findings_module
 from splitbrain.harness.sim.invariants import shadow_state
 from splitbrain.harness.sim.run import simulate
 from splitbrain.workloads.watch import WATCH_GUARANTEES
@@ -43,7 +43,7 @@ def reverse_all_messages(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
         real_check, real_init, real_format_reason = (
             consistency.check_workload_history,
             shadow_state.InvariantViolation.__init__,
-            format_findings.format_finding_as_line,
+            findings_module.format_finding_as_line,
         )
 
         def check_with_reversed_text(*arguments: Any) -> Verdict:
@@ -60,7 +60,7 @@ def reverse_all_messages(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
 
         monkeypatch.setattr(analyze, "check_workload_history", check_with_reversed_text)
         monkeypatch.setattr(shadow_state.InvariantViolation, "__init__", init_with_reversed_text)
-        monkeypatch.setattr(format_findings, "format_finding_as_line", format_reversed_reason)
+        monkeypatch.setattr(findings_module, "format_finding_as_line", format_reversed_reason)
 
     return reverse_messages
 
@@ -86,7 +86,7 @@ def test_rewording_messages_does_not_change_signatures(bug: str, reverse_all_mes
         identify_failures(analysis.findings) for analysis in before
     ]
     violations = [analysis for analysis in before if analysis.outcome == "violation"]
-    assert format_findings.format_findings_as_lines(violations[0].findings) != format_findings.format_findings_as_lines(
+    assert findings_module.format_findings_as_lines(violations[0].findings) != findings_module.format_findings_as_lines(
         after[before.index(violations[0])].findings
     )
 
@@ -128,15 +128,15 @@ def test_only_workloads_checked_for_an_order_are_called_not_linearizable(
     workload: str, promise: str, message: str
 ) -> None:
     finding = Finding("violation", "history", subject=workload, promise=promise, evidence="5 was lost")
-    assert format_findings.format_finding_as_line(finding) == f"safety: {message}: 5 was lost"
+    assert findings_module.format_finding_as_line(finding) == f"safety: {message}: 5 was lost"
 
 
 def test_watch_violation_names_its_rule() -> None:
     finding = Finding("violation", "history", "watch-early-progress", subject="watch", promise=WATCH_GUARANTEES)
-    assert "watch is not as promised (watch-early-progress)" in format_findings.format_finding_as_line(finding)
+    assert "watch is not as promised (watch-early-progress)" in findings_module.format_finding_as_line(finding)
 
 
 @pytest.mark.parametrize("workload, message", [("register", "linearizable"), ("echo", "right answers")])
 def test_pass_claims_linearizability_only_if_an_order_was_checked(workload: str, message: str) -> None:
     finding = Finding("pass", "kept", subject=workload, promise="linearizable", evidence="the run had no faults")
-    assert format_findings.format_finding_as_line(finding).startswith(f"{message}; the run had no faults")
+    assert findings_module.format_finding_as_line(finding).startswith(f"{message}; the run had no faults")

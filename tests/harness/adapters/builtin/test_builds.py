@@ -16,7 +16,7 @@ from splitbrain.harness.adapters.builtin.builds import (
     SUPPORTED_FORMAT_VERSIONS,
     resolve_build,
 )
-from splitbrain.harness.adapters.preparation import image as select_container_image
+from splitbrain.harness.adapters.preparation import image as image_module
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.util.errors import UsageError
 
@@ -238,8 +238,8 @@ class FakeDockerEngine:
 
 
 def use_fake_engine(monkeypatch: pytest.MonkeyPatch, output: str) -> None:
-    select_container_image.run_in_store_image.cache_clear()
-    monkeypatch.setattr(select_container_image, "connect_to_engine", lambda: FakeDockerEngine(output))
+    image_module.run_in_store_image.cache_clear()
+    monkeypatch.setattr(image_module, "connect_to_engine", lambda: FakeDockerEngine(output))
 
 
 def test_image_build_needs_docker_and_is_pinned_by_its_id(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
-from splitbrain.harness.adapters.preparation import image as select_container_image
+from splitbrain.harness.adapters.preparation import image as image_module
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.containers.store_image import ImageRequest
@@ -42,10 +42,10 @@ def image_requests(monkeypatch: pytest.MonkeyPatch) -> list[ImageRequest]:
     def fake_run_in_image(_engine: object, image: str, arguments: Sequence[str], _seconds: float, program: str) -> str:
         return f"{program} {' '.join(arguments)} in {image}\nand more\n"
 
-    select_container_image.run_in_store_image.cache_clear()
-    monkeypatch.setattr(select_container_image, "connect_to_engine", lambda: SimpleNamespace(close=lambda: None))
-    monkeypatch.setattr(select_container_image, "ensure_store_image", record_request)
-    monkeypatch.setattr(select_container_image, "run_in_image", fake_run_in_image)
+    image_module.run_in_store_image.cache_clear()
+    monkeypatch.setattr(image_module, "connect_to_engine", lambda: SimpleNamespace(close=lambda: None))
+    monkeypatch.setattr(image_module, "ensure_store_image", record_request)
+    monkeypatch.setattr(image_module, "run_in_image", fake_run_in_image)
     return requests
 
 

@@ -12,7 +12,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.crashes import phases as prepare_node_for_crash
+from splitbrain.harness.faults.crashes import phases as phases_module
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_report import render_report
@@ -227,30 +227,28 @@ def test_crash_with_writes_parameter_uses_plain_write_as_point(run_crash_fault):
 
 
 def test_crash_does_not_start_while_a_node_is_down(fake_nodes, monkeypatch):
-    monkeypatch.setattr(prepare_node_for_crash, "MIN_STABLE_SECONDS", 0)
-    monkeypatch.setattr(prepare_node_for_crash, "HEALTH_TIMEOUT_SECONDS", 0.01)
+    monkeypatch.setattr(phases_module, "MIN_STABLE_SECONDS", 0)
+    monkeypatch.setattr(phases_module, "HEALTH_TIMEOUT_SECONDS", 0.01)
     fake_nodes.nodes["n2"].kill()
     fake_nodes.run_fault("crash:kill", ["n1"], order=("n1", "n2"))
     assert fake_nodes.phases == [FaultPhase.NOT_REACHED]
 
 
 def test_crash_waits_until_recently_exited_node_is_stable(fake_nodes, monkeypatch):
-    monkeypatch.setattr(prepare_node_for_crash, "HEALTH_TIMEOUT_SECONDS", 60)
-    monkeypatch.setattr(prepare_node_for_crash, "MIN_STABLE_SECONDS", 0.3)
+    monkeypatch.setattr(phases_module, "HEALTH_TIMEOUT_SECONDS", 60)
+    monkeypatch.setattr(phases_module, "MIN_STABLE_SECONDS", 0.3)
     fault = Fault("crash-1", "crash", "kill", ("one",), {"order": ("n1", "n2")}, 0, 1)
     lifecycle = FaultLifecycle(fault, lambda *_: None, leader="n1")
     fake_nodes.nodes["n2"].unexpected_exit_at = lifecycle.now_seconds()
-    assert prepare_node_for_crash.CrashScript(
+    assert phases_module.CrashScript(
         lifecycle, fake_nodes.context, NodePhase.RESTART, preferred="n2"
     ).await_healthy_cluster()
 
 
 def test_crash_does_not_start_while_crash_looping_node_briefly_listens(fake_nodes, monkeypatch):
-    monkeypatch.setattr(prepare_node_for_crash, "HEALTH_TIMEOUT_SECONDS", 0.01)
-    monkeypatch.setattr(prepare_node_for_crash, "MIN_STABLE_SECONDS", 3600)
-    monkeypatch.setattr(
-        prepare_node_for_crash.CrashScript, "wait_until", lambda _self, condition, _seconds: condition()
-    )
+    monkeypatch.setattr(phases_module, "HEALTH_TIMEOUT_SECONDS", 0.01)
+    monkeypatch.setattr(phases_module, "MIN_STABLE_SECONDS", 3600)
+    monkeypatch.setattr(phases_module.CrashScript, "wait_until", lambda _self, condition, _seconds: condition())
     node = fake_nodes.nodes["n2"]
     node.runtime.send_signal(signal.SIGKILL)
     assert node.claim_unexpected_exit()
