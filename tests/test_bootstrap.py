@@ -183,7 +183,7 @@ class TestChoiceOfPython:
 
     def test_too_new_python_warns_and_tries_the_setup(self, tmp_path: Path) -> None:
         code = (
-            "from harness import set_up_virtualenv as setup; setup.prepare_virtualenv = lambda *_: 77;"
+            "from harness import bootstrap as setup; setup.prepare_virtualenv = lambda *_: 77;"
             " sys.version_info = (3, 29, 0)"
         )
         result = run_launcher_after(code, make_small_clone(tmp_path / "clone"), "run", path=str(tmp_path))
@@ -271,7 +271,7 @@ class TestEnvironmentSetup:
     def test_venv_installs_pip_if_no_bundled_wheel_is_found(self, tmp_path: Path) -> None:
         folder = make_small_clone(tmp_path / "clone")
         result = run_launcher_after(
-            "from harness import set_up_virtualenv as setup; setup._find_bundled_pip_wheel = lambda: None", folder
+            "from harness import bootstrap as setup; setup._find_bundled_pip_wheel = lambda: None", folder
         )
         assert result.returncode == 0, result.stderr
         assert (folder / ".venv" / "bin" / "pip").read_text() != bootstrap.PIP_WRAPPER_SCRIPT

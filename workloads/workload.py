@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import difflib
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -28,6 +29,13 @@ class FinalPhase:
     A phase only sends operations: the model gives the verdict. A replay has no generator, so a phase must learn what it
     needs in `observe`. Workloads of one run that name the same class share an instance, and so wait together.
     """
+
+    def __init_subclass__(cls) -> None:
+        """Rejects a misspelled method, which would never be called."""
+        hooks = [name for name in vars(FinalPhase) if name.endswith("_final_reads") and name not in vars(cls)]
+        for name in vars(cls):
+            if meant := difflib.get_close_matches(name, hooks, cutoff=0.9):
+                raise TypeError(f"{cls.__name__}.{name} would never be called: did you mean {meant[0]}?")
 
     def observe(self, workload: Workload, op: Op) -> None:
         """Receives each completion (ok, fail or info) of the run, including those of the phase's own operations."""
@@ -92,6 +100,8 @@ class Workload(EarlierKeywords, frozen=True):
         for name in _DEFAULTS:
             if getattr(self, name) is _REQUIRED:
                 raise TypeError(f"Missing required argument {name!r}")
+        if isinstance(cast("object", self.final_phase), FinalPhase):
+            raise TypeError("final_phase must be the class, not an instance of it: remove the ()")
 
     @classmethod
     def from_invariants(cls, declaration: InvariantWorkload) -> Workload:

@@ -215,6 +215,8 @@ def build_unavailability_table(run: RunFiles) -> pd.DataFrame:
     The table lists the run's longest outage, and the outage that followed each kill of a leader.
     """
     updates = [operation for operation in run.operations if operation.invocation.f in UPDATES]
+    if not updates:  # A user's workload has its own names for them.
+        updates = [operation for operation in run.operations if not operation.is_read]
     rows = []
     for gap in (*_find_longest_write_gap(updates), *_find_gaps_after_leader_kills(run, updates)):
         duration_ns = None if gap.end_ns is None else gap.end_ns - gap.start_ns

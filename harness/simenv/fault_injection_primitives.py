@@ -182,7 +182,7 @@ def _finish_node_startup(ctx: SimulatedFaultContext, launch: tuple[str, int]) ->
     """
     node, launched_ns = launch
     host = ctx.hosts[node]
-    if host.up or ctx.down_reasons[node] or ctx.starting_since_ns.get(node) != launched_ns:
+    if host.up or ctx.down_reasons.get(node) or ctx.starting_since_ns.get(node) != launched_ns:
         return
     del ctx.starting_since_ns[node]
     ctx.network.powered_off_nodes = [other for other in ctx.network.powered_off_nodes if other != node]

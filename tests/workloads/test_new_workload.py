@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -118,3 +119,10 @@ def test_adapter_check_runs_the_scripts_and_checks_of_the_workload(tmp_path: Pat
     result = run_adapter_check(adapter, open_local_cluster, print, steps, node_count=1)
     assert "a new key holds None" in result.notes
     assert [(finding.method, str(SEAL) in finding.problem) for finding in result.findings] == [("write", True)]
+
+
+def test_mistakes_in_a_final_phase_are_named_when_it_is_defined():
+    with pytest.raises(TypeError, match="did you mean after_final_reads"):
+        type("End", (FinalPhase,), {"after_final_read": print})
+    with pytest.raises(TypeError, match="must be the class"):
+        msgspec.structs.replace(WORKLOADS["register"], final_phase=FinalPhase())

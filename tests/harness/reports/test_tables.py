@@ -155,8 +155,9 @@ def test_unavailability_lasts_from_a_leader_kill_to_the_next_acknowledged_write(
     assert table[table["kind"] == "longest"]["seconds"].tolist() == [3.41]
 
 
-def test_store_that_never_acknowledges_again_has_the_longest_gap(tmp_path: Path) -> None:
-    events = [*make_operation_events(0, "write", 100, 110), *make_operation_events(1, "write", 9000, 9400, "info")]
+@pytest.mark.parametrize("f", ["write", "take"])
+def test_store_that_never_acknowledges_again_has_the_longest_gap(tmp_path: Path, f: str) -> None:
+    events = [*make_operation_events(0, f, 100, 110), *make_operation_events(1, f, 9000, 9400, "info")]
     table = build_unavailability_table(read_run(write_minimal_run(tmp_path, events)))
     assert table["seconds"].tolist() == [8.89]
 

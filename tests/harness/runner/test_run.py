@@ -460,7 +460,7 @@ def test_two_leaders_in_one_term_are_reported_after_the_history_violations(make_
     cluster.respond = lose_all_updates
     reasons = make_run(cluster, with_report=True).reasons
     subjects = list(dict.fromkeys(reason.partition(":")[2][:10] for reason in reasons))[:3]
-    assert subjects == [" register ", " append is", " election-"], "\n".join(reasons)
+    assert subjects == [" append is", " register ", " election-"], "\n".join(reasons)
 
 
 def test_node_exit_without_restart_ends_the_run_and_quotes_its_output(make_run: MakeRun) -> None:

@@ -201,7 +201,7 @@ def test_slow_fsync_without_any_fsync_mentions_o_dsync(fake_nodes: FaultFixture)
 LATE_INITIALIZER_SOURCE = """
 import sys, threading, time
 from pathlib import Path
-sys.path.insert(0, str(Path(__file__).parents[1]))
+sys.path.insert(0, str(Path(__file__).parent))
 import store
 from splitbrain.systems import NotDone
 
@@ -259,7 +259,7 @@ def test_files_written_between_listening_and_load_survive_power_cut(tmp_path):
 NO_DIRECTORY_SYNC_SOURCE = """
 import os, sys
 from pathlib import Path
-sys.path.insert(0, str(Path(__file__).parents[1]))
+sys.path.insert(0, str(Path(__file__).parent))
 import store
 
 
