@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from .explain import precedence_graph
+from .fate.record import Fate
 from .history import Op
 from .ignored_input import Ignored, IgnoredKind, describe_ignored_input
 
@@ -80,6 +81,7 @@ class Verdict(msgspec.Struct, kw_only=True):
 
     Some verdicts have:
 
+    - `fate`: whether an update was lost, only late, and so on, with a headline (see `fate/record.py`).
     - `witness`: a linearization of each key, if the history is valid and one was requested.
     - `anomalies`: the anomalies found by a model that checks all keys together, such as the transaction models.
     - `consistency`: for transactions, which consistency models those anomalies rule out.
@@ -102,6 +104,7 @@ class Verdict(msgspec.Struct, kw_only=True):
     core: list[dict[str, Any]] = []
     core_from: str = ""
     explanation: str = ""
+    fate: Fate | None = None
     promises: dict[str, Any] = {}
     witness: list[dict[str, Any]] = []
     per_key: list[dict[str, Any]] = []

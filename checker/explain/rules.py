@@ -12,6 +12,8 @@ LOST = "lost-update"  # An acknowledged update appears in no later response.
 # The violation in which an acknowledged transactional write or log message is lost. It is not called "lost-update",
 # because Elle uses that name for two transactions that both read and overwrite the same version.
 LOST_WRITE = "lost-write"
+STALE_OR_LOST = "stale-or-lost"  # A response lacks an update, and nothing shows whether the store still had it.
+VANISHED = "unacknowledged-update-vanished"  # An update with an unknown outcome was read, and is gone.
 REFUSED = "refused-update-happened"
 TWICE = "update-happened-twice"
 REPLACED_TWICE = "value-replaced-twice"  # Two updates replaced the same value.
@@ -37,7 +39,7 @@ NAMED = {
 }
 """The phrases that explanations use for violations that have a well-known name."""
 
-GENERAL = (REPLACED_TWICE, DIVERGED, NO_ORDER, STALE)
+GENERAL = (REPLACED_TWICE, DIVERGED, VANISHED, NO_ORDER, STALE, STALE_OR_LOST)
 """The kinds of violation that do not reveal their cause, with the most informative first.
 
 Any lost or delayed update can lead to these. The other kinds point to a specific cause.
@@ -68,6 +70,7 @@ def severity(rule: str) -> int:
     3. Any other violation that points to a specific cause.
     4. A violation that does not reveal its cause (`GENERAL`), other than a stale read.
     5. A stale read.
+    6. A read that is stale or shows a loss. Any of the others may explain it.
     """
     if rule in _LOSSES:
         return 0
