@@ -14,7 +14,9 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.checker import rules as anomalies
 from splitbrain.harness.adapters.api import LINEARIZABLE
+from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Edge, Fault
@@ -39,6 +41,20 @@ UPDATE_FUNCTIONS = frozenset({"write", "put", "cas", "append", "delete"})
 TERM_AND_LOG_RULES = frozenset(
     {"election-safety", "log-matching", "leader-completeness", "leader-append-only", "vote-quorum", "one-vote-a-term"}
 )
+# The rules, or else the checks, whose violation breaks a property.
+VIOLATIONS_BY_PROPERTY = {
+    "agreement": {anomalies.DIVERGED, anomalies.REORDERED, "state-machine-safety", "same-state", Check.REPLICAS},
+    "validity": {anomalies.INVENTED},
+    "durability": {anomalies.LOST, anomalies.LOST_WRITE, "lost", "durability"},
+    "exactly-once": {anomalies.TWICE, "exactly-once"},
+}
+# The checks whose violation leaves a property open. The simple tests here cannot tell a stale read from a loss, for
+# example, and see only some of the keys.
+DOUBTS_BY_PROPERTY = {
+    "agreement": {Check.HISTORY},
+    "durability": {Check.HISTORY},
+    "bounded-recovery": {Check.EXIT, Check.LIVENESS},
+}
 
 
 class ConsensusProperty(msgspec.Struct, frozen=True):
@@ -93,7 +109,7 @@ def evaluate_consensus_properties(log: RunLog, raft: RaftCheck, *, requires_majo
         objects.setdefault((operation.workload, operation.key), []).append(operation)
     registers_and_lists = _select_objects_by_model(objects, REGISTER_MODELS | LIST_MODELS)
     lists = _select_objects_by_model(objects, LIST_MODELS)
-    return [
+    results = [
         _evaluate_agreement(registers_and_lists if log.plan.promises == LINEARIZABLE else {}, raft),
         _evaluate_validity(registers_and_lists),
         _evaluate_termination(log, operations),
@@ -103,6 +119,19 @@ def evaluate_consensus_properties(log: RunLog, raft: RaftCheck, *, requires_majo
         _evaluate_terms_and_logs(raft),
         _evaluate_bounded_recovery(log),
     ]
+    violations = [finding for finding in log.findings if finding.is_store_failure]
+    return [_defer_to_violations(result, violations) for result in results]
+
+
+def _defer_to_violations(result: ConsensusProperty, violations: Sequence[Finding]) -> ConsensusProperty:
+    """Corrects a result that would contradict what the stricter checks have found."""
+    for violation in violations:
+        if not {violation.rule, violation.check}.isdisjoint(VIOLATIONS_BY_PROPERTY.get(result.name, ())):
+            evidence = result.evidence if result.holds is False else violation.lines[0]
+            return msgspec.structs.replace(result, holds=False, evidence=evidence)
+    if any(violation.check in DOUBTS_BY_PROPERTY.get(result.name, ()) for violation in violations):
+        return msgspec.structs.replace(result, holds=None, evidence="the violation of this run leaves it open")
+    return result
 
 
 def find_write_acked_by_minority(log: RunLog) -> str | None:
@@ -254,7 +283,9 @@ def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) ->
     if log.capabilities.is_deterministic and log.findings_of_checks(Check.INVARIANT):
         return ConsensusProperty(name, description, holds=None, evidence="the run ended when a node broke a rule")
     healed_ns = max((step.at for step in log.fault_steps if step.phase == FaultPhase.HEALED), default=0)
-    if not healed_ns or not log.completed:
+    if not log.completed:
+        return ConsensusProperty(name, description, holds=None, evidence="the run stopped before its end")
+    if not healed_ns:
         return ConsensusProperty(name, description, holds=None, evidence="no fault ended in this run")
 
     operations_after_heal = [operation for operation in operations if operation.end_ns > healed_ns]
@@ -466,7 +497,7 @@ def _evaluate_bounded_recovery(log: RunLog) -> ConsensusProperty:
         if FAULT_TYPES[fault.family].kills_nodes and {FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED} <= times_ns.keys():
             recovery_seconds.append((times_ns[FaultPhase.HEAL_CONFIRMED] - times_ns[FaultPhase.HEALED]) / SECOND)
     if not recovery_seconds:
-        return ConsensusProperty(name, description, holds=None, evidence="no node was down")
+        return ConsensusProperty(name, description, holds=None, evidence="no recovery of a killed node was measured")
     evidence = f"after {format_count(len(recovery_seconds), 'outage')}"
     # Mention the recovery time only if it is above 0. In a simulated run it is always 0, because a node counts as
     # recovered as soon as its fault heals.

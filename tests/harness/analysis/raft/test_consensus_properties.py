@@ -154,3 +154,20 @@ def test_reading_the_value_of_an_uncompleted_append_keeps_validity() -> None:
         *((node, "append", "read", [1, 7], 22, 23, "ok") for node in NODES),
     )
     assert evaluate_partitioned_run(history[:-1])["validity"] is True
+
+
+@pytest.mark.parametrize(
+    "rule, last_read, agreement, durability",
+    [("stale-read", [], None, None), ("lost-update", [1], None, False), ("updates-diverged", [1], False, None)],
+)
+def test_properties_follow_the_checker(rule: str, last_read: list[int], agreement: object, durability: object) -> None:
+    history = make_history(("n3", "append", "append", 1, 1, 2, "ok"), ("n3", "append", "read", last_read, 3, 4, "ok"))
+    results = evaluate_partitioned_run(history, findings=[Finding(Outcome.VIOLATION, Check.HISTORY, rule)])
+    assert (results["agreement"], results["durability"]) == (agreement, durability)
+
+
+def test_stopped_run_does_not_deny_that_its_faults_ended() -> None:
+    steps = [FaultProgress("kill-1", FaultPhase.HEALED, SECOND, {})]
+    log = RunLog(plan=Plan(), schedule=(), fault_types=(), baseline_end_ns=0, faults_end_ns=SECOND, fault_steps=steps)
+    results = evaluate_consensus_properties(log, RaftCheck("valid", 1), requires_majority=True)
+    assert {result.name: result.evidence for result in results}["termination"] == "the run stopped before its end"
