@@ -74,8 +74,8 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     promise: str = ""  # `promise` is the consistency model against which a history was checked.
     node: str = ""
     evidence: str = ""
-    # When the problem was first seen. It is set for logged errors, node exits and differences between replicas.
-    at_ns: int | None = None
+    at_ns: int | None = None  # when the problem was first seen; in a history, that is the first wrong response
+    key: str = ""  # the key of that response
 
     @property
     def is_violation(self) -> bool:
@@ -148,11 +148,16 @@ def convert_violations_to_failure_records(findings: Iterable[Finding]) -> list[F
 
 def sort_root_causes_first(findings: Sequence[Finding]) -> list[Finding]:
     """Reorders the violations so that likely root causes come before their symptoms. Other findings stay in place."""
-    violations = iter(sorted((finding for finding in findings if finding.is_violation), key=_distance_from_root_cause))
+    violations = iter(sorted((finding for finding in findings if finding.is_violation), key=rank_violation))
     return [next(violations) if finding.is_violation else finding for finding in findings]
 
 
-def _distance_from_root_cause(finding: Finding) -> tuple[int, int]:
+def find_primary_violation(findings: Sequence[Finding]) -> Finding | None:
+    """Returns the violation that a run is named after, and that its first signature describes."""
+    return next((finding for finding in sort_root_causes_first(findings) if finding.is_store_failure), None)
+
+
+def rank_violation(finding: Finding) -> tuple[int, int]:
     """Returns a sort key that puts likely root causes before their symptoms.
 
     The order is:

@@ -111,7 +111,8 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
         evidence = ""
         if rule in verdict_by_rule:
             evidence = verdict_by_rule[rule].explanation or main_evidence
-        return Finding(Outcome.VIOLATION, Check.HISTORY, rule, "", workload, consistency, node, evidence)
+        at_ns, key = (operation.end_ns, operation.invocation["key"]) if operation else (None, "")
+        return Finding(Outcome.VIOLATION, Check.HISTORY, rule, "", workload, consistency, node, evidence, at_ns, key)
 
     if consistency in SESSION_CONSISTENCY_LEVELS:
         # These consistency levels allow stale reads, so stale reads are not reported separately.

@@ -85,6 +85,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     earlier_campaigns: int = msgspec.field(default=0, name="nights")
     build_signatures: list[tuple[str, str]] = msgspec.field(default_factory=list, name="shown")
     note: str = ""  # The user's note from the list of known failures.
+    cause: str = ""  # what an experiment has shown
 
     @property
     def title(self) -> str:

@@ -219,6 +219,8 @@ def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary
         builds = ", ".join(f"{build} ({count})" for build, count in group.builds.items())
         frequency = f"{format_count(group.runs, 'run')}, {format_failure_rate(group.rate)}"
         print_plain(f"       {frequency}, of {builds}; there since {group.first_seen}")
+        if group.cause:
+            print_plain(f"       cause: {group.cause}")
         print_plain(f"       {group.command}")
         if group.note:
             print_plain(f"       note: {group.note}")

@@ -39,7 +39,7 @@ def await_convergence(loop: LoopState) -> set[str]:
     Returns the nodes that were still failing to serve some workload's reads when the recovery timeout expired. If some
     key could not be read from any node, the result also contains the placeholder `ANY_NODE`.
     """
-    reads = [op for op in loop.load.final_ops() if _may_return_stale_state(op, loop.plan.promises)]
+    reads = [op for op in loop.load.final_ops() if may_return_stale_state(op, loop.plan.promises)]
     if not reads or loop.log.has_node_failure:
         return set()
     loop.progress.print_message(f"the faults are over; waiting until {_name_read_nodes(loop)} return the same results")
@@ -75,14 +75,14 @@ def _await_recovering_nodes(loop: LoopState, reads: list[Op], deadline_ns: int) 
         # for them to recover, so there is no need to wait here.
         return set()
     served = loop.served_convergence_reads
-    missing = _list_missing_reads(loop, reads, served)
+    missing = list_missing_reads(loop, reads, served)
     missing = _read_until_served(loop, missing, reads, served, deadline_ns, overdue_nodes=set())
     if loop.cluster.now() < deadline_ns:
         return set()
     return {read.node for read in missing}
 
 
-def _may_return_stale_state(op: Op, store_consistency: str) -> bool:
+def may_return_stale_state(op: Op, store_consistency: str) -> bool:
     workload = WORKLOADS[op.workload]
     if not workload.is_read(op.f, op.value):
         return False
@@ -148,7 +148,7 @@ def run_final_reads(loop: LoopState, overdue_nodes: set[str]) -> None:
     if _read_until_served(loop, pending, reads, loop.served_final_reads, deadline_ns, overdue_nodes):
         _read_in_overtime(loop, reads, loop.served_final_reads)
     loop.log.recovery.waited_ns["reads"] = loop.elapsed_ns() - loop.log.recovery.start_ns
-    _record_missing_reads(loop, _list_missing_reads(loop, reads, loop.served_final_reads))
+    _record_missing_reads(loop, list_missing_reads(loop, reads, loop.served_final_reads))
 
 
 def _name_read_nodes(loop: LoopState) -> str:
@@ -160,7 +160,7 @@ def _name_read_nodes(loop: LoopState) -> str:
 def _read_in_overtime(loop: LoopState, reads: list[Op], served: set[tuple[ReadId, str]]) -> bool:
     """Retries the missing reads, unless more time would not explain them. Returns whether all have succeeded."""
     log = loop.log
-    missing = _list_missing_reads(loop, reads, served)
+    missing = list_missing_reads(loop, reads, served)
     silent_nodes = {read.node for read in missing} - {ANY_NODE}
     if silent_nodes and silent_nodes <= {*find_corrupted_nodes(log), *log.crashes}:
         return False
@@ -190,7 +190,7 @@ def _read_until_served(
         if pending or loop.has_operations_in_flight():
             await_and_handle_cluster_events(loop, deadline_ns)
             continue
-        pending = _list_missing_reads(loop, reads, served)
+        pending = list_missing_reads(loop, reads, served)
         _track_read_outage(loop, round_start_ns, has_failed=bool(pending))
         round_start_ns = loop.elapsed_ns()
         # Stop retrying if all required reads have succeeded. Also stop if the remaining reads are all for nodes that
@@ -200,7 +200,7 @@ def _read_until_served(
         # Pause before retrying the reads that failed. `await_and_handle_cluster_events` is no use as a pause, because
         # it returns as soon as any node reports an event.
         wait_before_retry(loop, deadline_ns)
-    return _list_missing_reads(loop, reads, served)
+    return list_missing_reads(loop, reads, served)
 
 
 def _track_read_outage(loop: LoopState, round_start_ns: int, *, has_failed: bool) -> None:
@@ -214,7 +214,7 @@ def _track_read_outage(loop: LoopState, round_start_ns: int, *, has_failed: bool
         rounds_ns.clear()
 
 
-def _list_missing_reads(loop: LoopState, reads: list[Op], served: set[tuple[ReadId, str]]) -> list[PendingFinalRead]:
+def list_missing_reads(loop: LoopState, reads: list[Op], served: set[tuple[ReadId, str]]) -> list[PendingFinalRead]:
     """Returns the reads that must still succeed, now that all faults have ended, before the run can pass.
 
     Two things are required. Every key must be read from at least one node. And every node must serve at least one read

@@ -12,6 +12,7 @@ are:
 | `final_updates.py` | waiting until updates succeed again |
 | `overtime.py` | waiting beyond the recovery timeout |
 | `final_reads.py` | reading every key at every node, and comparing the replicas |
+| `examination.py` | the final reads after a violation |
 | `final_phases.py` | what workloads do before and after the final reads |
 | `polling.py` | waiting for the cluster, and dispatching its reports |
 | `operations.py` | invoking operations and recording their completions |
@@ -28,6 +29,7 @@ from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed
 from splitbrain.harness.cluster import Cluster, ClusterTiming
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
+from splitbrain.harness.driver.examination import examine_disagreements, examine_stopped_run
 from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.final_phases import run_phases_after_final_reads, run_phases_before_final_reads
 from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, run_final_reads
@@ -152,19 +154,28 @@ def run_all_test_phases(loop: LoopState) -> None:
         extend_run_if_coverage_too_low(loop)
         heal_all_faults(loop)
         if loop.log.stopped_at_violation:
+            _begin_final_phase(loop)
+            examine_stopped_run(loop)
             return
         await_final_updates(loop)
         overdue_nodes = await_convergence(loop)
         run_phases_before_final_reads(loop)
-        loop.is_final_phase = True
-        loop.unhealed_nodes = find_nodes_with_unhealed_faults(loop.log, loop.unrecovered_faults)
+        _begin_final_phase(loop)
         if check_recovery(loop):
             run_final_reads(loop, overdue_nodes)
+            examine_disagreements(loop)
             run_phases_after_final_reads(loop)
             compare_replicas(loop)
         loop.log.completed = True
     finally:
         loop.recording.close()
+
+
+def _begin_final_phase(loop: LoopState) -> None:
+    loop.is_final_phase = True
+    loop.unhealed_nodes = find_nodes_with_unhealed_faults(loop.log, loop.unrecovered_faults)
+    if loop.introspection is None:
+        loop.convergence_results = {}
 
 
 def _start_run(loop: LoopState) -> bool:

@@ -1,0 +1,94 @@
+"""Examines a healed cluster after a violation, to tell lost data from stale reads and from divergence.
+
+The examination consists of final reads, repeated while a node may still be catching up. It only adds to the history:
+a node that does not respond has not been observed, and is not accused of anything.
+"""
+
+from __future__ import annotations
+
+from splitbrain.harness.driver.final_reads import (
+    CONVERGED_AFTER_NS,
+    list_missing_reads,
+    may_return_stale_state,
+    send_to_every_node,
+)
+from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState, ReadId
+from splitbrain.harness.driver.polling import wait_before_retry
+from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.generator import Op
+from splitbrain.workloads.workload import FinalPhase
+
+RECENT_READS = 6  # for each workload
+SILENT_NODE_TIMEOUT_NS = 3 * SECOND
+MAX_PAUSE_NS = SECOND
+
+
+def examine_stopped_run(loop: LoopState) -> None:
+    """Reads every key at every node, the newest keys first, for at most the recovery timeout."""
+    recent: list[Op] = []
+    older: list[Op] = []
+    reads = _list_examinable_reads(loop)
+    for workload in loop.plan.workloads:
+        newest_first = [op for op in reversed(reads) if op.workload == workload]
+        recent += newest_first[:RECENT_READS]
+        older += newest_first[RECENT_READS:]
+    if not recent:
+        return
+    loop.progress.print_message("examining the cluster: reading the keys at every node")
+    deadline_ns = loop.new_recovery_deadline()
+    # After a restart of all nodes, they may agree only because they all lag.
+    _read_until_settled(loop, recent, deadline_ns, stable_for_ns=CONVERGED_AFTER_NS)
+    if loop.served_final_reads:
+        _read_until_settled(loop, older, deadline_ns)
+
+
+def examine_disagreements(loop: LoopState) -> None:
+    """Repeats the final reads on which the nodes have disagreed, until they agree or the recovery timeout expires."""
+    if loop.log.capabilities.is_deterministic:  # Simulated nodes are seen to converge before the final reads.
+        return
+    if reads := [op for op in _list_examinable_reads(loop) if _count_results(loop, op) > 1]:
+        loop.progress.print_message("examining the cluster: the nodes disagree; waiting for them to catch up")
+        _read_until_settled(loop, reads, loop.new_recovery_deadline())
+
+
+def _list_examinable_reads(loop: LoopState) -> list[Op]:
+    """Returns the final reads that must be right at once, without time to converge or a workload's final phase."""
+    return [
+        op
+        for op in loop.load.final_ops()
+        if WORKLOADS[op.workload].is_read(op.f, op.value)
+        and WORKLOADS[op.workload].final_phase is FinalPhase
+        and not may_return_stale_state(op, loop.plan.promises)
+    ]
+
+
+def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stable_for_ns: int = 0) -> None:
+    """Repeats the reads until the nodes agree, and their results have not changed for `stable_for_ns`."""
+    stable_since_ns = loop.cluster.now()
+    silence_deadline_ns = stable_since_ns + round(SILENT_NODE_TIMEOUT_NS * loop.log.time_scale)
+    pause_ns = RETRY_INTERVAL_NS
+    while reads and loop.can_wait_until(deadline_ns):
+        previous_results, loop.convergence_results = loop.convergence_results, {}
+        send_to_every_node(loop, reads, deadline_ns)
+        now_ns = loop.cluster.now()
+        if loop.convergence_results != previous_results:
+            stable_since_ns = now_ns
+        awaits_silent_nodes = now_ns < silence_deadline_ns
+        # A cluster whose nodes have all come back may need the whole recovery timeout to serve again.
+        awaits_unread_keys = awaits_silent_nodes or not (loop.served_final_reads or loop.has_unhealed_faults())
+        unsettled = [
+            op for op in reads if _count_results(loop, op) > 1 or (awaits_unread_keys and not _count_results(loop, op))
+        ]
+        if not stable_for_ns:
+            reads = unsettled
+        has_silent_node = awaits_silent_nodes and list_missing_reads(loop, reads, loop.served_final_reads)
+        if not unsettled and not has_silent_node and now_ns - stable_since_ns >= stable_for_ns:
+            return
+        wait_before_retry(loop, deadline_ns, pause_ns)
+        pause_ns = min(3 * pause_ns, MAX_PAUSE_NS)
+
+
+def _count_results(loop: LoopState, op: Op) -> int:
+    """Returns how many different results a read had in the latest round."""
+    return len((loop.convergence_results or {}).get(ReadId.from_op(op), ()))

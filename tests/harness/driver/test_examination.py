@@ -1,0 +1,80 @@
+"""Tests the examination of a cluster after a violation, and the findings that follow from it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
+from splitbrain.harness.cluster import OperationAttempt, OperationRequest
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
+from splitbrain.harness.driver.recorder import MemoryRecording
+from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import SECOND
+from tests.support.harness.fake_cluster import FakeCluster, correct_response
+
+PLAN = Plan(nodes=3, seconds=4.0, rate=50.0, concurrency=3, faults=())
+STOP_SECONDS = 3
+
+Respond = Callable[[OperationRequest, dict[str, Any], float], OperationAttempt]
+
+
+def run_store(respond: Respond, *, stops: bool = True) -> RunLog:
+    cluster, recording, log = FakeCluster(PLAN.node_ids), MemoryRecording(), create_empty_run_log(PLAN, ())
+    cluster.respond = lambda request, state: respond(request, state, cluster.now() / SECOND)
+    loop = create_run_loop_state(PLAN, cluster, recording, log, SilentProgress())
+    loop.latest_end_ns = loop.end_ns
+    loop.has_found_violation = lambda: stops and cluster.now() >= STOP_SECONDS * SECOND
+    run_all_test_phases(loop)
+    log.history = recording.events
+    return log
+
+
+def lag_at_n1(until_seconds: float, silent_nodes: tuple[str, ...] = ()) -> Respond:
+    """From 2 s on, n1 reads from an old copy. The silent nodes are down once the run has stopped."""
+    old_state: dict[str, Any] = {}
+
+    def respond(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
+        node = request.preferred_node or "n1"
+        if node in silent_nodes and seconds >= STOP_SECONDS:
+            return OperationAttempt(node, error="refused", sent=False)
+        if seconds < 2:
+            old_state.update(state)
+        lags = node == "n1" and request.f in {"read", "elements"} and seconds < until_seconds
+        return correct_response(request, old_state if lags else state)
+
+    return respond
+
+
+def measure_seconds(log: RunLog) -> float:
+    return log.history[-1]["t"] / SECOND
+
+
+def test_stopped_run_reads_every_key_at_every_node_and_ends_soon() -> None:
+    log = run_store(lag_at_n1(until_seconds=2.8))
+    final_ops = {event["op"] for event in log.history if event.get("final")}
+    reads = [event for event in log.history if event["op"] in final_ops and event["type"] == "ok"]
+    expected = {("read", event["key"], node) for event in log.history for node in PLAN.node_ids}
+    assert {(event["f"], event["key"], event["node"]) for event in reads} == expected
+    assert measure_seconds(log) < STOP_SECONDS + 2
+
+
+@pytest.mark.parametrize("stops", [True, False])
+def test_lagging_node_is_read_until_it_has_caught_up(*, stops: bool) -> None:
+    assert 12 < measure_seconds(run_store(lag_at_n1(until_seconds=12), stops=stops)) < 15
+
+
+def test_examination_ends_at_the_recovery_timeout() -> None:
+    log = run_store(lag_at_n1(until_seconds=math.inf))
+    assert measure_seconds(log) == pytest.approx(STOP_SECONDS + PLAN.recovery_seconds, abs=1.5)
+
+
+def test_node_that_is_down_is_neither_awaited_for_long_nor_accused() -> None:
+    log = run_store(lag_at_n1(until_seconds=2.8, silent_nodes=("n3",)))
+    assert measure_seconds(log) < STOP_SECONDS + 5
+    assert {finding.check for finding in analyze_run(log).findings if finding.is_violation} == {"history"}
