@@ -20,6 +20,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, list_links_affected_by_fault
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle, FaultProgressCallback
+from splitbrain.harness.faults.scheduling.rounds import LeaderExchange
 from splitbrain.harness.faults.targets import ROLE_PARAMETER, resolve_targets
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.errors import HostError
@@ -55,6 +56,7 @@ class Nemesis:
         self._recovery_timeout_seconds = recovery_timeout_seconds
         self._lifecycles: dict[str, FaultLifecycle] = {}
         self._threads: list[threading.Thread] = []
+        self._leader_exchange = LeaderExchange()
 
     def unsupported_reason(self, fault_type: str) -> str | None:
         """Probes whether this cluster supports a fault type. Returns the reason if it does not, or else None."""
@@ -82,6 +84,7 @@ class Nemesis:
 
     def inject(self, fault: Fault, leaders: LeaderHistory) -> None:
         """Starts a fault in the background. Errors from the kernel or Docker go to the progress callback."""
+        fault = self._leader_exchange.reorder_nodes(fault, leaders.current)
         fault_type = FAULT_TYPES[fault.family]
         lifecycle = FaultLifecycle(
             fault,

@@ -20,6 +20,7 @@ from splitbrain.harness.faults.admin.members import MEMBERS
 from splitbrain.harness.faults.admin.replace import REPLACE
 from splitbrain.harness.faults.admin.snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
+from splitbrain.harness.faults.scheduling.rounds import repeat_faults
 from splitbrain.harness.faults.scheduling.schedule import generate_schedule
 from splitbrain.harness.faults.scheduling.triggers import drop_references_to_removed_faults
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
@@ -63,6 +64,18 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     periods: tuple[int, int, int] = (0, 0, 0)
     # The version of the generators that create the operations, unless `operations` lists them.
     generator_version: Annotated[int, msgspec.Meta(ge=1, le=GENERATOR_VERSION)] = 1
+    round_ns: int = 0  # If this is set, the faults repeat with this period.
+
+
+def unroll_rounds(scenario: Scenario) -> Scenario:
+    """Returns an equivalent scenario that lists the faults of every round."""
+    if not scenario.round_ns:
+        return scenario
+    plan = scenario.plan
+    faults = repeat_faults(scenario.faults, scenario.round_ns, scenario.periods[1] or plan.faults_end_ns)
+    if CHAOS not in plan.faults:
+        plan = msgspec.structs.replace(plan, scheduled_faults=faults)
+    return msgspec.structs.replace(scenario, plan=plan, faults=faults, round_ns=0)
 
 
 def generate_scenario(plan: Plan, search_history: SearchHistory | None = None) -> Scenario:

@@ -35,8 +35,10 @@ from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.recorder import TIMELINE_EVENT_KINDS
 from splitbrain.harness.driver.scenario import MAX_KEY_BYTES, Scenario
 from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.failures.fault_times import has_fixed_times
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.fault_type import FaultType, NumberParameter
+from splitbrain.harness.faults.scheduling.rounds import FORMER_LEADER_PARAMETER, ROUND_SUFFIX
 from splitbrain.harness.faults.scheduling.triggers import CLIENT_EVENT_KINDS, OWN_START_EVENT, TRIGGERING_FAULT_PHASES
 from splitbrain.harness.faults.storage.rot import BIT_ROT, can_corrupt_arbitrary_file
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
@@ -165,6 +167,7 @@ def find_scenario_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
             yield from _expect_one_of(f"faults[{index}].family", fault.family, FAULT_TYPES)
         yield from _find_fault_problems(f"faults[{index}]", fault, scenario.plan.node_ids, fault_ids)
         yield from _find_role_problems(f"faults[{index}].parameters", fault, scenario.plan)
+    yield from _find_round_problems(scenario)
     # Two workloads must not share a key, because all operations on a key are checked against a single data model.
     workload_by_key: dict[str, str] = {}
     for index, operation in enumerate(scenario.operations or ()):
@@ -172,6 +175,18 @@ def find_scenario_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
         key_owner = workload_by_key.setdefault(operation.key, operation.workload)
         if key_owner != operation.workload:
             yield ScenarioProblem(f"operations[{index}].key", operation.key, f"a key that {key_owner} does not use")
+
+
+def _find_round_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
+    if not scenario.round_ns:
+        return
+    yield from _expect_in_range("round_ns", scenario.round_ns, SECOND, DAY_NS)
+    yield from _expect_in_range("periods[1]", scenario.periods[1], 0, DAY_NS)
+    for index, fault in enumerate(scenario.faults):
+        if not has_fixed_times(fault):
+            yield ScenarioProblem("round_ns", scenario.round_ns, f"0, because faults[{index}] has a trigger")
+        if ROUND_SUFFIX.search(fault.id):
+            yield ScenarioProblem(f"faults[{index}].id", fault.id, "an id without the number of a round")
 
 
 def _find_plan_problems(plan: Plan) -> Iterator[ScenarioProblem]:
@@ -286,7 +301,8 @@ def _find_common_parameter_problems(path: str, fault: Fault, nodes: Collection[s
         yield from _expect_in_range(f"{path}.{name}", parameters[name], minimum, maximum)
     if not isinstance(parameters.get("hold", False), bool):
         yield ScenarioProblem(f"{path}.hold", parameters["hold"], "true or false")
-    yield from _expect_one_of(f"{path}.heir", parameters.get("heir", ""), ("", *nodes))
+    for name in ("heir", FORMER_LEADER_PARAMETER):
+        yield from _expect_one_of(f"{path}.{name}", parameters.get(name, ""), ("", *nodes))
 
 
 def _find_type_specific_parameter_problems(path: str, fault: Fault, fault_type: FaultType) -> Iterator[ScenarioProblem]:

@@ -12,6 +12,7 @@ from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.failures.episodes import Episode
 from splitbrain.harness.failures.fault_times import scheduled_end_time_ns, scheduled_start_time_ns
 from splitbrain.harness.failures.scripted_faults import (
     close_gaps_between_faults,
@@ -19,7 +20,9 @@ from splitbrain.harness.failures.scripted_faults import (
     is_scripted_fault,
 )
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
+from splitbrain.harness.faults.scheduling.rounds import EPISODE_PARAMETER, FORMER_LEADER_PARAMETER, split_round_from_id
 from splitbrain.harness.faults.scheduling.schedule import postpone_faults
+from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.backend_outages import find_fault_that_took_backend_down
 from splitbrain.harness.reports.counterexample import build_counterexample_table_rows
@@ -50,6 +53,53 @@ def violation_interval_ns(run: RunFiles) -> tuple[int, int]:
     times_ns = [round(time_ms * MILLISECOND) for time_ms in times_ms if time_ms is not None]
     fallback_ns = run.broken_invariant.at_ns if run.broken_invariant else run.end_ns
     return min(times_ns, default=fallback_ns), max(times_ns, default=fallback_ns)
+
+
+def rank_suspect_episodes(scenario: Scenario, run: RunFiles) -> list[Episode]:
+    """Returns the episodes that began before the violation, the main suspect first.
+
+    Each begins with its own main suspect. Of an episode that the run has repeated, only one round is returned.
+    """
+    suspects = _keep_one_round(rank_suspect_faults(scenario, run))
+    episodes = []
+    while suspects:
+        episode = [fault for fault in suspects if _is_same_episode(suspects[0], fault)]
+        suspects = [fault for fault in suspects if fault not in episode]
+        episodes.append(_record_former_leaders(episode, scenario.plan, run))
+    return episodes
+
+
+def _keep_one_round(suspects: Sequence[Fault]) -> list[Fault]:
+    """Keeps the earliest round of each fault, under the id and with the best rank of all its rounds."""
+    earliest: dict[str, Fault] = {}
+    for fault in suspects:
+        first_id, _ = split_round_from_id(fault.id)
+        earliest[first_id] = min(fault, earliest.get(first_id, fault), key=scheduled_start_time_ns)
+    return [replace(fault, id=first_id) for first_id, fault in earliest.items()]
+
+
+def _is_same_episode(first: Fault, second: Fault) -> bool:
+    if first is second:
+        return True
+    if is_scripted_fault(first) or is_scripted_fault(second):
+        return False
+    return max(map(scheduled_start_time_ns, (first, second))) <= min(map(scheduled_end_time_ns, (first, second)))
+
+
+def _record_former_leaders(episode: Sequence[Fault], plan: Plan, run: RunFiles) -> Episode:
+    """Notes in each fault which node led its role when the episode began; see `faults/scheduling/rounds.py`."""
+    leader_by_fault = {recorded.id: recorded.resolved.get("leader") for recorded in run.faults}
+    role_by_fault = {fault.id: find_role_targeted_by_fault(fault, plan.topology).name for fault in episode}
+    leader_by_role: dict[str, str | None] = {}
+    for fault in sorted(episode, key=scheduled_start_time_ns):
+        leader_by_role.setdefault(role_by_fault[fault.id], leader_by_fault.get(fault.id))
+    faults = []
+    for fault in episode:
+        parameters = fault.parameters
+        if leader := leader_by_role[role_by_fault[fault.id]]:
+            parameters = {FORMER_LEADER_PARAMETER: leader, EPISODE_PARAMETER: episode[0].id, **parameters}
+        faults.append(replace(fault, parameters=parameters))
+    return tuple(faults)
 
 
 def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:

@@ -26,7 +26,7 @@ from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, count_crashes_per_crash_point
 from splitbrain.harness.driver.recorder import load_history_into_run_log
-from splitbrain.harness.driver.scenario import Scenario, default_simulator_parameters, generate_scenario
+from splitbrain.harness.driver.scenario import Scenario, default_simulator_parameters, generate_scenario, unroll_rounds
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
@@ -107,6 +107,7 @@ def run_scenario(
     `search_history` records which faults have been tried on the store. If it is given, this run's faults are added to
     it.
     """
+    scenario = unroll_rounds(scenario)
     plan = scenario.plan
     adapter = adapter or _prepare_plan_adapter(plan, scenario.conditions, progress)
     _require_same_nodes(plan, adapter)

@@ -18,15 +18,13 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations
-from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.stale_read_roles import EXPLAINED_ROLES
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.fault_times import scheduled_end_time_ns, scheduled_start_time_ns
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
+from splitbrain.harness.failures.same_failure import is_same_violation
 from splitbrain.harness.failures.scripted_faults import (
     disable_torn_writes,
     generate_simpler_crash_faults,
@@ -176,22 +174,6 @@ def find_or_reproduce_failed_run(source: ReplaySource, results_folder: Path, pro
     raise UsageError(f"{source.scenario_path} did not fail in {MAX_REPRODUCTION_ATTEMPTS} runs")
 
 
-def _is_same_violation(expected: Finding, actual: Finding) -> bool:
-    """Returns whether two violations probably come from the same bug.
-
-    Both must break the same rule. For stale reads, it also matters whether a leader or a follower served the read (see
-    `EXPLAINED_ROLES`). For example, a stale read from a follower can have the same cause as one from a deposed leader,
-    but not as one from an established leader.
-    """
-    if error_signature := node_error_signature(expected):
-        return node_error_signature(actual) == error_signature
-    if (actual.outcome, actual.check) != (expected.outcome, expected.check):
-        return False
-    if common_name_for_related_violations(actual.rule) != common_name_for_related_violations(expected.rule):
-        return False
-    return not expected.part or actual.part in {"", expected.part, *EXPLAINED_ROLES.get(expected.part, ())}
-
-
 class _FailingCandidate(NamedTuple):
     scenario: Scenario
     failed_run: Path
@@ -274,7 +256,7 @@ class _RealShrinker:
         return next(
             folder
             for folder in (self.last_failed_run, *reversed(self._failed_runs))
-            if _is_same_violation(self._violation, select_primary_violation(read_run(folder).findings))
+            if is_same_violation(self._violation, select_primary_violation(read_run(folder).findings))
         )
 
     # --- Generating candidates ---
@@ -492,7 +474,7 @@ class _RealShrinker:
         """
         for attempt in range(1, MAX_ATTEMPTS_PER_RUN + 1):
             result = self._run_within_budget(scenario, status, budget_share)
-            if any(_is_same_violation(self._violation, finding) for finding in result.findings):
+            if any(is_same_violation(self._violation, finding) for finding in result.findings):
                 self.last_failed_run = Path(result.run)
                 self._failed_runs.append(self.last_failed_run)
                 return True

@@ -1,0 +1,36 @@
+"""Decides whether a run on real nodes shows the same failure as an earlier one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.failure_signature import compute_finding_signature
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.stale_read_roles import EXPLAINED_ROLES
+from splitbrain.harness.failures.sim_to_real import node_error_signature
+
+
+def has_same_violation(expected: Finding, findings: Iterable[Finding]) -> bool:
+    return any(is_same_violation(expected, finding) for finding in findings)
+
+
+def is_same_violation(expected: Finding, actual: Finding) -> bool:
+    """Returns whether two violations probably come from the same bug.
+
+    Both must break the same rule. For stale reads, it also matters whether a leader or a follower served the read (see
+    `EXPLAINED_ROLES`). For example, a stale read from a follower can have the same cause as one from a deposed leader,
+    but not as one from an established leader.
+    """
+    if error_signature := node_error_signature(expected):
+        return node_error_signature(actual) == error_signature
+    if (actual.outcome, actual.check) != (expected.outcome, expected.check):
+        return False
+    if _name_anomaly(actual) != _name_anomaly(expected):
+        return False
+    return not expected.part or actual.part in {"", expected.part, *EXPLAINED_ROLES.get(expected.part, ())}
+
+
+def _name_anomaly(finding: Finding) -> str:
+    return compute_finding_signature(replace(finding, part=""))
