@@ -223,6 +223,7 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     non_killing_kinds: tuple[str, ...] = ()  # the exceptions to `kills_nodes`
     rolling: bool = False  # It takes its targets down one at a time.
     pauses_nodes: bool = False
+    slows_nodes: bool = False  # It slows down their CPUs or their disks.
     wipes_nodes: bool = False  # Its target comes back with an empty disk.
     cuts_power: bool = False  # Its targets lose their unsynced writes.
     fails_disks: bool = False  # Disk calls may return errors, and a correct node may then exit.
@@ -250,9 +251,8 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     format_label: Callable[[Fault], str] = lambda fault: fault.kind
     describe_start: FaultDescriber = lambda _fault, _nodes, _resolved: None
     describe_end: FaultDescriber = lambda _fault, _nodes, _resolved: None
-    # These replace the generic wording in "n1 went down" and "n1 had restarted, after it had been down".
+    # This replaces the generic wording in "n1 went down".
     down_phrase: str | None = None
-    restart_phrase: str | None = None
 
     @property
     def keeps_nodes_down(self) -> bool:

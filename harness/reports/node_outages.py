@@ -7,15 +7,15 @@ from collections.abc import Iterable
 import msgspec
 
 from splitbrain.harness.event_kinds import EventKind
-from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.reports.records import NodeInterval, RecordedFault
+from splitbrain.harness.reports.records import NodeInterval
 from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.steps.reader import list_fault_steps
+from splitbrain.harness.reports.steps.step import Effect, FaultStep
 
 
 def list_downtimes(run: RunFiles) -> list[NodeInterval]:
     """Returns the intervals in which nodes were down, whether a fault killed them or they exited on their own."""
-    downtimes = _list_fault_intervals(fault for fault in run.faults if fault.type.keeps_nodes_down)
-    downtimes += _list_scripted_intervals(run, "killed", "started")
+    downtimes = _list_intervals(step for step in list_fault_steps(run) if step.takes_nodes_down)
     recoveries = run.events_of_kind(EventKind.SERVES_AGAIN)
     for exit_event in run.events_of_kind(EventKind.PROCESS_EXITED):
         node, exit_ns = str(exit_event["node"]), exit_event["t"]
@@ -27,38 +27,13 @@ def list_downtimes(run: RunFiles) -> list[NodeInterval]:
 def list_pauses(run: RunFiles) -> list[NodeInterval]:
     """Returns the intervals in which nodes were paused. A pause ends early if its node is killed."""
     downtimes = list_downtimes(run)
-    pauses = _list_fault_intervals(fault for fault in run.faults if fault.type.pauses_nodes)
-    pauses += _list_scripted_intervals(run, "paused", "resumed")
+    pauses = _list_intervals(step for step in list_fault_steps(run) if step.effect is Effect.PAUSE)
     pauses = [_end_pause_at_downtime(pause, downtimes) for pause in pauses]
     return [pause for pause in pauses if pause.end_ns is None or pause.end_ns > pause.start_ns]
 
 
-def _list_fault_intervals(faults: Iterable[RecordedFault]) -> list[NodeInterval]:
-    return [
-        NodeInterval(node, fault.start_ns, fault.end_ns)
-        for fault in faults
-        if fault.phase_time_ns(FaultPhase.INSTALLED) is not None
-        for node in fault.nodes
-    ]
-
-
-def _list_scripted_intervals(run: RunFiles, start_action: str, end_action: str) -> list[NodeInterval]:
-    """Returns the periods in which a multi-step fault affected a node, such as from the node's kill until its restart.
-
-    A period begins with a step whose action is `start_action`, and ends with a step whose action is `end_action`.
-    """
-    faults = (*run.faults, *run.unreached_faults)
-    steps = [record for fault in faults for record in fault.phases if record.phase == FaultPhase.STEP]
-    intervals = []
-    start_ns_by_node: dict[str, int] = {}
-    for step in sorted(steps, key=lambda step: step.at_ns):
-        action = step.evidence.get("action")
-        for node in step.evidence.get("nodes", ()):
-            if action == start_action:
-                start_ns_by_node.setdefault(node, step.at_ns)
-            elif action == end_action and node in start_ns_by_node:
-                intervals.append(NodeInterval(node, start_ns_by_node.pop(node), step.at_ns))
-    return intervals + [NodeInterval(node, start_ns, None) for node, start_ns in start_ns_by_node.items()]
+def _list_intervals(steps: Iterable[FaultStep]) -> list[NodeInterval]:
+    return [NodeInterval(node, step.start_ns, step.end_ns) for step in steps for node in step.nodes]
 
 
 def _end_pause_at_downtime(pause: NodeInterval, downtimes: Iterable[NodeInterval]) -> NodeInterval:

@@ -128,7 +128,8 @@ class RealControls:
 
         def drop_unsynced_data_and_start(node: ClusterNode) -> None:
             try:
-                node.call_while_down(partial(self.ctx.disks.cut_power, node.name, 0))
+                if losses := node.call_while_down(partial(self.ctx.disks.cut_power, node.name, 0)):
+                    self.lifecycle.report_phase(FaultPhase.STEP, lost={node.name: losses})
             finally:
                 node.start()
 
@@ -217,7 +218,9 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
     if reason := _compound_unsupported_reason(compound, controls):
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
         return
-    script = Script(lifecycle.fault, controls, ctx.nodes)
+    script = Script(
+        lifecycle.fault, controls, ctx.nodes, lambda line: lifecycle.report_phase(FaultPhase.STEP, line=line)
+    )
     lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=compound.summary)
 
     def undo_remaining_faults() -> None:

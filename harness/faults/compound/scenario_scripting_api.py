@@ -80,8 +80,15 @@ class Script:
     All random choices are determined by the fault's parameters.
     """
 
-    def __init__(self, fault: Fault, controls: ClusterControls, node_ids: Collection[str]) -> None:
+    def __init__(
+        self,
+        fault: Fault,
+        controls: ClusterControls,
+        node_ids: Collection[str],
+        on_step: Callable[[str], None] = lambda _step: None,
+    ) -> None:
         self.controls = controls
+        self._on_step = on_step
         self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - not used for security
         self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
         self.steps: list[str] = []
@@ -115,7 +122,9 @@ class Script:
         return max(ELECTION_TIMEOUT_SECONDS * self.controls.time_scale, 3 * self.failover_seconds)
 
     def record_step(self, step: str) -> None:
+        """Records a step. `harness/reports/steps/compound.py` must know the wording of each injection."""
         self.steps.append(f"+{self.elapsed_seconds:.2f} s: {step}")
+        self._on_step(step)
 
     def other_nodes(self, *excluded: str) -> list[str]:
         """Returns all nodes except the excluded ones, in the random order that was chosen for this fault."""

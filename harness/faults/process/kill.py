@@ -282,7 +282,6 @@ KILL = FaultType(
     kills_nodes=True,
     causes_failover=True,
     down_phrase="was killed",
-    restart_phrase="after it had been killed",
     real=RealImplementation(
         kill_and_restart_nodes, can_target=lambda node: not node.is_down, external_methods=frozenset({"kill", "start"})
     ),

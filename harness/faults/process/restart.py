@@ -62,12 +62,14 @@ def _run_real_restarts(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fa
     def restart_node(node: ClusterNode) -> None:
         if not node.kill_if_running():
             return
+        lifecycle.report_step("killed", [node])
         try:
             if node.await_exit() is not None and not ctx.find_kill_survivors([node]):
                 kill_counts[node.name] += 1
             lifecycle.sleep_ns(DOWNTIME_NS)
         finally:
             node.start()
+            lifecycle.report_step("started", [node])
 
     lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=f"SIGKILL, and a start {DOWNTIME_NS / SECOND:g} s later")
     if fault.kind == "crash-loop":

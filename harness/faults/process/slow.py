@@ -91,6 +91,7 @@ def _sample_slowdown_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> Sampl
 SLOW = FaultType(
     name="slow",
     description="a process runs slowly",
+    slows_nodes=True,
     real=RealImplementation(_run_real_slowdown),
     simulated=SimulatedImplementation(_inject_simulated_slowdown, _heal_simulated_slowdown),
     schedule_policy=SchedulePolicy(

@@ -140,7 +140,6 @@ STOP = FaultType(
     description="an orderly shutdown by SIGTERM, then a restart from disk",
     kills_nodes=True,
     down_phrase="was shut down",
-    restart_phrase="after a shutdown",
     real=RealImplementation(_stop_and_restart_nodes, can_target=lambda node: node.is_serving),
     simulated=SimulatedImplementation(inject_simulated_kill, heal_simulated_kill),
     schedule_policy=SchedulePolicy(

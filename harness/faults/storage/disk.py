@@ -52,6 +52,7 @@ def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
     nodes = [ctx.nodes[name] for name in targets.nodes]
     # For each affected node, this holds how many syncs had already failed before this fault began.
     failed_syncs_before: dict[str, int] = {}
+    lost: dict[str, Evidence] = {}
 
     def make_syncs_fail() -> bool:
         for node in nodes:
@@ -68,7 +69,8 @@ def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
             if node.name in failed_syncs_before:
                 with node.kill_then_restart():
                     disks.remove_sync_fault(node.name, sync_fault)
-                    disks.cut_power(node.name, 0)
+                    if losses := disks.cut_power(node.name, 0):
+                        lost[node.name] = losses
                     node.forbid_exit(lifecycle.fault.id)
 
     def probe_syncs_failed() -> Evidence | None:
@@ -84,7 +86,7 @@ def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
             FaultPhase.INSTALLED, mechanism="syncs return an error", nodes=sorted(failed_syncs_before)
         )
         lifecycle.await_effect_and_heal_request(probe_syncs_failed, reason=NO_FSYNC_CALLED)
-    wait_until_nodes_serve_again(lifecycle, [node for node in nodes if node.name in failed_syncs_before])
+    wait_until_nodes_serve_again(lifecycle, [node for node in nodes if node.name in failed_syncs_before], lost=lost)
 
 
 def _inject_simulated_disk_error(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:

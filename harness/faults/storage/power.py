@@ -177,7 +177,6 @@ POWER = FaultType(
     cuts_power=True,
     causes_failover=True,
     down_phrase="lost power",
-    restart_phrase="after a power cut",
     real=RealImplementation(
         _run_real_power_cut,
         unsupported_reason=check_node_files_readable,

@@ -92,6 +92,7 @@ def _sample_slow_fsync_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> Sam
 STALL = FaultType(
     name="stall",
     description="each sync of a disk takes longer",
+    slows_nodes=True,
     real=RealImplementation(_run_real_slow_fsync, needs_sync_tracking=True),
     simulated=SimulatedImplementation(_inject_simulated_slow_fsync, _heal_simulated_slow_fsync),
     schedule_policy=SchedulePolicy(

@@ -1,30 +1,36 @@
 """Selects the lines of the nodes' logs that are most likely to explain a violation.
 
-Splitbrain does not know the log format of a store, so the selection is a heuristic. A line is more relevant if it is
-close in time to the violation, if it mentions a value from the counterexample, or if it has keywords about leadership
-or errors. nodes/log_times.py records when each line was written.
+Splitbrain does not know a store's log format. So it goes by a line's template, which is the line without its numbers:
+what the nodes log at every start or election says little, and what was logged once in the run says much.
+nodes/log_times.py records when each line was written.
 """
 
 from __future__ import annotations
 
 import re
-from collections import deque
-from collections.abc import Collection, Iterator
+from collections import Counter, deque
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
 
+from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR
 from splitbrain.harness.nodes.log_times import read_timestamped_lines
-from splitbrain.harness.reports.counterexample import find_violating_operation, list_counterexample_operations
+from splitbrain.harness.reports.causes.incident import Incident
+from splitbrain.harness.reports.counterexample import list_counterexample_operations
 from splitbrain.harness.reports.records import RecordedOperation
-from splitbrain.harness.reports.run_loader import RunFiles, list_elections
+from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.steps.step import FaultStep
 from splitbrain.harness.reports.text.operations import ELLIPSIS, format_value_without_quotes
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 CONTEXT_BEFORE_VIOLATION_NS = 4 * SECOND
 CONTEXT_AFTER_VIOLATION_NS = SECOND
+# A line gets its time when the harness sees it, which may be this much later than it was written.
+LOG_DELAY_NS = 100 * MILLISECOND
+RESTART_CONTEXT_NS = SECOND
 
 # The maximum number of log lines that a report shows. Each node gets an equal share, so that a noisy node cannot crowd
 # out the others.
@@ -33,33 +39,31 @@ MIN_LINES_PER_NODE = 4
 MAX_LINE_LENGTH = 260
 LOG_TAIL_LINES = 15
 
-# Weights for choosing which log lines a report shows. Lines are ranked by their distance in time from the violation,
-# divided by their weight. So an error line (weight 3) that is 3 s away ranks about the same as an ordinary line that is
-# 1 s away.
-WRITTEN_VALUE_WEIGHT = 1000.0
-STATE_CHANGE_WEIGHT = 6.0
-ERROR_WEIGHT = 3.0
-ORDINARY_WEIGHT = 1.0
-MAX_ORDINARY_LINE_DISTANCE_NS = 300 * MILLISECOND
-# Keeps an uninformative log line from ranking first merely because it was logged at the instant of the violation. A
-# line's score is its distance in time from the violation, divided by a weight for how informative it is. The lowest
-# score wins. At distance zero the weight would have no effect, so this offset is added to every distance.
-BASE_DISTANCE_NS = 20 * MILLISECOND
+MAX_QUOTES = 3
+TEMPLATE_WORDS = 12
 
-STATE_CHANGE_KEYWORDS = re.compile(
-    r"elect|leader|master|primary|promot|demot|fail-?over|\bvot(e|ing)|\bterm\b|epoch"
-    r"|start|listen|recover|ready|shut|exit",
-    re.IGNORECASE,
-)
+# A line's weight is 1 divided by how often its template occurs in the run, multiplied by the factors that apply.
+ERROR_FACTOR = 2.0
+RESTART_FACTOR = 3.0  # for a suspect node's lines around its restart
+CONTEXT_FACTOR = 0.25  # for lines before the story begins, or after the violation
+ROUTINE_FACTOR = 0.1  # for elections and broken connections, which any fault causes in many variations
+# These are added for a line that mentions the written value, or shares a file name or number with a fatal error.
+WRITTEN_VALUE_WEIGHT = 100.0
+SHARED_TOKEN_WEIGHT = 10.0
+MIN_QUOTE_WEIGHT = 0.5
+
 ERROR_KEYWORDS = re.compile(
     r"warn|error|fail|fatal|panic|exception|refus|reject|denied|lost|time.?out|timed out|conflict|abort|discard"
     r"|truncat|corrupt|disconnect|unreach|stale|down\b",
     re.IGNORECASE,
 )
+ROUTINE_KEYWORDS = re.compile(r"election|candidate|\bvote|heartbeat|connect|contact|\bpeer\b|\bEOF\b", re.IGNORECASE)
 # Matches a log line that starts a new message: it contains a word and is not indented. An indented line, as in a stack
 # trace, only continues the previous message.
 MESSAGE_LINE = re.compile(r"\S.*[^\W\d]{2}")
-NUMBER_OR_HEX_ID = re.compile(r"\W*[\da-f]*\d\w*[\W\d]*")
+TEMPLATE_WORD = re.compile(r"\b[^\W\d]{2,}\b")
+TIMESTAMP = re.compile(r"\d{4}[-/]\d\d[-/]\d\dT?|\d+:\d\d:\d\d\S*|\d+(\.\d+){3}(:\d+)?|^\w?\d+[: ]")
+FILE_OR_NUMBER = re.compile(r"[\w.-]*\d\d[\w-]*|[\w-]{2,}\.[a-z]{2,}\b")
 HIDDEN_JSON_LOG_FIELDS = frozenset({"ts", "time", "timestamp", "caller", "logger"})
 
 
@@ -73,55 +77,47 @@ class LogLine(msgspec.Struct, frozen=True):
     weight: float
 
 
-class PointOfInterest(NamedTuple):
-    """When and on which node something related to a violation happened. Reports prefer log lines near such events."""
-
-    at_ns: int
-    node: str
-
-
 class _WrittenValue(NamedTuple):
     key: str
     value: str
 
 
-def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
-    """Returns the log lines that are most relevant to a run's violation, in chronological order."""
-    if operation := find_violating_operation(run):
-        violation = PointOfInterest(operation.last_event_ns, operation.node)
-    elif broken := run.broken_invariant:
-        violation = PointOfInterest(broken.at_ns, broken.node)
-    else:
-        return []
-    core = list_counterexample_operations(run)
-    first_ns = min([violation.at_ns, *(operation.start_ns for operation in core)])
-    points = [violation, *(PointOfInterest(operation.last_event_ns, operation.node) for operation in core)]
-    # Log lines around an election are relevant too. If the store has several groups of nodes, such as shards, use only
-    # the elections in the group where the violation happened. If that group had no elections, use those of all groups.
-    for election in list_elections(run, run.role_of(violation.node)) or list_elections(run):
-        if first_ns <= election.start_ns <= violation.at_ns:
-            points.append(PointOfInterest(election.start_ns, election.node))
-    written_values = {written for operation in core for written in _iter_written_values(operation)}
-    start_ns = first_ns - CONTEXT_BEFORE_VIOLATION_NS
-    end_ns = min(violation.at_ns + CONTEXT_AFTER_VIOLATION_NS, run.end_ns)
-    node_ids = run.nodes
-    excerpt = []
-    for node in node_ids:
-        groups = _group_similar_lines(run, node, start_ns, end_ns, written_values)
-        line_limit = max(MIN_LINES_PER_NODE, MAX_EXCERPT_LINES // len(node_ids))
-        for line in _rank_line_groups(groups, points)[:line_limit]:
-            excerpt.append(msgspec.structs.replace(line, text=_shorten_log_line(line.text, written_values)))
-    return sorted(excerpt, key=lambda line: line.at_ns)
+def select_log_lines(
+    run: RunFiles, incident: Incident, suspect_nodes: Collection[str], steps: Sequence[FaultStep]
+) -> list[LogLine]:
+    """Returns each node's most telling lines, in the order in which they were logged."""
+    lines = _read_messages(run)
+    operations = [incident.update] if incident.update else list_counterexample_operations(run)
+    written_values = {written for operation in operations for written in _iter_written_values(operation)}
+    templates = [_make_template(line.text) for line in lines]
+    counts = Counter(templates)
+    shared_weights = _weigh_shared_tokens(lines, incident, steps)
+    # For each node and template, the weight and the index of the best line. Of equal lines, the latest is the best.
+    best: dict[str, dict[str | _WrittenValue, tuple[float, int]]] = {node: {} for node in run.nodes}
+    for index, (line, template) in enumerate(zip(lines, templates, strict=True)):
+        factor = _weigh_time(line, incident, steps, is_suspect=line.node in suspect_nodes)
+        if not factor and index not in shared_weights:
+            continue
+        if mentioned := next((written for written in written_values if _mentions_value(line.text, written)), None):
+            best[line.node].setdefault(mentioned, (WRITTEN_VALUE_WEIGHT, index))  # when the node got the value
+        elif weight := factor * _weigh_text(line) / counts[template] + shared_weights.get(index, 0):
+            best[line.node][template] = max(best[line.node].get(template, (0.0, 0)), (weight, index))
+    limit = max(MIN_LINES_PER_NODE, MAX_EXCERPT_LINES // max(1, len(best)))
+    weights = {index: weight for own in best.values() for weight, index in sorted(own.values())[-limit:]}
+    return [
+        msgspec.structs.replace(lines[index], text=_shorten_log_line(lines[index].text, written_values), weight=weight)
+        for index, weight in sorted(weights.items())
+    ]
 
 
-def score_log_line_distance_from_violation(line: LogLine, points: Collection[PointOfInterest]) -> float:
-    """Returns a score for ranking a log line by its relevance to the violation. A lower score is more relevant.
-
-    The score is the time between the line and the nearest event in `points`. The time counts double if the event
-    happened on another node. It is then divided by `line.weight`, which is higher for informative lines such as errors.
-    """
-    distances_ns = (abs(line.at_ns - point.at_ns) * (1 if line.node == point.node else 2) for point in points)
-    return (min(distances_ns) + BASE_DISTANCE_NS) / line.weight
+def pick_quotes(excerpt: Sequence[LogLine], suspect_nodes: Collection[str]) -> list[LogLine]:
+    """Returns the few lines of the suspect nodes that are worth showing next to the story."""
+    best_by_template: dict[str, LogLine] = {}
+    for line in sorted(excerpt, key=lambda line: -line.weight):
+        if line.node in suspect_nodes and line.weight >= MIN_QUOTE_WEIGHT:
+            best_by_template.setdefault(_make_template(line.text), line)
+    quotes = list(best_by_template.values())[:MAX_QUOTES]
+    return [line for line in excerpt if line in quotes]
 
 
 def read_log_tail(node_folder: Path) -> list[str]:
@@ -146,67 +142,71 @@ def _iter_written_values(operation: RecordedOperation) -> Iterator[_WrittenValue
             yield _WrittenValue(format_value_without_quotes(key), format_value_without_quotes(value))
 
 
-def _group_similar_lines(
-    run: RunFiles, node: str, start_ns: int, end_ns: int, written_values: Collection[_WrittenValue]
-) -> list[list[LogLine]]:
-    """Reads a node's log lines and groups near-duplicates, so that a report can show just one line of each group.
-
-    Lines belong to one group if they mention the same value that a client wrote, or if they differ only in numbers.
-    """
+def _read_messages(run: RunFiles) -> list[LogLine]:
+    """Returns the lines of all nodes. The sort is stable, so lines that were seen together keep their order."""
     offset_ns = run.log_clock_start_ns
     if offset_ns is None:
         return []
-    groups: dict[_WrittenValue | str, list[LogLine]] = {}
-    node_folder = run.folder / "nodes" / node
-    for clock_ns, file, text in read_timestamped_lines(node_folder, start_ns + offset_ns, end_ns + offset_ns):
-        at_ns = clock_ns - offset_ns
-        if mentioned := next((written for written in written_values if _mentions_value(text, written)), None):
-            groups.setdefault(mentioned, []).append(LogLine(at_ns, node, file, text, WRITTEN_VALUE_WEIGHT))
-        elif (weight := _weigh_by_keywords(file, text)) and MESSAGE_LINE.match(text):
-            pattern = NUMBER_OR_HEX_ID.sub("#", text)[:60]
-            groups.setdefault(pattern, []).append(LogLine(at_ns, node, file, text, weight))
-    return list(groups.values())
-
-
-def _weigh_by_keywords(file: str, text: str) -> float:
-    if STATE_CHANGE_KEYWORDS.search(text):
-        return STATE_CHANGE_WEIGHT
-    if ERROR_KEYWORDS.search(text):
-        return ERROR_WEIGHT
-    # Files in the node's data folder may hold stored data rather than log messages. So ignore their lines, unless a
-    # line mentions an error or a change of state.
-    if file.startswith("data/"):
-        return 0.0
-    return ORDINARY_WEIGHT
-
-
-def _rank_line_groups(groups: list[list[LogLine]], points: Collection[PointOfInterest]) -> list[LogLine]:
-    """Returns one line from each group of similar log lines, with the most relevant line first.
-
-    A line is kept only if at least one of the following is true:
-
-    - It shows a value that a client wrote.
-    - It reports an error or a change of state, and the node does not repeat it often.
-    - It was logged close to the time of the violation.
-    """
-    lines = [_pick_representative_line(group, points) for group in groups]
-    relevant_lines = [
-        line
-        for line in lines
-        if line.weight > ORDINARY_WEIGHT
-        or score_log_line_distance_from_violation(line, points) < MAX_ORDINARY_LINE_DISTANCE_NS
+    until_ns = offset_ns + run.end_ns + LOG_DELAY_NS
+    lines = [
+        LogLine(clock_ns - offset_ns, node, file, text, 0.0)
+        for node in run.nodes
+        for clock_ns, file, text in read_timestamped_lines(run.folder / "nodes" / node, 0, until_ns)
+        if MESSAGE_LINE.match(text)
     ]
-    return sorted(relevant_lines, key=lambda line: score_log_line_distance_from_violation(line, points))
+    return sorted(lines, key=lambda line: line.at_ns)
 
 
-def _pick_representative_line(similar_lines: list[LogLine], points: Collection[PointOfInterest]) -> LogLine:
-    if similar_lines[0].weight == WRITTEN_VALUE_WEIGHT:
-        # These lines all mention the same value that a client wrote. The earliest one is the most useful, because it
-        # shows when the node received that value.
-        return min(similar_lines, key=lambda line: line.at_ns)
-    nearest = min(similar_lines, key=lambda line: score_log_line_distance_from_violation(line, points))
-    # A message that a node logs all the time says little, so rank it lower the more often it is repeated.
-    return msgspec.structs.replace(nearest, weight=nearest.weight / len(similar_lines))
+def _make_template(text: str) -> str:
+    return " ".join(TEMPLATE_WORD.findall(_flatten_json_log_line(text)[:MAX_LINE_LENGTH])[:TEMPLATE_WORDS])
+
+
+def _weigh_time(line: LogLine, incident: Incident, steps: Sequence[FaultStep], *, is_suspect: bool) -> float:
+    """Returns 0 for a line outside the story and its context. Times before 0 belong to the first start."""
+    start_ns = min([incident.start_ns, *(step.start_ns for step in steps)])
+    if not max(0, start_ns - CONTEXT_BEFORE_VIOLATION_NS) <= line.at_ns <= incident.end_ns + CONTEXT_AFTER_VIOLATION_NS:
+        return 0.0
+    if not start_ns - LOG_DELAY_NS <= line.at_ns <= incident.end_ns + LOG_DELAY_NS:
+        return CONTEXT_FACTOR
+    is_near_restart = any(
+        step.overlaps(line.at_ns - RESTART_CONTEXT_NS, line.at_ns + LOG_DELAY_NS)
+        for step in steps
+        if step.takes_nodes_down and line.node in step.nodes
+    )
+    return RESTART_FACTOR if is_suspect and is_near_restart else 1.0
+
+
+def _weigh_text(line: LogLine) -> float:
+    if NETWORK_ERROR.search(line.text) or ROUTINE_KEYWORDS.search(line.text):
+        return ROUTINE_FACTOR
+    if ERROR_KEYWORDS.search(line.text):
+        return ERROR_FACTOR
+    # A file in the data folder may hold stored data instead of messages.
+    return CONTEXT_FACTOR if line.file.startswith("data/") else 1.0
+
+
+def _weigh_shared_tokens(lines: Sequence[LogLine], incident: Incident, steps: Sequence[FaultStep]) -> dict[int, float]:
+    """Weighs the failed node's lines that share a file name or number with its error. The keys are indexes."""
+    error_tokens = _find_tokens(incident.error)
+    lost_names = {Path(path).name for step in steps for path in step.lost_files.get(incident.witness, ())}
+    error_names = lost_names.intersection(TEMPLATE_WORD.findall(incident.error))
+    if not error_tokens and not error_names:
+        return {}
+    shared = {
+        index: (_find_tokens(line.text) & error_tokens) | error_names.intersection(TEMPLATE_WORD.findall(line.text))
+        for index, line in enumerate(lines)
+        if line.node == incident.witness and line.at_ns <= incident.end_ns + LOG_DELAY_NS
+    }
+    counts = Counter(token for tokens in shared.values() for token in tokens)
+    return {
+        index: SHARED_TOKEN_WEIGHT / min(counts[token] for token in tokens)
+        for index, tokens in shared.items()
+        if tokens
+    }
+
+
+def _find_tokens(text: str) -> set[str]:
+    return set(FILE_OR_NUMBER.findall(TIMESTAMP.sub(" ", _flatten_json_log_line(text))))
 
 
 def _mentions_value(text: str, written: _WrittenValue) -> bool:
@@ -235,6 +235,8 @@ def _shorten_log_line(text: str, written_values: Collection[_WrittenValue]) -> s
 
 def _flatten_json_log_line(text: str) -> str:
     """Turns a JSON log line into its level and message, followed by `name=value` pairs. Other lines stay unchanged."""
+    if not text.startswith("{"):
+        return text
     try:
         fields = msgspec.json.decode(text, type=dict[str, Any])
         parts = [str(fields.pop(name)) for name in ("level", "msg", "message") if name in fields]
@@ -242,3 +244,10 @@ def _flatten_json_log_line(text: str) -> str:
     except JSON_DECODE_ERRORS:
         return text
     return " ".join(parts)
+
+
+def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
+    from splitbrain.harness.reports.causes.story import tell_story
+
+    story = tell_story(run)
+    return story.log_lines if story else []

@@ -12,11 +12,7 @@ from splitbrain.harness.commands import show
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.animation.chapters import build_step_by_step_animation
 from splitbrain.harness.reports.animation.page import write_run_animation_page
-from splitbrain.harness.reports.causes.explanation import (
-    describe_node_that_gave_wrong_response,
-    explain_violation_causes,
-)
-from splitbrain.harness.reports.causes.log_excerpts import select_violation_log_lines
+from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.counterexample import describe_faults_and_leader_at_violation
 from splitbrain.harness.reports.run_loader import list_elections, read_run
 from splitbrain.harness.reports.run_report import render_report, write_report
@@ -42,7 +38,7 @@ def read_sharded_run(folder, elections, operations=None, **options):
 
 def explain_web_service_run(folder, *faults):
     run = write_run_with_roles(folder, WEB_SERVICE, make_stale_read("app2", "app1"), faults=faults)
-    return explain_violation_causes(read_run(run))
+    return tell_story(read_run(run)).lines
 
 
 def test_election_ends_only_the_leadership_in_its_own_role(tmp_path):
@@ -53,8 +49,7 @@ def test_election_ends_only_the_leadership_in_its_own_role(tmp_path):
 
 def test_leader_is_not_deposed_by_an_election_in_another_shard(tmp_path):
     run = read_sharded_run(tmp_path, FAILOVER_IN_EAST)
-    assert describe_node_that_gave_wrong_response(run) == "The impossible response came from west1, the leader."
-    assert "deposed" not in " ".join(explain_violation_causes(run))
+    assert "west1 (leader) returned 1" in " ".join(tell_story(run).lines)
     last_step = build_step_by_step_animation(run).chapters[0].steps[-1]
     roles = {node.id: node.role for node in last_step.nodes if node.role != "follower"}
     assert roles == {"west1": "leader", "east1": "deposed", "east2": "leader"}
@@ -62,7 +57,7 @@ def test_leader_is_not_deposed_by_an_election_in_another_shard(tmp_path):
 
 def test_successor_is_found_although_another_shard_has_a_higher_term(tmp_path):
     run = read_sharded_run(tmp_path, FAILOVERS_IN_BOTH)
-    assert explain_violation_causes(run) == ["west1 had been deposed at least 0.61 s before: west2 led at 2.500 s."]
+    assert "west1 (deposed; west2 led by 2.500 s)" in " ".join(tell_story(run).lines)
     assert [(fact.name, fact.description) for fact in describe_faults_and_leader_at_violation(run)[1:]] == [
         ("Leader of west", "west2, elected at 2.500 s"),
         ("Leader of east", "east3, elected at 2.000 s"),
@@ -77,13 +72,7 @@ def test_lost_write_names_the_new_leader_of_its_own_shard(tmp_path):
         (5.1, 5.11, "read", None, 1, "west3"),
     ]
     run = read_sharded_run(tmp_path, [*FAILOVER_IN_EAST, (3.01, "west2", 2)], lost_write)
-    assert explain_violation_causes(run) == ["west2 replaced it as leader 1.00 s after that."]
-
-
-def test_log_lines_near_an_election_in_another_shard_are_not_selected(tmp_path):
-    logs = {"east2": [(2.0, "compacting")], "west2": [(2.5, "compacting")]}
-    run = read_sharded_run(tmp_path, [*FAILOVERS_IN_BOTH, (2.0, "east2", 4)], logs=logs)
-    assert [line.node for line in select_violation_log_lines(run)] == ["west2"]
+    assert "west2 (leader since 3.010 s)" in " ".join(tell_story(run).lines)
 
 
 def test_outage_after_a_leader_kill_does_not_end_with_a_write_in_another_shard(tmp_path):
@@ -97,39 +86,40 @@ def test_outage_after_a_leader_kill_does_not_end_with_a_write_in_another_shard(t
 @pytest.mark.parametrize(
     "peers, expected",
     [
-        (["west2", "west3"], ["west1 was cut off from west2 and west3, and still answered."]),
+        (["west2", "west3"], ["3.110 s: wrong response: west1 returned 1 while cut off from west2 and west3."]),
         (["west2", "east1", "east2", "east3"], []),
     ],
 )
 def test_majority_is_counted_within_the_shard(tmp_path, peers, expected):
     partition = ("partition", "isolate", cut_between(["west1"], peers), 2.0, 4.0)
-    causes = explain_violation_causes(read_sharded_run(tmp_path, [], faults=[partition]))
-    assert [cause for cause in causes if "cut off" in cause] == expected
+    causes = tell_story(read_sharded_run(tmp_path, [], faults=[partition])).lines
+    assert [cause for cause in causes if "while cut off" in cause] == expected
 
 
 def test_partition_from_a_backend_is_named(tmp_path):
     partition = ("partition", "between", cut_between(["app2"], ["cache", "worker"]), 2.0, 3.05)
-    assert explain_web_service_run(tmp_path, partition) == [
-        "app2 was cut off from cache, and still acknowledged write 2."
-    ]
+    assert "3.010 s: app2 acknowledged write 2 while cut off from cache." in explain_web_service_run(
+        tmp_path, partition
+    )
 
 
 def test_partition_between_web_servers_is_not_blamed(tmp_path):
     partition = ("partition", "between", cut_between(["app2"], ["app1"]), 2.0, 3.05)
-    assert "was cut off" not in " ".join(explain_web_service_run(tmp_path, partition))
+    assert "while cut off" not in " ".join(explain_web_service_run(tmp_path, partition))
 
 
 @pytest.mark.parametrize(
     "nodes, start, expected",
     [
-        (["db"], 3.02, "db was killed 10 ms after app2 had acknowledged write 2."),
-        (["db", "cache"], 3.02, "db and cache were killed 10 ms after app2 had acknowledged write 2."),
-        (["db"], 2.0, "app1 responded without write 2, which app2 had acknowledged 90 ms before the request."),
-        (["worker"], 3.02, "app1 responded without write 2, which app2 had acknowledged 90 ms before the request."),
+        (["db"], 3.02, "At 3.020 s, 10 ms after the acknowledgement, db was killed"),
+        (["db", "cache"], 3.02, "At 3.020 s, 10 ms after the acknowledgement, cache and db were killed"),
+        (["db"], 2.0, "No fault hit the nodes involved"),
+        (["worker"], 3.02, "No fault hit the nodes involved"),
     ],
 )
 def test_kill_of_a_backend_is_named_if_it_followed_the_missing_write(tmp_path, nodes, start, expected):
-    assert explain_web_service_run(tmp_path, ("kill", "kill", {"nodes": nodes}, start, start + 0.05)) == [expected]
+    kill = ("kill", "kill", {"nodes": nodes}, start, start + 0.05)
+    assert explain_web_service_run(tmp_path, kill)[0].startswith(expected)
 
 
 @pytest.mark.parametrize("details", ["", "\ndb, which had restarted, logged an error"])

@@ -5,7 +5,7 @@ import pytest
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.crashes.records import describe_crashes
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.causes.explanation import explain_violation_causes
+from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.timeline import build_timeline_data
 from splitbrain.harness.util.units import SECOND
@@ -49,25 +49,6 @@ def test_crash_description_names_the_call_the_file_and_the_node_phase(parameters
     assert describe_crashes("n2", parameters) == description
 
 
-def test_lost_write_names_the_first_crash_after_its_acknowledgement(tmp_path):
-    faults = [
-        make_crash_fault("n1", POWER_CUT_AFTER_SYNC, 1.2, 1.8),
-        make_crash_fault("n2", KILL_BEFORE_SNAPSHOT, 4.01, 5.0),
-        make_crash_fault("n3", POWER_CUT_AFTER_SYNC, 6.0, 7.0),
-    ]
-    causes = explain_violation_causes(read_run(write_black_box_run(tmp_path, LOST_WRITE, faults=faults)))
-    assert causes == [f"2.00 s after n1 had acknowledged write 2, {N2_KILLED_BEFORE_SNAPSHOT}."]
-
-
-def test_lost_write_without_a_later_crash_names_the_last_crash_of_the_reading_node(tmp_path):
-    faults = [
-        make_crash_fault("n2", KILL_BEFORE_SNAPSHOT, 1.01, 1.2),
-        make_crash_fault("n3", POWER_CUT_AFTER_SYNC, 1.3, 1.5),
-    ]
-    causes = explain_violation_causes(read_run(write_black_box_run(tmp_path, LOST_WRITE, faults=faults)))
-    assert causes[0] == f"8.00 s before its response, {N2_KILLED_BEFORE_SNAPSHOT}."
-
-
 def test_liveness_failure_names_the_crash_after_the_last_successful_update(tmp_path):
     faults = [
         make_crash_fault("n1", POWER_CUT_AFTER_SYNC, 1.2, 1.8),
@@ -76,7 +57,10 @@ def test_liveness_failure_names_the_crash_after_the_last_successful_update(tmp_p
     folder = write_black_box_run(tmp_path, LOST_WRITE[:2], faults=faults)
     finding = {"outcome": Outcome.VIOLATION, "check": Check.LIVENESS, "rule": "reads"}
     update_json_file(folder / "run.json", findings=[finding])
-    assert explain_violation_causes(read_run(folder)) == [f"No update succeeded after {N2_KILLED_BEFORE_SNAPSHOT}."]
+    assert tell_story(read_run(folder)).lines == [
+        f"At 4.000 s, {N2_KILLED_BEFORE_SNAPSHOT}.",
+        "2.010 s: n1 acknowledged the last update.",
+    ]
 
 
 def test_timeline_has_an_outage_for_each_pair_of_scripted_steps(tmp_path):

@@ -1,0 +1,131 @@
+"""Finds where and when a run's primary violation happened: the facts that its story is told about."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+import msgspec
+
+from splitbrain.checker import rules
+from splitbrain.checker.fate.record import Anomaly, Event, Fate
+from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
+from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
+from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.outcome import Check
+from splitbrain.harness.reports.counterexample import find_violating_operation, list_counterexample_operations
+from splitbrain.harness.reports.records import RecordedOperation
+from splitbrain.harness.reports.run_loader import RunFiles
+
+
+class Symptom(Enum):
+    WRONG_STATE = auto()  # lost or diverged data, and all anomalies that are not listed here
+    STALE_READ = auto()
+    EXTRA_EFFECT = auto()  # An update took effect twice, or although it had failed.
+    WATCH = auto()
+    NODE_FAILURE = auto()  # an exit, a logged error, a broken invariant of the protocol, or a replica that differs
+    NO_PROGRESS = auto()
+
+
+SYMPTOM_BY_ANOMALY = {
+    Anomaly.STALE: Symptom.STALE_READ,
+    Anomaly.DUPLICATED: Symptom.EXTRA_EFFECT,
+    Anomaly.FAILED_UPDATE: Symptom.EXTRA_EFFECT,
+}
+
+
+class Incident(msgspec.Struct, frozen=True):
+    """A violation that came about between `start_ns` and `end_ns`, and showed at the node `witness`, if known."""
+
+    symptom: Symptom
+    start_ns: int
+    end_ns: int
+    witness: str
+    finding: Finding | None = None
+    update: RecordedOperation | None = None  # the update whose effect is missing, or should be
+    last_good: RecordedOperation | None = None
+    first_wrong: RecordedOperation | None = None
+    fate: Fate | None = None
+    error: str = ""  # what a failed node has said about its failure
+
+    @property
+    def writer(self) -> str:
+        """Returns the node that responded to the update, or "" if none did."""
+        return self.update.node if self.update else ""
+
+
+def find_incident(run: RunFiles) -> Incident | None:
+    """Returns None if the run has no violation, or if nothing is known about its time."""
+    finding = next((found for found in sort_root_causes_first(run.findings) if found.is_store_failure), None)
+    if wrong := find_violating_operation(run):
+        return _build_response_incident(run, finding, wrong)
+    if finding is None or finding.check == Check.HISTORY:
+        return None
+    if finding.check == Check.LIVENESS:
+        return _build_liveness_incident(run, finding)
+    if finding.at_ns is not None:
+        return _build_node_incident(run, finding, finding.node, finding.at_ns)
+    if broken := run.broken_invariant:
+        return _build_node_incident(run, finding, broken.node or finding.node, broken.at_ns)
+    return None
+
+
+def get_watch_name(operation: RecordedOperation) -> str | None:
+    result = operation.completion.value if operation.completion else None
+    if isinstance(result, dict) and "stream" in result:
+        return str(result["stream"])
+    return None
+
+
+def _build_response_incident(run: RunFiles, finding: Finding | None, wrong: RecordedOperation) -> Incident:
+    verdict = run.invalid_verdict or {}
+    if verdict.get("way") == WATCH_ALGORITHM and (watch := get_watch_name(wrong)):
+        opened_ns = min(operation.start_ns for operation in run.operations if get_watch_name(operation) == watch)
+        return Incident(Symptom.WATCH, opened_ns, wrong.last_event_ns, wrong.node, finding, first_wrong=wrong)
+    if verdict.get("fate"):
+        return _build_incident_from_fate(run, finding, msgspec.convert(verdict["fate"], Fate), wrong)
+    # The violation is not about one update, or an earlier release has checked the run.
+    symptom = Symptom.STALE_READ if verdict.get("rule") in {rules.STALE, rules.STALE_VALUE} else Symptom.WRONG_STATE
+    core = list_counterexample_operations(run)
+    earlier = [operation for operation in core if operation.type == "ok" and operation.last_event_ns <= wrong.start_ns]
+    returned = wrong.completion.value if wrong.completion else None
+    updates = [operation for operation in earlier if not operation.is_read and operation.invocation.value != returned]
+    update = updates[-1] if updates else None
+    last_good = next((operation for operation in earlier[-1:] if operation.is_read), None)
+    start_ns = (update or last_good or core[0]).start_ns
+    return Incident(symptom, start_ns, wrong.last_event_ns, wrong.node, finding, update, last_good, wrong)
+
+
+def _build_incident_from_fate(
+    run: RunFiles, finding: Finding | None, fate: Fate, violating: RecordedOperation
+) -> Incident:
+    operation_by_index = {operation.invocation.i: operation for operation in run.operations}
+
+    def find_operation(event: Event | None) -> RecordedOperation | None:
+        return operation_by_index.get(event.invoke_index) if event and event.invoke_index is not None else None
+
+    update, last_good = find_operation(fate.update), find_operation(fate.last_good)
+    wrong = find_operation(fate.first_wrong) or violating
+    symptom = SYMPTOM_BY_ANOMALY.get(fate.anomaly, Symptom.WRONG_STATE)
+    start_ns = min(wrong.start_ns, (update or last_good or list_counterexample_operations(run)[0]).start_ns)
+    return Incident(symptom, start_ns, wrong.last_event_ns, wrong.node, finding, update, last_good, wrong, fate)
+
+
+def _build_node_incident(run: RunFiles, finding: Finding, node: str, at_ns: int) -> Incident:
+    error = "\n".join(finding.lines[:2]) if finding.check == Check.LOG else ""
+    exits = [event for event in run.events_of_kind(EventKind.PROCESS_EXITED) if event.get("node") == node]
+    if exits and finding.check in {Check.EXIT, Check.ASSERTION}:
+        event = min(exits, key=lambda event: abs(event["t"] - at_ns))
+        error = "\n".join([event.get("first_error") or "", *event.get("last_lines", [])[-1:]])
+    return Incident(Symptom.NODE_FAILURE, at_ns, at_ns, node, finding, error=error)
+
+
+def _build_liveness_incident(run: RunFiles, finding: Finding) -> Incident:
+    """Starts at the last success of the kind that is missing at the end."""
+    successes = [
+        operation
+        for operation in run.operations
+        if operation.type == "ok" and (operation.node == finding.node if finding.node else not operation.is_read)
+    ]
+    last_good = successes[-1] if successes else None
+    start_ns = last_good.start_ns if last_good else 0
+    return Incident(Symptom.NO_PROGRESS, start_ns, run.end_ns, finding.node, finding, last_good=last_good)

@@ -1,0 +1,176 @@
+"""Puts into words what the clients and the harness saw during an incident, apart from the faults."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from splitbrain.checker.fate.record import Fate, LastResponse
+from splitbrain.harness.analysis.stale_read_roles import was_elected_during_operation
+from splitbrain.harness.outcome import Check
+from splitbrain.harness.reports.causes.dependencies import list_unreachable_required_peers
+from splitbrain.harness.reports.causes.incident import Incident, Symptom, get_watch_name
+from splitbrain.harness.reports.counterexample import find_dependency_cycle
+from splitbrain.harness.reports.leader_history import find_latest_election, list_claimed_leaderships
+from splitbrain.harness.reports.records import RecordedOperation
+from splitbrain.harness.reports.run_loader import RunFiles, list_elections
+from splitbrain.harness.reports.steps.step import Effect, FaultStep, format_clause
+from splitbrain.harness.reports.text.operations import format_request, format_result
+from splitbrain.harness.util.text import format_count, join_with_and
+from splitbrain.harness.util.units import SECOND
+
+MAX_VALUE_LENGTH = 36
+MAX_NAMED_UPDATES = 2
+MAX_EXPLAINED_CYCLE_LENGTH = 3
+FAILURE_PHRASES = {
+    Check.EXIT: "exited",
+    Check.ASSERTION: "failed an assertion",
+    Check.LOG: "logged the error",
+    Check.INVARIANT: "broke the invariant",
+    Check.REPLICAS: "was first seen to differ",
+}
+
+
+class Observation(NamedTuple):
+    at_ns: int
+    text: str
+
+
+def format_time(at_ns: int) -> str:
+    return f"{at_ns / SECOND:.3f} s"
+
+
+def list_observations(
+    run: RunFiles, incident: Incident, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]
+) -> Iterator[Observation]:
+    """`told` are the steps that the story names."""
+    last_good, wrong = incident.last_good, incident.first_wrong
+    if incident.symptom is Symptom.NODE_FAILURE:
+        yield _observe_node_failure(incident, told, all_steps)
+    elif wrong is None:
+        if last_good:
+            kind = "served its last request" if incident.witness else "acknowledged the last update"
+            yield Observation(last_good.last_event_ns, f"{last_good.node or 'the store'} {kind}")
+    elif incident.symptom is Symptom.WATCH:
+        # A watch may lag, so it is no mistake to serve one while cut off.
+        yield Observation(incident.start_ns, f"watch {get_watch_name(wrong)} was opened")
+        yield Observation(incident.end_ns, f"the wrong response came from {wrong.node or 'an unnamed node'}")
+    else:
+        for operation in filter(None, (incident.update, last_good, wrong)):
+            text = _describe_response(run, operation, incident.start_ns) + _describe_circumstances(run, operation, told)
+            if incident.fate and operation is last_good:
+                text = f"last seen at {operation.node or 'an unnamed node'}"
+            yield Observation(operation.last_event_ns, f"wrong response: {text}" if operation is wrong else text)
+        if incident.fate and (unknown := _observe_unknown_updates(incident.fate, incident.start_ns)):
+            yield unknown
+
+
+def summarize_end_state(run: RunFiles, incident: Incident) -> Iterator[str]:
+    if incident.fate:
+        yield from _describe_last_responses(run, incident.fate)
+        return
+    reasons = [reason for _, reason in find_dependency_cycle(run)]
+    if incident.first_wrong and 0 < len(reasons) <= MAX_EXPLAINED_CYCLE_LENGTH:
+        yield f"These transactions have no order: {'; '.join(reasons)}."
+
+
+def _describe_last_responses(run: RunFiles, fate: Fate) -> Iterator[str]:
+    """Says what each node had after the last fault. Only a final read shows that."""
+    responses = {response.event.node: response for response in fate.last_responses if response.is_final}
+    role = run.role_of(fate.first_wrong.node or "")
+    nodes_by_state: dict[str, list[str]] = {}
+    for node in sorted(run.nodes, key=lambda node: node not in responses):
+        if node in responses or run.role_of(node) == role:
+            state = _describe_final_state(responses[node]) if node in responses else "was not observed"
+            nodes_by_state.setdefault(state, []).append(node)
+    if nodes_by_state:
+        yield f"At the end: {'; '.join(format_clause(nodes, state) for state, nodes in nodes_by_state.items())}."
+
+
+def _describe_final_state(response: LastResponse) -> str:
+    if response.has_update is None:
+        return f"returned {response.value}"
+    return "had the update" if response.has_update else "lacked the update"
+
+
+def _observe_unknown_updates(fate: Fate, start_ns: int) -> Observation | None:
+    updates = [event for event in fate.unknown_updates if (event.return_time or event.invoke_time or 0) >= start_ns]
+    if not updates:
+        return None
+    names = [event.text for event in updates[:MAX_NAMED_UPDATES]]
+    if len(updates) > MAX_NAMED_UPDATES:
+        names.append("more")
+    return Observation(updates[0].invoke_time or start_ns, f"sent, with unknown outcome: {join_with_and(names)}")
+
+
+def _observe_node_failure(incident: Incident, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]) -> Observation:
+    phrase = FAILURE_PHRASES.get(incident.finding.check, "failed") if incident.finding else "failed"
+    text = f"{incident.witness or 'the cluster'} {phrase}"
+    since_ns = told[0].start_ns if told else incident.end_ns
+    starts = [
+        step
+        for step in all_steps
+        if step.takes_nodes_down and incident.witness in step.nodes and since_ns <= step.start_ns <= incident.end_ns
+    ]
+    if len(starts) > 1:
+        text += f", after {format_count(len(starts), 'start')} since {format_time(since_ns)}"
+    return Observation(incident.end_ns, text)
+
+
+def _describe_response(run: RunFiles, operation: RecordedOperation, since_ns: int) -> str:
+    request = "a transaction" if operation.invocation.f == "txn" else format_request(operation, MAX_VALUE_LENGTH)
+    if operation.type == "info":
+        return f"{request} got no definite response" + (f" from {operation.node}" if operation.node else "")
+    node = operation.node or "an unnamed node"
+    if role := _describe_role(run, operation, since_ns):
+        node += f" ({role})"
+    if operation.type == "fail":
+        return f"{node} refused {request}"
+    if operation.is_read:
+        return f"{node} returned {format_result(operation, MAX_VALUE_LENGTH)}"
+    if operation.has_result and operation.invocation.f != "txn" and operation.invocation.value is None:
+        return f"{node} returned {format_result(operation, MAX_VALUE_LENGTH)} for {request}"
+    return f"{node} acknowledged {request}"
+
+
+def _describe_circumstances(run: RunFiles, operation: RecordedOperation, steps: Sequence[FaultStep]) -> str:
+    """Says what was in force at the node throughout an operation, or what interrupted it."""
+    node, start_ns, end_ns = operation.node, operation.start_ns, operation.last_event_ns
+    in_force = [step for step in steps if step.spans(start_ns, end_ns)]
+    if not operation.is_read and any(step.effect is Effect.DISK_ERROR and node in step.nodes for step in in_force):
+        return " while its syncs failed"
+    cut_peers = {peer for step in in_force if step.effect is Effect.CUT_OFF for peer in step.list_affected_peers(node)}
+    if peers := list_unreachable_required_peers(run, node, sorted(cut_peers)):
+        return f" while cut off from {join_with_and(peers)}"
+    if any(step.effect is Effect.PAUSE and node in step.nodes and step.overlaps(start_ns, end_ns) for step in steps):
+        return f", requested at {format_time(start_ns)}, before its pause ended"
+    return ""
+
+
+def _describe_role(run: RunFiles, operation: RecordedOperation, since_ns: int) -> str | None:
+    """Returns whether the responding node was the leader, if known. An election after `since_ns` gets its time."""
+    node, at_ns = operation.node, operation.last_event_ns
+    election = find_latest_election(run, at_ns, run.role_of(node))
+    if election is None or not node:
+        return None
+    claims = [claim for claim in list_claimed_leaderships(run) if claim.node == node]
+    is_claiming = any(claim.contains_time(at_ns) for claim in claims)
+    if is_claiming and election.node == node:
+        return f"leader since {format_time(election.start_ns)}" if election.start_ns > since_ns else "leader"
+    if _may_be_newly_elected(run, operation):
+        return "elected at about that time"
+    if is_claiming:
+        return f"deposed; {election.node} led by {format_time(election.start_ns)}"
+    if any(claim.contains_time(operation.start_ns) for claim in claims):
+        return "deposed during the request"
+    return None if election.node == node else f"last known leader: {election.node}"
+
+
+def _may_be_newly_elected(run: RunFiles, operation: RecordedOperation) -> bool:
+    """Unless a store reports its elections, the harness polls for the leader, and so notices a new one late."""
+    time_scale = float(max(1.0, run.stored_plan.get("tempo") or 1.0))
+    return not run.has_raft_events and any(
+        was_elected_during_operation(election.start_ns, operation.start_ns, operation.last_event_ns, time_scale)
+        for election in list_elections(run)
+        if election.node == operation.node
+    )

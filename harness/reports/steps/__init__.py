@@ -1,0 +1,1 @@
+"""Takes the faults of a recorded run apart into their single steps."""
