@@ -14,11 +14,14 @@ import typer
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
+from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.analysis.findings import EXIT_STATUS
-from splitbrain.harness.commands.run_options import SkipAdapterCheckOption
+from splitbrain.harness.commands.run_options import SetOption, SkipAdapterCheckOption
 from splitbrain.harness.commands.run_output import exit_status_for_runs, print_run_result
 from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, print_json, print_plain
+from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.plan import parse_cluster_type
+from splitbrain.harness.failures.recurrence import Recurrence, replay_until_failure_recurs
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
     SimulatedReplay,
@@ -26,7 +29,7 @@ from splitbrain.harness.failures.replay import (
     replay_on_real_cluster,
     replay_with_varied_timing,
 )
-from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
+from splitbrain.harness.failures.replay_scenario_loader import change_store_settings, load_run_or_scenario_to_replay
 from splitbrain.harness.failures.run_timeline import format_run_timeline
 from splitbrain.harness.failures.scenario_validation import require_builtin_store
 from splitbrain.harness.failures.scripted_faults import has_scripted_faults
@@ -43,11 +46,16 @@ the run gets the same operations, and the same faults after the same events. Wit
 it gets new operations, because the steps of those faults take a different time in each run. The command first lists
 what the cluster does not support, and at the end prints how often the failure occurred.
 
+On real nodes, one such run often misses the failure. With --budget, the command instead repeats the suspect faults many
+times in each run, adds more faults from run to run, and stops as soon as the same failure is back. To test a fix, add
+--build or --set.
+
 Exit status: as for `run`, by the worst outcome of all runs. It is also 4 if a simulated replay of the same build
 diverged.
 
 Examples:
   splitbrain replay latest-violation
+  splitbrain replay latest-violation --budget 2m
   splitbrain replay latest-violation --times 50
   splitbrain replay latest-violation --cluster local --times 10
   splitbrain replay latest-violation --build current --times 3
@@ -72,7 +80,17 @@ def replay_saved_run(
     times: Annotated[
         int, typer.Option(help="Number of runs. In the simulator, each has different delays, disks and clocks.")
     ] = 1,
+    budget: Annotated[
+        str | None,
+        typer.Option(
+            metavar="DURATION",
+            help="On real nodes, repeat the suspect faults until the same failure is back. No run starts after this"
+            " time, such as 90 (seconds) or 2m.",
+            show_default=False,
+        ),
+    ] = None,
     build: Annotated[str, typer.Option(help="Test another build. Default: the run's own build.")] = "",
+    options: SetOption = [],  # noqa: B006
     skip_adapter_check: SkipAdapterCheckOption = False,
     out: ResultsOption = "results",
     world: Annotated[int, typer.Option(hidden=True, help="The simulator's salt for the first run of --times.")] = 0,
@@ -82,20 +100,31 @@ def replay_saved_run(
         cluster = parse_cluster_type(cluster)
     if times < 1:
         raise UsageError(f"--times must be 1 or more, not {times}")
-    source = load_run_or_scenario_to_replay(Path(out), run)
+    budget_seconds = parse_budget_seconds(budget)
+    if budget_seconds and times > 1:
+        raise UsageError("give either --budget, which stops when the failure is back, or --times, which counts it")
+    source = change_store_settings(load_run_or_scenario_to_replay(Path(out), run), tuple(options))
     if skip_adapter_check:
         source = replace(source, scenario=replace_scenario_fields(source.scenario, skip_adapter_check=True))
     plan = source.scenario.plan
+    folder, progress = Path(out).absolute(), make_progress_reporter()
+    if budget_seconds:
+        cluster = cluster or plan.cluster
+        if cluster == "sim":
+            raise UsageError("--budget is for real nodes: a simulated replay is exact. Omit it, or add --cluster local")
+        recurrence = replay_until_failure_recurs(source, cluster, budget_seconds, folder, build, progress, sys.argv[1:])
+        _print_attempts_and_exit(recurrence, json=json)
     if not cluster:
         # The built-in store is normally replayed in the simulator. But the simulator cannot reproduce some faults
         # exactly: crashes at a chosen system call, faults with several steps, and admin commands such as a compaction.
         # A run with any of these is replayed on its original type of cluster.
         cluster = "sim" if plan.system == BUILTIN and not has_scripted_faults(source.scenario) else plan.cluster
-    folder, progress = Path(out).absolute(), make_progress_reporter()
     if cluster != "sim":
         statistics = replay_on_real_cluster(source, cluster, times, folder, build, progress, sys.argv[1:])
         _print_statistics_and_exit(statistics, json=json)
     require_builtin_store(source.scenario, run)
+    if options:
+        raise UsageError("--set is for real nodes: omit it, or add --cluster local")
     if times > 1 or world:
         _print_statistics_and_exit(
             replay_with_varied_timing(source, world or 1, times, folder, build, progress), json=json
@@ -136,6 +165,42 @@ def _compare_replay_with_original(replay: SimulatedReplay) -> list[str]:
     elif replay.same_trace is False:
         lines.append("the replay diverged, which is expected with these differences")
     return lines
+
+
+def _print_attempts_and_exit(recurrence: Recurrence, *, json: bool) -> NoReturn:
+    runs = recurrence.statistics.runs
+    if json:
+        print_json({**msgspec.to_builtins(recurrence.statistics), "attempts": recurrence.attempts})
+        raise typer.Exit(exit_status_for_runs(runs))
+    print_plain(_summarize_attempts(recurrence))
+    for number, (attempt, result) in enumerate(zip(recurrence.attempts, runs, strict=False), 1):
+        verdict = str(result.outcome)
+        if signatures := compute_violation_signatures(result.findings):
+            verdict = f"{'the same' if attempt.same else 'another'} failure: {', '.join(signatures)}"
+        elif result.outcome != Outcome.PASS:
+            verdict += f": {result.reasons[0]}"
+        rounds = f", {format_count(attempt.rounds, 'round')}" if attempt.rounds else ""
+        print_plain(f"try {number:<3} {attempt.faults}{rounds}\n{'':8}{verdict}\n{'':8}{result.run}")
+    raise typer.Exit(exit_status_for_runs(runs))
+
+
+def _summarize_attempts(recurrence: Recurrence) -> str:
+    violation, attempts, statistics, seconds = recurrence
+    name = compute_finding_signature(violation) if violation else statistics.expected
+    if not statistics.times:
+        return "no run gave a result, so nothing is known about the failure"
+    rounds = format_count(sum(attempt.rounds for attempt in attempts), "round")
+    effort = f"{format_count(statistics.times, 'run')} with {rounds} of faults, in {seconds:.0f} s"
+    if name is None:
+        return f"{'a' if statistics.same else 'no'} failure occurred: {effort}"
+    if statistics.same:
+        return f"the same failure came back ({name}): {effort}"
+    if statistics.another:
+        return f"the failure did not come back ({name}), but another one occurred: {effort}"
+    return (
+        f"the failure did not come back ({name}): {effort}\n"
+        "that suggests a fix only if it comes back much sooner without the fix"
+    )
 
 
 def _print_statistics_and_exit(statistics: ReplayStatistics, *, json: bool) -> NoReturn:

@@ -13,6 +13,8 @@ import math
 import shlex
 import warnings
 from collections import Counter
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +24,7 @@ from splitbrain.harness.analysis.findings import Failure, convert_violations_to_
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, Plan
 from splitbrain.harness.driver.recorder import read_json_lines
-from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures.replay_scenario_loader import (
     UNKNOWN_VERSION,
     ReplaySource,
@@ -32,6 +34,7 @@ from splitbrain.harness.failures.replay_scenario_loader import (
 )
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.sim_to_real import (
+    TranslatedSchedule,
     convert_sim_faults_to_real_faults,
     is_failure_reproduced,
     node_error_signature,
@@ -169,7 +172,10 @@ def replay_with_varied_timing(
     for salt in range(first_timing_seed, first_timing_seed + replay_count):
         results.append(_simulate_in_memory(msgspec.structs.replace(scenario, salt=salt), command))
         progress.update_progress(len(results), replay_count, f"{len(results)} of {replay_count} simulations")
-    return _compute_replay_statistics("sim", saved_run.scenario.failure, results, (), ())
+    is_same = partial(has_expected_failure, scenario.failure)
+    return compute_replay_statistics(
+        "sim", scenario.failure, results, TranslatedSchedule(scenario.faults, (), ()), is_same
+    )
 
 
 def _simulate_in_memory(scenario: Scenario, command: str) -> RunResult:
@@ -191,10 +197,22 @@ def replay_on_real_cluster(
     *,
     with_reports: bool = True,
 ) -> ReplayStatistics:
-    """Runs the scenario `times` times on real processes or containers.
+    """Runs the scenario `times` times on processes or containers. Ctrl-C ends the current run and skips the rest."""
+    scenario, schedule, command = prepare_real_replay(source, cluster, results_folder, build, progress)
+    with open_series(keep_interrupted=True) as series:
+        runs = series.run_each(
+            range(times), lambda _: run_scenario(scenario, progress, argv, command, report=with_reports)
+        )
+        for number, result in enumerate(runs, 1):
+            progress.print_message(f"{number} of {times}: {result.outcome}, {result.failure or 'no failure'}")
+    is_same = partial(has_expected_failure, scenario.failure)
+    return compute_replay_statistics(cluster, scenario.failure, series.results, schedule, is_same)
 
-    First prints which faults must be changed or left out on real nodes. Ctrl-C ends the current run and skips the rest.
-    """
+
+def prepare_real_replay(
+    source: ReplaySource, cluster: str, results_folder: Path, build: str, progress: ProgressReporter
+) -> tuple[Scenario, TranslatedSchedule, str]:
+    """Returns the scenario for real nodes, what had to be changed for them, and the command. Prints the changes."""
     scenario = _configure_replay(source.scenario, cluster, results_folder, build)
     schedule = convert_sim_faults_to_real_faults(scenario.faults, scenario.plan.nodes)
     for message in schedule.changed:
@@ -210,21 +228,13 @@ def replay_on_real_cluster(
         plan = msgspec.structs.replace(plan, faults=fault_names)
     scenario = msgspec.structs.replace(scenario, plan=plan, faults=schedule.faults)
     command = _format_replay_command(source, results_folder, cluster=cluster, build=build)
-    with open_series(keep_interrupted=True) as series:
-        runs = series.run_each(
-            range(times), lambda _: run_scenario(scenario, progress, argv, command, report=with_reports)
-        )
-        for number, result in enumerate(runs, 1):
-            progress.print_message(f"{number} of {times}: {result.outcome}, {result.failure or 'no failure'}")
-    return _compute_replay_statistics(
-        cluster, source.scenario.failure, series.results, schedule.changed, schedule.left_out
-    )
+    return scenario, schedule, command
 
 
 def _configure_replay(scenario: Scenario, cluster: str, results_folder: Path, build: str) -> Scenario:
     """Returns a copy of the scenario that uses the given cluster and build, and saves its runs in `replays/`."""
     return replace_scenario_fields(
-        scenario,
+        unroll_rounds(scenario),
         cluster=cluster,
         build=build or scenario.plan.build,
         out=str(results_folder),
@@ -244,6 +254,8 @@ def _format_replay_command(source: ReplaySource, results_folder: Path, **options
     for name, value in options.items():
         if value:
             arguments += [f"--{name}", value]
+    for option in source.changed_options:
+        arguments += ["--set", option]
     return shlex.join(arguments)
 
 
@@ -258,29 +270,30 @@ def format_command_to_repeat_run(plan: Plan, run_folder: Path, original_command:
     return original_command
 
 
-def _collect_failures(result: RunResult) -> list[Failure]:
-    """Returns the failures of a replay, for comparison with the failure of the original run.
+def has_expected_failure(expected: Failure | None, result: RunResult) -> bool:
+    """Returns whether a replay has failed as its scenario says. If `expected` is None, any failure counts.
 
     An error that made a node exit is listed both as an exit and as a logged error. The original run may have shown the
     same bug in either form.
     """
     error_signatures = filter(None, map(node_error_signature, result.findings))
-    return [
+    failures = [
         *convert_violations_to_failure_records(result.findings),
         *(Failure(Check.LOG, signature) for signature in error_signatures),
     ]
+    return is_failure_reproduced(expected, failures)
 
 
-def _compute_replay_statistics(
+def compute_replay_statistics(
     cluster: str,
     expected: Failure | None,
     results: list[RunResult],
-    changed: tuple[str, ...],
-    left_out: tuple[str, ...],
+    schedule: TranslatedSchedule,
+    is_same: Callable[[RunResult], bool],
 ) -> ReplayStatistics:
     completed = [result for result in results if result.outcome != Outcome.INFRASTRUCTURE]
     failed = [result for result in completed if result.failure]
-    reproduced_count = sum(is_failure_reproduced(expected, _collect_failures(result)) for result in failed)
+    reproduced_count = sum(map(is_same, failed))
     return ReplayStatistics(
         cluster=cluster,
         expected=expected,
@@ -291,8 +304,8 @@ def _compute_replay_statistics(
         could_not_run=len(results) - len(completed),
         rate=wilson_interval(reproduced_count, len(completed)),
         failures=dict(Counter(str(result.failure) for result in failed)),
-        changed=changed,
-        left_out=left_out,
+        changed=schedule.changed,
+        left_out=schedule.left_out,
         runs=results,
     )
 

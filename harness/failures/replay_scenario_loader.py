@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
@@ -37,12 +38,14 @@ class ReplaySource(msgspec.Struct, frozen=True):
         scenario_path: The scenario's file. It does not exist if the scenario was rebuilt from the other files of a run.
         trace_hash: The hash of the original trace. It is empty if it is unknown, or if the run was not simulated.
         trace_dependencies: The versions of everything besides the scenario that the original trace depends on.
+        changed_options: The store settings that the user has changed for the replay, each as NAME=VALUE.
     """
 
     scenario_path: Path
     scenario: Scenario
     trace_hash: str = ""
     trace_dependencies: dict[str, str] = {}
+    changed_options: tuple[str, ...] = ()
 
     @property
     def run_folder(self) -> Path | None:
@@ -75,6 +78,17 @@ def load_run_or_scenario_to_replay(results_folder: Path, name_or_path: str) -> R
             source, scenario=adapt_scripted_faults_for_replay(source.scenario, _read_reached_faults(folder))
         )
     return source
+
+
+def change_store_settings(source: ReplaySource, options: tuple[str, ...]) -> ReplaySource:
+    """Applies `--set`. It overrides the run's settings of the same names, whether they were given or varied."""
+    plan, names = source.scenario.plan, extract_option_names(options)
+    given, varied = (
+        tuple(option for option in earlier if option.partition("=")[0] not in names)
+        for earlier in (plan.options, plan.varied_options)
+    )
+    scenario = replace_scenario_fields(source.scenario, options=(*given, *options), varied_options=varied)
+    return msgspec.structs.replace(source, scenario=scenario, changed_options=options)
 
 
 def decode_json_file(path: Path, expected_type: type[Decoded]) -> Decoded:

@@ -1,0 +1,165 @@
+"""Brings back a failure of real nodes within a time budget, for `replay --budget`.
+
+An attempt is one run that stops at its first violation. The first attempt repeats the main suspect episode. But damage
+may show only in a later episode, or need a state that earlier ones have built up. So later attempts add more suspects,
+up to the run as it was recorded. Then the series begins again, with longer runs and the next suspect.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from splitbrain.harness.analysis.findings import Finding, find_primary_violation
+from splitbrain.harness.driver.recorder import read_json_lines
+from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
+from splitbrain.harness.failures.replay import (
+    ReplayStatistics,
+    compute_replay_statistics,
+    has_expected_failure,
+    prepare_real_replay,
+)
+from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
+from splitbrain.harness.failures.same_failure import has_same_violation
+from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
+from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.catalog import describe_fault
+from splitbrain.harness.faults.scheduling.rounds import split_round_from_id
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.runner.run import run_scenario
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.runner.series import open_series
+from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.text import format_count, join_with_and
+from splitbrain.harness.util.units import SECOND
+
+# An attempt has time for this many rounds, within these limits. The limits are scaled up for slow stores.
+WANTED_ROUNDS = 4
+MIN_ATTEMPT_SECONDS = 15.0
+MAX_ATTEMPT_SECONDS = 30.0
+SUSPECT_COUNTS = (1, 3, 9)
+MAX_NAMED_FAULTS = 3
+MAX_ERRORS_IN_A_ROW = 3
+
+
+class Attempt(msgspec.Struct, frozen=True):
+    """What one run has tried. The field names are keys of `replay --budget --json`."""
+
+    faults: str
+    rounds: int  # those in which a fault took effect
+    same: bool
+
+
+class Recurrence(NamedTuple):
+    violation: Finding | None  # that of the original run, if it ran on real nodes
+    attempts: list[Attempt]  # one for each of `statistics.runs`
+    statistics: ReplayStatistics
+    seconds: float
+
+
+def plan_attempts(
+    scenario: Scenario, suspects: Sequence[Episode], findings: Sequence[Finding], series_number: int
+) -> Iterator[Scenario]:
+    """Yields one series of scenarios with more and more of the suspects. The first series has the number 0."""
+    if series_number and len(suspects) > 1:
+        next_suspect = suspects[1 + (series_number - 1) % (len(suspects) - 1)]
+        yield _build_attempt(scenario, [next_suspect], stretch=1)
+    for count in sorted({min(count, len(suspects)) for count in SUSPECT_COUNTS}):
+        attempt = _build_attempt(scenario, suspects[:count], stretch=1 + min(series_number, 1))
+        if count <= 1 and series_number % 2 == 0:
+            attempt = _keep_violated_workloads(attempt, findings)
+        yield attempt
+
+
+def _build_attempt(scenario: Scenario, episodes: Sequence[Episode], stretch: int) -> Scenario:
+    scale = max(1.0, scenario.plan.time_scale)
+    wanted_seconds = WANTED_ROUNDS * build_repeating_scenario(scenario, episodes, 0).round_ns / SECOND + 2 * scale
+    seconds = min(max(wanted_seconds, scale * MIN_ATTEMPT_SECONDS), scale * MAX_ATTEMPT_SECONDS)
+    return build_repeating_scenario(scenario, episodes, stretch * seconds)
+
+
+def _keep_violated_workloads(scenario: Scenario, findings: Sequence[Finding]) -> Scenario:
+    """Gives the whole rate to the workloads that have shown a violation."""
+    violated = {finding.subject for finding in findings if finding.is_violation and finding.check == Check.HISTORY}
+    workloads = tuple(name for name in scenario.plan.workloads if name in violated)
+    return replace_scenario_fields(scenario, workloads=workloads or scenario.plan.workloads)
+
+
+def replay_until_failure_recurs(
+    source: ReplaySource,
+    cluster: str,
+    budget_seconds: float,
+    results_folder: Path,
+    build: str,
+    progress: ProgressReporter,
+    argv: list[str],
+) -> Recurrence:
+    """Makes attempts until one shows the same failure. The last one may end after the budget.
+
+    A scenario file or a simulated run has no suspects, and is repeated as it is.
+    """
+    recorded, schedule, command = prepare_real_replay(source, cluster, results_folder, build, progress)
+    command += f" --budget {budget_seconds:g}"
+    violation, scenarios = _choose_scenarios(source, recorded, budget_seconds)
+    attempts: list[Attempt] = []
+
+    def is_same(result: RunResult) -> bool:
+        if violation is None:
+            return has_expected_failure(recorded.failure, result)
+        return has_same_violation(violation, result.findings)
+
+    def run_attempt(scenario: Scenario) -> RunResult:
+        faults = "the recorded schedule" if scenario is recorded else _describe_faults(scenario)
+        progress.print_message(f"try {len(attempts) + 1}: {faults}, for up to {scenario.plan.seconds:.0f} s")
+        # Another bug that shows sooner would end every run too early.
+        stops = all(result.outcome != Outcome.VIOLATION for result in series.results)
+        scenario = replace_scenario_fields(scenario, stop_at_violation=stops)
+        result = run_scenario(scenario, progress, argv, command, report="unless-pass")
+        attempts.append(Attempt(faults, _count_effective_rounds(Path(result.run)), is_same(result)))
+        return result
+
+    with open_series(budget_seconds, keep_interrupted=True) as series:
+        for result in series.run_each(scenarios, run_attempt):
+            last_outcomes = [earlier.outcome for earlier in series.results[-MAX_ERRORS_IN_A_ROW:]]
+            if is_same(result) or last_outcomes.count(Outcome.INFRASTRUCTURE) == MAX_ERRORS_IN_A_ROW:
+                break
+    statistics = compute_replay_statistics(cluster, recorded.failure, series.results, schedule, is_same)
+    return Recurrence(violation, attempts, statistics, series.elapsed_seconds)
+
+
+def _choose_scenarios(
+    source: ReplaySource, recorded: Scenario, budget_seconds: float
+) -> tuple[Finding | None, Iterator[Scenario]]:
+    """Returns the violation to bring back, and an endless sequence of attempts."""
+    if source.run_folder is None or source.scenario.plan.cluster == "sim":
+        return None, itertools.repeat(recorded)
+    run = read_run(source.run_folder)
+    violation = find_primary_violation(run.findings)
+    if violation is None:
+        return None, itertools.repeat(recorded)
+    suspects = rank_suspect_episodes(recorded, run)
+    last_resort = [recorded] if recorded.plan.seconds < budget_seconds / 2 else []
+    return violation, itertools.chain.from_iterable(
+        (*plan_attempts(recorded, suspects, run.findings, number), *last_resort) for number in itertools.count()
+    )
+
+
+def _describe_faults(scenario: Scenario) -> str:
+    if not scenario.faults:
+        return "no faults"
+    if len(scenario.faults) > MAX_NAMED_FAULTS:
+        return f"{format_count(len(scenario.faults), 'fault')} from before the violation"
+    has_leader = scenario.plan.has_leader
+    return join_with_and([f"{fault.id} ({describe_fault(fault, has_leader=has_leader)})" for fault in scenario.faults])
+
+
+def _count_effective_rounds(run_folder: Path) -> int:
+    steps = read_json_lines(run_folder / "faults.jsonl")
+    return len({split_round_from_id(step["fault"])[1] for step in steps if step["phase"] == FaultPhase.TOOK_EFFECT})
