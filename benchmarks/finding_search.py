@@ -85,7 +85,8 @@ class Launcher:
         """Runs a search with a budget of `seconds`, and appends its messages to splitbrain.log in `folder`."""
         command = [str(self.checkout / "splitbrain"), "run", "--system", case.system, "--nodes", str(case.nodes)]
         command += ["--rate", f"{self.rate:g}", "--budget", f"{seconds:g}", "--out", str(folder), "--json", *options]
-        environment = {**os.environ, BUILD_VARIABLE: case.build}
+        # Experiments would count as time to find the bug. Unlike the option, the variable suits older checkouts too.
+        environment = {**os.environ, BUILD_VARIABLE: case.build, "SPLITBRAIN_SKIP_EXPERIMENTS": "1"}
         if case.release:
             environment["PATH"] = f"{self.program_folders[case.release.name]}{os.pathsep}{environment['PATH']}"
         folder.mkdir(parents=True, exist_ok=True)

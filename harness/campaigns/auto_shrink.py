@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -12,8 +13,11 @@ from splitbrain.harness.campaigns.tallies import FailureBucket, FailureGroup
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
 from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, shrink_simulated_run
+from splitbrain.harness.failures.shrink.simulated_experiment import record_experiment_from_shrinking
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
+
+logger = logging.getLogger("splitbrain")
 
 # The time that a campaign may spend on minimizing new failures after its last run, as a fraction of its running time.
 # Each failure gets an equal share, clamped between MIN_SECONDS_PER_GROUP and MAX_SECONDS_PER_GROUP.
@@ -60,5 +64,9 @@ def _shrink_example(bucket: FailureBucket, budget_seconds: float) -> None:
     path = folder / SHRUNK_SCENARIO_FILE
     path.write_bytes(encode_scenario(result.scenario))
     bucket.example = replace(bucket.example, scenario=str(path), story=result.scenario.summary)
+    try:
+        record_experiment_from_shrinking(folder, result)
+    except Exception:  # Nothing may keep the campaign from reporting the failure itself.
+        logger.exception("the cause could not be added to %s", folder)
     if result.ended_by == ShrinkEnd.INTERRUPT:
         raise KeyboardInterrupt

@@ -35,6 +35,7 @@ from splitbrain.harness.campaigns.compare.paired_runs import (
 )
 from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, WorkerPool
+from splitbrain.harness.campaigns.experiments import run_experiments_on_new_failures
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.known_failures import (
@@ -66,6 +67,7 @@ def run_campaign(
     *,
     fresh: bool = False,
     pool: WorkerPool | None = None,
+    with_experiments: bool = True,
 ) -> CampaignReport:
     """Runs the remaining jobs of a campaign, within its budget.
 
@@ -89,11 +91,14 @@ def run_campaign(
             folder, metadata = create_or_resume_campaign_folder(
                 campaign, file, out, digest, progress, locks, fresh=fresh
             )
-            dispatcher = JobDispatcher(campaign, folder, metadata, pool, progress)
+            dispatcher = JobDispatcher(campaign, folder, metadata, pool, progress, with_experiments=with_experiments)
             report = dispatcher.run_all_jobs()
             if report.ended:
                 shrink_new_failures(report, progress)
                 report = _run_comparisons(report, progress)
+            # This comes last, because it may leave threads behind, and the steps above fork.
+            if report.ended and with_experiments:
+                run_experiments_on_new_failures(report, progress)
             report = _write_final_results(report, dispatcher.fatal_error, progress)
         if report.ended:
             delete_expired_runs(report, campaign.keep, progress)

@@ -26,6 +26,7 @@ from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureGroup
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
 from splitbrain.harness.reports.counterexample import list_faults_active_at_violation
 from splitbrain.harness.reports.run_loader import read_run
 
@@ -122,6 +123,9 @@ def _summarize_group(
             break
         campaigns_with_failure += 1
         first_seen = format_date_and_revision(campaign.began, campaign.revision)
+    experiment = read_experiment(Path(example.run)) if example.run and example.is_primary else None
+    # If an experiment has decided, it would mislead to name the faults that happened to be active.
+    is_decided = experiment is not None and experiment.conclusion != Conclusion.UNDECIDED
     return GroupSummary(
         id=group.id,
         signature=signature,
@@ -134,11 +138,12 @@ def _summarize_group(
         note=format_notes_on_known_failures(report.known, group.build_signatures),
         cells=[format_campaign_configuration_label(report.metadata.cells[index].plan) for index in group.cell_indexes],
         reason=example.reason,
-        active_faults=_read_faults_active_at_violation(example.run),
+        active_faults=[] if is_decided else _read_faults_active_at_violation(example.run),
         command=example.command,
         run=_make_path_relative(example.run, report.folder.parent),
         scenario=_make_path_relative(example.scenario, report.folder.parent),
         story=example.story,
+        cause="\n".join(experiment.lines) if experiment else "",
         first_seen=first_seen,
         last_without=last_without,
         earlier_campaigns=campaigns_with_failure,

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign
 from splitbrain.harness.campaigns.executors.local_process_pool import POLL_TIMEOUT_SECONDS, WorkerPool
+from splitbrain.harness.campaigns.experiments import compute_reserved_seconds
 from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, is_interrupted_without_violation
 from splitbrain.harness.campaigns.known_failures import read_known_failures
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
@@ -41,7 +42,14 @@ class JobDispatcher:
     """Submits a campaign's jobs to a worker pool, and collects their results."""
 
     def __init__(
-        self, campaign: Campaign, folder: Path, metadata: CampaignMetadata, pool: WorkerPool, progress: ProgressReporter
+        self,
+        campaign: Campaign,
+        folder: Path,
+        metadata: CampaignMetadata,
+        pool: WorkerPool,
+        progress: ProgressReporter,
+        *,
+        with_experiments: bool = True,
     ) -> None:
         self.fatal_error: str | None = None
         self._campaign = campaign
@@ -49,6 +57,7 @@ class JobDispatcher:
         self._metadata = metadata
         self._pool = pool
         self._progress = progress
+        self._with_experiments = with_experiments
         self._scheduler = Scheduler(
             metadata.cells, str(folder.parent), folder.name, has_time_budget=bool(metadata.budget_seconds)
         )
@@ -125,6 +134,8 @@ class JobDispatcher:
     def _has_reached_limit(self) -> bool:
         """Returns whether the campaign has run out of time, or has reached its maximum number of runs or violations."""
         campaign, budget_seconds = self._campaign, self._metadata.budget_seconds
+        if self._with_experiments:
+            budget_seconds -= compute_reserved_seconds(self._results, self._known_failures, budget_seconds)
         return bool(
             (budget_seconds and self._elapsed_seconds >= budget_seconds)
             or (campaign.runs and self._started_seed_count >= campaign.runs)

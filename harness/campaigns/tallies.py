@@ -49,6 +49,12 @@ class FailureExample(msgspec.Struct, frozen=True):
     run: str = ""  # The path of the run's folder, or "" if the run has no folder yet.
     scenario: str = ""  # This is the path of the shrunk scenario, or "" if the run was not shrunk.
     story: tuple[str, ...] = ()
+    is_primary: bool = True  # whether the run's report and its experiment are about this failure
+
+    @property
+    def rank(self) -> tuple[bool, int]:
+        """The example with the lowest rank is the best one."""
+        return not self.is_primary, self.operation_count
 
 
 class FailureBucket(msgspec.Struct):
@@ -115,7 +121,7 @@ class FailureGroup(msgspec.Struct):
             key=lambda bucket: (
                 not bucket.example.run,
                 bucket.signature != usual_signature,
-                bucket.example.operation_count,
+                bucket.example.rank,
             ),
         )
 
@@ -225,14 +231,21 @@ class CampaignResults:
                 self.cells[result.cell].plan, Path(run_folder), result.record.command
             )
         example = FailureExample(
-            result.cell, row.seed, result.record.build, reason, sum(row.operations), command, run_folder
+            result.cell,
+            row.seed,
+            result.record.build,
+            reason,
+            sum(row.operations),
+            command,
+            run_folder,
+            is_primary=plain_signature == row.signatures[0],
         )
         bucket = self.buckets.setdefault((result.cell, signature), FailureBucket(signature, result.cell, example))
         bucket.runs += 1
         # Collect the symptom counts that are later used to group failures by cause. If this failure was simulated again
         # with different timing, add the symptoms of all those simulations. Otherwise add just this run's symptom.
         bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {signature: 1}))
-        if run_folder and (not bucket.example.run or example.operation_count < bucket.example.operation_count):
+        if run_folder and (not bucket.example.run or example.rank < bucket.example.rank):
             bucket.example = example
 
     def qualify_signature(self, cell_index: int, signature: str) -> str:

@@ -24,6 +24,7 @@ from splitbrain.harness.campaigns.fault_coverage import (
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
 from splitbrain.harness.campaigns.store_filter import restrict_campaign_to_systems
 from splitbrain.harness.campaigns.uploads import check_destination_writable, upload_campaign
+from splitbrain.harness.commands.run_options import SkipExperimentsOption
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
@@ -96,6 +97,7 @@ def run_test_campaign(
     github: Annotated[
         bool, typer.Option("--github", help="For GitHub Actions: also print annotations, and write the job summary.")
     ] = False,
+    skip_experiments: SkipExperimentsOption = False,
     json: JsonOption = False,
 ) -> None:
     if jobs and workers:
@@ -115,7 +117,11 @@ def run_test_campaign(
             cleanup.callback(pool.close)
         elif jobs:
             pool = LocalProcessPool(timeout_seconds, max_jobs=jobs)
-        report = run_campaign(campaign, file, results_folder, progress, fresh=fresh, pool=pool)
+        # Experiments run on this machine, which is not meant to run the stores if there are workers.
+        with_experiments = not (skip_experiments or workers)
+        report = run_campaign(
+            campaign, file, results_folder, progress, fresh=fresh, pool=pool, with_experiments=with_experiments
+        )
     groups = summarize_failure_groups(report)
     outcome = report.outcome
     # An interrupted campaign is inconclusive, unless it has already found a new violation.
@@ -160,6 +166,7 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
     print_verdict(outcome, f"{report.results.progress_text} done")
     for group in groups:
         print_lines_with_label(group.status, f"{group.id}  {group.title}  ({format_count(group.runs, 'run')})")
+        print_lines_with_label("", *group.cause.splitlines())
     for comparison in report.comparisons:
         print_lines_with_label("compared", comparison.summary_line)
     coverage_maps = sum_fault_coverage_by_store(report.results)

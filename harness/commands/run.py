@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 import sys
 from collections.abc import Collection
+from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -41,6 +42,7 @@ from splitbrain.harness.commands.run_options import (
     SetOption,
     SituationsOption,
     SkipAdapterCheckOption,
+    SkipExperimentsOption,
     StopAtViolationOption,
     StrategyOption,
     SystemOption,
@@ -51,12 +53,11 @@ from splitbrain.harness.commands.run_options import (
 )
 from splitbrain.harness.commands.run_output import (
     exit_status_for_runs,
-    print_limits_of_passes,
-    print_results_of_runs,
     print_run_result,
     print_simulator_coverage,
 )
-from splitbrain.harness.commands.seed_series import run_seeds_sequentially
+from splitbrain.harness.commands.seed_series import run_seeds_sequentially, summarize_groups
+from splitbrain.harness.commands.series_output import print_latest_run, print_results_of_runs
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
@@ -139,6 +140,7 @@ def run_store_test(
     seeds: SeedsOption = None,
     budget: BudgetOption = None,
     keep_going: KeepGoingOption = False,
+    skip_experiments: SkipExperimentsOption = False,
     situations: SituationsOption = False,
     stop_at_violation: StopAtViolationOption = DEFAULT_PLAN.stop_at_violation,
     promises: PropertiesOption = False,
@@ -174,18 +176,25 @@ def run_store_test(
         stop_at_violation=stop_at_violation,
         skip_adapter_check=skip_adapter_check,
     )
-    plan = record_settings_given_by_user(
-        copy_plan_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
-    )
-    if schedule:
-        plan = load_fault_schedule_into_plan(plan, schedule, list_options_given_on_command_line(context))
-    plan = validate_plan(resolve_plan(plan))
+    plan = _complete_plan(plan, context, workload, schedule)
     if seeds is None and budget is None:
         _run_once_and_exit(plan, json=json, with_properties=promises)
     seed_range = range(plan.seed, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)
     if plan.cluster == "sim":
         _search_seeds_and_exit(plan, seed_range, budget_seconds, json=json, list_probes=situations)
-    _run_series_and_exit(plan, seed_range, budget_seconds, json=json, keep_going=keep_going)
+    _run_series_and_exit(
+        plan, seed_range, budget_seconds, json=json, keep_going=keep_going, with_experiments=not skip_experiments
+    )
+
+
+def _complete_plan(plan: Plan, context: typer.Context, workload: str, schedule: str) -> Plan:
+    """Adds the workloads and the schedule, which may come from the user's files, and validates the plan."""
+    plan = record_settings_given_by_user(
+        copy_plan_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
+    )
+    if schedule:
+        plan = load_fault_schedule_into_plan(plan, schedule, list_options_given_on_command_line(context))
+    return validate_plan(resolve_plan(plan))
 
 
 def _reject_conflicting_options(given: Collection[str], cluster: str, schedule: str) -> None:
@@ -232,19 +241,19 @@ def _run_bank_demo_and_exit(given_options: Collection[str], workload: str, *, js
 
 
 def _run_series_and_exit(
-    plan: Plan, seeds: range, budget_seconds: float | None, *, json: bool, keep_going: bool
+    plan: Plan, seeds: range, budget_seconds: float | None, *, json: bool, keep_going: bool, with_experiments: bool
 ) -> NoReturn:
     """Runs one seed after the other on real nodes."""
-    records = run_seeds_sequentially(plan, seeds, budget_seconds, keep_going=keep_going)
+    with_passes = budget_seconds is None and not keep_going
+    after_run = None if json else partial(print_latest_run, with_passes=with_passes)
+    records = run_seeds_sequentially(
+        plan, seeds, budget_seconds, keep_going=keep_going, with_experiments=with_experiments, after_run=after_run
+    )
     outcome = worst_outcome(record.outcome for record in records)
     if json:
-        print_json({"outcome": outcome, "runs": records})
-    elif (budget_seconds is not None or keep_going) and len(records) > 1:
-        print_results_of_runs(records)
+        print_json({"outcome": outcome, "runs": records, "groups": summarize_groups(records)})
     else:
-        for record in records:
-            print_run_result(record, with_limits=False)
-        print_limits_of_passes(records)
+        print_results_of_runs(records, has_printed_passes=with_passes)
     if outcome == Outcome.VIOLATION and budget_seconds is not None and not (keep_going or json):
         print_plain("To look for further bugs after a violation, add --keep-going.")
     raise typer.Exit(exit_status_for_runs(records))

@@ -131,6 +131,14 @@ KeepGoingOption = Annotated[
         help="With --seeds or --budget on real nodes: continue after a violation, so that one bug cannot hide others.",
     ),
 ]
+SkipExperimentsOption = Annotated[
+    bool,
+    typer.Option(
+        "--skip-experiments",
+        envvar="SPLITBRAIN_SKIP_EXPERIMENTS",
+        help="Make no further runs on real nodes to find out which faults a new failure needs.",
+    ),
+]
 SituationsOption = Annotated[
     bool,
     typer.Option("--situations", help="With --cluster sim: print which cases of the Raft protocol the runs covered."),

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 
+import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
+from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
+from splitbrain.harness.analysis.findings import sort_root_causes_first
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.failures.experiment import EXPERIMENT_BUDGET_SHARE, can_experiment_with, run_experiment
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.causes.experiment import Experiment, read_experiment
 from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.series import RunSeries, open_series
@@ -22,15 +27,41 @@ from splitbrain.harness.util.progress import make_progress_reporter
 RUN_DURATION_MARGIN = 1.2
 
 
+class RunGroup(msgspec.Struct, frozen=True):
+    """The runs of a search that have a violation with the same signature. The field names are keys of `--json`."""
+
+    signature: str
+    runs: list[int]  # counted from 1
+    run: str  # the folder of the example
+    experiment: Experiment | None
+
+
 def run_seeds_sequentially(
-    plan: Plan, seeds: range, budget_seconds: float | None, *, keep_going: bool = False
+    plan: Plan,
+    seeds: range,
+    budget_seconds: float | None,
+    *,
+    keep_going: bool = False,
+    with_experiments: bool = True,
+    after_run: Callable[[Sequence[RunResult]], None] | None = None,
 ) -> list[RunResult]:
-    """Runs one seed after another, and returns the results.
+    """Runs one seed after another, and returns the results. `after_run` gets the results so far.
 
     Stops when the time budget is spent, or when the user interrupts. Without `keep_going`, also stops at a violation.
+    The runs of experiments are not among the results.
     """
+    experiment_seconds = 0.0
     with open_series(budget_seconds, keep_interrupted=True) as series:
         for result in series.run_each(seeds, partial(_run_seed, series, plan, seeds)):
+            if after_run:
+                after_run(series.results)
+            if with_experiments and can_experiment_with(plan) and _needs_experiment(series.results):
+                start_seconds = series.elapsed_seconds
+                is_over = not keep_going or result.seed == seeds[-1]
+                _find_cause(
+                    plan, result, _compute_spare_seconds(series, plan, seeds, experiment_seconds, is_over=is_over)
+                )
+                experiment_seconds += series.elapsed_seconds - start_seconds
             if result.outcome == Outcome.VIOLATION and not keep_going:
                 break
             if budget_seconds is None or result.is_interrupted:
@@ -42,6 +73,39 @@ def run_seeds_sequentially(
             spent = f"{series.elapsed_seconds:.0f} of {budget_seconds:g} s are spent"
             make_progress_reporter().print_message(f"run {len(series.results)}: {result.outcome}; {spent}")
     return series.results
+
+
+def _needs_experiment(results: Sequence[RunResult]) -> bool:
+    """Returns whether the latest run is the first one with its primary violation."""
+    *earlier, latest = results
+    signature = _find_primary_signature(latest)
+    return bool(signature) and not latest.is_interrupted and signature not in map(_find_primary_signature, earlier)
+
+
+def _find_primary_signature(result: RunResult) -> str | None:
+    return next(iter(compute_violation_signatures(result.findings)), None)
+
+
+def _compute_spare_seconds(
+    series: RunSeries, plan: Plan, seeds: range, experiment_seconds: float, *, is_over: bool
+) -> float:
+    """Returns the time for the next experiment. `experiment_seconds` is the time that the earlier ones took."""
+    if math.isinf(series.budget_seconds):
+        run_seconds = max(plan.seconds, (series.elapsed_seconds - experiment_seconds) / len(series.results))
+        total_seconds = (seeds.stop - seeds.start) * run_seconds / (1 - EXPERIMENT_BUDGET_SHARE)
+    else:
+        total_seconds = series.budget_seconds
+    remaining_seconds = total_seconds - series.elapsed_seconds
+    if is_over:
+        return remaining_seconds
+    return min(remaining_seconds, EXPERIMENT_BUDGET_SHARE * total_seconds - experiment_seconds)
+
+
+def _find_cause(plan: Plan, result: RunResult, budget_seconds: float) -> None:
+    progress = make_progress_reporter()
+    run_experiment(Path(result.run), Path(plan.out), budget_seconds, progress)
+    if experiment := read_experiment(Path(result.run)):
+        progress.print_message("\n".join(experiment.lines))
 
 
 def _run_seed(series: RunSeries, plan: Plan, seeds: range, seed: int) -> RunResult:
@@ -60,3 +124,16 @@ def group_runs_by_violation_type(results: Sequence[RunResult]) -> dict[str, list
         for signature in compute_violation_signatures(result.findings):
             groups.setdefault(signature, []).append(number)
     return groups
+
+
+def summarize_groups(results: Sequence[RunResult]) -> list[RunGroup]:
+    """Returns the groups of failures, the worst first."""
+    findings = [finding for result in results for finding in result.findings if finding.is_store_failure]
+    worst_first = [compute_finding_signature(finding) for finding in sort_root_causes_first(findings)]
+    groups = []
+    for signature, numbers in group_runs_by_violation_type(results).items():
+        # A run's report and its experiment are about its primary violation.
+        example = next((result for result in results if _find_primary_signature(result) == signature), None)
+        experiment = read_experiment(Path(example.run)) if example else None
+        groups.append(RunGroup(signature, numbers, (example or results[numbers[0] - 1]).run, experiment))
+    return sorted(groups, key=lambda group: worst_first.index(group.signature))

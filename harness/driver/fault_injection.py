@@ -160,15 +160,3 @@ def _record_fault_step(loop: LoopState, step: FaultProgress) -> None:
         "evidence": step.evidence,
     }
     loop.recording.append_line("faults.jsonl", line)
-
-
-def list_active_faults(loop: LoopState) -> list[Fault]:
-    """Returns the faults that are in effect now.
-
-    A fault with several steps, such as a sequence of crashes, can last longer than planned. It is included until its
-    last step is done.
-    """
-    faults_by_id = dict(loop.fault_scheduler.active_faults)
-    for fault in loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults):
-        faults_by_id.setdefault(fault.id, fault)
-    return list(faults_by_id.values())

@@ -25,12 +25,12 @@ from splitbrain.harness.analysis.run_log import (
 from splitbrain.harness.driver.fault_injection import (
     end_or_cancel_remaining_faults,
     inject_extra_fault_for_coverage,
-    list_active_faults,
     run_due_fault_actions,
 )
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.operations import invoke_operation
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import NEVER_NS, SECOND
@@ -158,6 +158,22 @@ def _announce_extension(loop: LoopState, unmet: Collection[PassCriterion]) -> No
     loop.progress.print_message(f"still missing for a pass: {details}; extending the run by at most {seconds:.3g} s")
 
 
+def _describe_unhealed_faults(loop: LoopState) -> list[str]:
+    """Names the active faults, and those from which the cluster has not recovered, whatever their planned end."""
+    last_phases = {step.fault: step.phase for step in loop.log.fault_steps}
+    descriptions = []
+    for fault in loop.log.schedule:
+        phase = last_phases.get(fault.id)
+        if phase in {FaultPhase.HEAL_FAILED, FaultPhase.HEAL_UNCONFIRMED}:
+            prefix = "no recovery seen after "
+        elif fault.id in loop.unrecovered_faults:
+            prefix = "recovering from " if phase == FaultPhase.HEALED else ""
+        else:
+            continue
+        descriptions.append(prefix + describe_fault_with_actual_target(loop.log, fault))
+    return descriptions
+
+
 def update_progress_line(loop: LoopState, now_ns: int) -> None:
     """Updates the progress line four times per second of cluster time, and after every 1,000 operations.
 
@@ -173,5 +189,5 @@ def update_progress_line(loop: LoopState, now_ns: int) -> None:
     if roles := loop.plan.topology.roles_with_leader:
         leaders = [loop.log.leader_before(NEVER_NS, role)[1] or "?" for role in roles]
         parts.append(f"{'leader' if len(leaders) == 1 else 'leaders'} {' '.join(leaders)}")
-    parts += [describe_fault_with_actual_target(loop.log, fault) for fault in list_active_faults(loop)] or ["no fault"]
+    parts += _describe_unhealed_faults(loop) or ["no fault"]
     loop.progress.update_progress(now_ns / SECOND, loop.end_ns / SECOND, ", ".join(parts))

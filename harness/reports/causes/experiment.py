@@ -54,6 +54,7 @@ class Experiment(msgspec.Struct, frozen=True):
     control: Trial
     trials: tuple[Trial, ...]  # the strongest evidence first
     other_violations: tuple[OtherViolation, ...] = ()
+    wall_seconds: float = 0.0
 
     @property
     def sufficient_fault_ids(self) -> tuple[str, ...]:

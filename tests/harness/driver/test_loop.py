@@ -189,7 +189,8 @@ def test_progress_line_is_updated_every_thousand_operations() -> None:
     assert states[-1].startswith("10,000 operations, ")
 
 
-def test_progress_line_names_an_exclusive_fault_that_outlasts_its_planned_end() -> None:
+@pytest.mark.parametrize("family, last_phase", [("crash", "heal-shown"), ("kill", "heal-not-shown")])
+def test_progress_line_names_a_fault_until_it_has_healed(family: str, last_phase: str) -> None:
     states: dict[int, str] = {}
 
     class StateRecordingProgress(SilentProgress):
@@ -198,10 +199,10 @@ def test_progress_line_names_an_exclusive_fault_that_outlasts_its_planned_end() 
 
     class SlowHealingCluster(FakeCluster):
         def heal(self, fault: str) -> None:
-            self._schedule_report(3 * SECOND, FaultProgress(fault, "heal-shown", self.now() + 3 * SECOND))
+            self._schedule_report(3 * SECOND, FaultProgress(fault, last_phase, self.now() + 3 * SECOND))
 
-    plan = Plan(nodes=3, seconds=8, faults=("crash",))
-    crash = Fault("crash-1", "crash", "kill", ("one",), {"order": ["n1", "n2", "n3"]}, SECOND, 2 * SECOND)
+    plan = Plan(nodes=3, seconds=8, faults=(family,))
+    crash = Fault("crash-1", family, "kill", ("one",), {"order": ["n1", "n2", "n3"]}, SECOND, 2 * SECOND)
     run_all_test_phases(
         create_run_loop_state(
             plan, SlowHealingCluster(), MemoryRecording(), make_run_log(plan, [crash]), StateRecordingProgress()
@@ -209,6 +210,7 @@ def test_progress_line_names_an_exclusive_fault_that_outlasts_its_planned_end() 
     )
     assert not states[3].endswith("no fault")
     assert states[0].endswith("no fault")
+    assert states[6].endswith("no fault") == (last_phase == "heal-shown")
 
 
 def make_followers_lag(cluster: FakeCluster, seconds: float) -> None:

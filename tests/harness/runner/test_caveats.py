@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from splitbrain.harness.adapters.loader import AdapterChoice, load_adapter, read_capabilities
-from splitbrain.harness.commands.run_output import print_results_of_runs, print_run_result
+from splitbrain.harness.commands.run_output import print_run_result
+from splitbrain.harness.commands.series_output import print_results_of_runs
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
 

@@ -3,18 +3,21 @@
 import json
 import re
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 import typer
 from typer.testing import CliRunner
 
+from splitbrain.checker import rules
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import run as run_command
 from splitbrain.harness.commands import seed_series
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.causes.experiment import Trial, conclude_experiment, write_experiment
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.search import history_file
@@ -79,6 +82,7 @@ def store_with_two_bugs(monkeypatch):
         return msgspec.structs.replace(result, findings=findings, run=f"folder-{plan.seed}", coverage=coverage)
 
     monkeypatch.setattr(seed_series, "run_plan", fake_run)
+    monkeypatch.setattr(seed_series, "run_experiment", lambda *_: None)
 
 
 @pytest.mark.parametrize("options, seeds", [([], [1, 2]), (["--keep-going"], [1, 2, 3, 4, 5])])
@@ -101,6 +105,60 @@ def test_keep_going_explains_each_violation_once_and_lists_all_at_the_end(store_
     assert outcome == "violation  5 runs: 3 violation, 2 pass"
     assert first.startswith("    runs 2, 3 and 4: ")
     assert second.startswith("    run 4: ")
+
+
+@pytest.fixture
+def experiments(monkeypatch, tmp_path):
+    """Fakes runs of 30 s: seeds 1 and 2 read stale values, and the others lose data. Returns (seed, budget) pairs."""
+    budgets, durations = [], []
+
+    def fake_run(plan, *_, **__):
+        typer.echo(f"starting seed {plan.seed}", err=True)
+        durations.append(30)
+        rule = rules.STALE if plan.seed <= 2 else rules.LOST
+        folder = tmp_path / str(plan.seed)
+        folder.mkdir()
+        findings = [Finding(Outcome.VIOLATION, "history", rule, evidence=f"evidence {plan.seed}")]
+        return msgspec.structs.replace(make_run_result(plan, Outcome.VIOLATION, []), findings=findings, run=str(folder))
+
+    def fake_experiment(folder, _results, seconds, _progress):
+        budgets.append((int(folder.name), round(seconds)))
+        durations.append(min(70, seconds))
+        write_experiment(folder, conclude_experiment(Trial(failed=3, runs=3), []))
+
+    monkeypatch.setattr(seed_series, "run_plan", fake_run)
+    monkeypatch.setattr(seed_series, "run_experiment", fake_experiment)
+    monkeypatch.setattr("time.monotonic", lambda: sum(durations))
+    return budgets
+
+
+@pytest.mark.parametrize(
+    "options, budgets",
+    [
+        ("--seed 1 --budget 300 --keep-going", [(1, 100), (3, 30)]),
+        ("--seed 1 --budget 300", [(1, 270)]),
+        ("--seeds 1..8 --keep-going", [(1, 120), (3, 50)]),
+        ("--seed 1 --budget 300 --skip-experiments", []),
+        ("--seed 1 --budget 300 --faults none", []),
+    ],
+)
+def test_each_new_group_gets_one_experiment_within_the_budget(experiments, options, budgets):
+    printed = json.loads(invoke_run("--json", *options.split()).stdout)
+    assert experiments == budgets
+    assert sum(bool(group["experiment"]) for group in printed["groups"]) == len(budgets)
+
+
+def test_group_is_explained_before_the_next_run_and_the_worst_is_listed_first(experiments):
+    printed = invoke_run("--seeds", "1..4", "--keep-going").output
+    assert printed.index("evidence 1") < printed.index("starting seed 2")
+    assert re.search(r"starting seed 2\n.*run 2: .*stale.*as in run 1.*\nstarting seed 3", printed)
+    assert re.search(r"runs 3 and 4: .*\n +needs no fault.*\n.*\n +runs 1 and 2: ", printed)
+
+
+def test_ctrl_c_in_an_experiment_ends_the_search_with_its_violation(experiments, monkeypatch):
+    monkeypatch.setattr(seed_series, "run_experiment", Mock(side_effect=KeyboardInterrupt))
+    invocation = invoke_run("--seeds", "1..4", "--keep-going", "--json")
+    assert (invocation.exit_code, len(json.loads(invocation.stdout)["runs"])) == (1, 1)
 
 
 @pytest.mark.parametrize(

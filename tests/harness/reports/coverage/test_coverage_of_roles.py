@@ -16,7 +16,7 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.fault_coverage import combine_run_coverage
 from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.cluster import Fault, FaultProgress
-from splitbrain.harness.commands.run_output import print_results_of_runs
+from splitbrain.harness.commands.series_output import print_results_of_runs
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, NodePhase, PointSummary
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase

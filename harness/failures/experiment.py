@@ -1,0 +1,265 @@
+"""Finds out by further runs on real nodes which faults a failure needs.
+
+`harness/reports/causes/experiment.py` defines the terms, and draws the conclusion. This module chooses the runs. All
+of them have the same load and the same planned length. The control runs first, and then keeps pace with the trial that
+has run most often. Among the trials, the one that is most likely to fail runs next.
+"""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import zlib
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
+from splitbrain.harness.analysis.findings import NODE_FAILURE_CHECKS, Finding, find_primary_violation
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.failures.episode_names import name_faults
+from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
+from splitbrain.harness.failures.same_failure import is_same_violation
+from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
+from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.causes.experiment import (
+    Conclusion,
+    Experiment,
+    OtherViolation,
+    Trial,
+    conclude_experiment,
+    read_experiment,
+    write_experiment,
+)
+from splitbrain.harness.reports.run_loader import RunFiles, read_run
+from splitbrain.harness.reports.run_report import write_report
+from splitbrain.harness.reports.text.findings import format_finding_for_terminal
+from splitbrain.harness.run_dir import ResultsWriteError
+from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
+from splitbrain.harness.runner.run import run_scenario
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.runner.series import RunSeries, open_series
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
+
+logger = logging.getLogger("splitbrain")
+
+# Of the budget of a search or a campaign, experiments take at most this share away from the search for failures.
+EXPERIMENT_BUDGET_SHARE = 1 / 3
+MAX_EXPERIMENT_SECONDS = 300.0
+LOAD_SECONDS = 12.0  # scaled up for slow stores
+ESTIMATED_OVERHEAD_SECONDS = 6.0  # to start and stop the cluster, and to check the history
+# A trial that needs longer runs makes all runs longer. So it may need only this many times as long as the first trial.
+MAX_LENGTH_FACTOR = 1.75
+MIN_RUNS_PER_TRIAL = 3
+MAX_RUNS_PER_TRIAL = 8
+OTHER_VIOLATIONS_FOLDER = "experiment"
+
+
+def can_experiment_with(plan: Plan) -> bool:
+    """Each run needs a new cluster, so an external one is never touched. A run without faults leaves no question."""
+    return plan.cluster in CLUSTER_OPENERS and bool(plan.faults)
+
+
+def run_experiment(failed_run: Path, results_folder: Path, budget_seconds: float, progress: ProgressReporter) -> None:
+    """Makes or continues the experiment on a run's primary violation, and adds it to the run's folder and report.
+
+    An error is only printed, because it must not hide the violation. Ctrl-C keeps the counts so far, and is raised.
+    """
+    # The name is short, because nodes may create Unix sockets below it. It does not change, so that the next attempt
+    # removes what a killed one has left.
+    scratch_folder = results_folder.absolute() / f".{zlib.crc32(failed_run.name.encode()):x}"
+    try:
+        with open_series(min(budget_seconds, MAX_EXPERIMENT_SECONDS)) as series:
+            _Experimenter(read_run(failed_run), scratch_folder, series, progress).run_trials()
+    except (ClusterError, UsageError, ResultsWriteError, OSError) as error:
+        progress.print_message(f"the experiment could not go on: {error}")
+    except Exception:
+        logger.exception("internal error in the experiment on %s", failed_run)
+    finally:
+        shutil.rmtree(scratch_folder, ignore_errors=True)
+
+
+@dataclass
+class _RunningTrial:
+    scenario: Scenario
+    record: Trial
+    prior_rate: float = 0.0  # the guess at its failure rate before the first run
+    runs_without_verdict: int = 0
+    # This saves time. It ends if a run stops at another violation, which may have come before the expected one.
+    stops_at_violation: bool = True
+
+    @property
+    def attempts(self) -> int:
+        return self.record.runs + self.runs_without_verdict
+
+    @property
+    def estimated_rate(self) -> float:
+        return (self.record.failed + self.prior_rate) / (self.attempts + 1)
+
+    @property
+    def is_worth_another_run(self) -> bool:
+        return self.attempts < (MAX_RUNS_PER_TRIAL if self.record.failed else MIN_RUNS_PER_TRIAL)
+
+
+def _list_suspect_combinations(episodes: Sequence[Episode]) -> list[list[Episode]]:
+    """Returns the main suspect alone, its whole episode, the next episode, both episodes, and the third one."""
+    if not episodes:
+        return []
+    first, *others = episodes
+    combinations = [[first[:1]], [first]] if len(first) > 1 else [[first]]
+    if others:
+        combinations += [[others[0]], [first, others[0]]]
+    return combinations + [[third] for third in others[1:2]]
+
+
+def _plan_trials(run: RunFiles) -> tuple[_RunningTrial, list[_RunningTrial]]:
+    """Returns the control and the other trials."""
+    original = load_run_or_scenario_to_replay(run.folder.parent, str(run.folder)).scenario
+    seconds = min(original.plan.seconds, LOAD_SECONDS * max(1.0, original.plan.time_scale))
+    combinations = _list_suspect_combinations(rank_suspect_episodes(original, run))
+    lengths = [build_repeating_scenario(original, episodes, seconds).plan.seconds for episodes in combinations]
+    seconds = max((length for length in lengths if length <= MAX_LENGTH_FACTOR * lengths[0]), default=seconds)
+    trials: list[_RunningTrial] = []
+    for episodes, length in zip(combinations, lengths, strict=True):
+        faults = [fault for episode in episodes for fault in episode]
+        record = Trial(name_faults(faults, original.plan, run.faults), tuple(fault.id for fault in faults))
+        if length <= seconds:
+            scenario = build_repeating_scenario(original, episodes, seconds)
+            trials.append(_RunningTrial(scenario, record, prior_rate=1 / (len(trials) + 2)))
+    return _RunningTrial(build_repeating_scenario(original, [], seconds), Trial()), trials
+
+
+def _are_related(first: Finding, second: Finding) -> bool:
+    """Either may be the special case: without faults, a stale read by a restarted node comes back as a follower's."""
+    return is_same_violation(first, second) or is_same_violation(second, first)
+
+
+def _has_tested_whole_load(result: RunResult, *, stops_at_violation: bool) -> bool:
+    """Returns whether it means anything that a run lacks the expected violation."""
+    if result.outcome != Outcome.VIOLATION:
+        return result.outcome == Outcome.PASS
+    incomplete_checks = {*NODE_FAILURE_CHECKS, Check.LIVENESS}
+    return not stops_at_violation and all(
+        finding.outcome in {Outcome.VIOLATION, Outcome.PASS} and finding.check not in incomplete_checks
+        for finding in result.findings
+    )
+
+
+class _Experimenter:
+    def __init__(self, run: RunFiles, scratch_folder: Path, series: RunSeries, progress: ProgressReporter) -> None:
+        violation = find_primary_violation(run.findings)
+        if violation is None:
+            raise UsageError(f"{run.folder} records no violation")
+        self._folder = run.folder
+        self._findings = run.findings
+        self._violation = violation
+        self._scratch_folder = scratch_folder
+        self._series = series
+        self._progress = progress
+        self._control, self._trials = _plan_trials(run)
+        self._other_violations: dict[str, OtherViolation] = {}
+        self._earlier_seconds = 0.0
+        self._run_seconds = self._control.scenario.plan.seconds + ESTIMATED_OVERHEAD_SECONDS
+
+    def run_trials(self) -> None:
+        earlier = read_experiment(self._folder)
+        if earlier and earlier.conclusion != Conclusion.UNDECIDED:
+            return
+        if earlier:
+            self._restore_counts(earlier)
+        series = self._series
+        if not series.has_time_for(self._run_seconds):
+            self._progress.print_message("the budget has no time left for an experiment on the cause")
+            return
+        self._progress.print_message(f"finding the cause by experiment, in at most {series.budget_seconds:.0f} s")
+        try:
+            while (trial := self._choose_next_trial()) and series.has_time_for(self._run_seconds):
+                start_seconds = series.elapsed_seconds
+                series.run_once(partial(self._run_and_count, trial))
+                self._run_seconds = max(self._run_seconds, series.elapsed_seconds - start_seconds)
+        finally:
+            if read_experiment(self._folder) != earlier:
+                write_report(self._folder)
+
+    def _restore_counts(self, earlier: Experiment) -> None:
+        records = {(record.faults, record.fault_ids): record for record in (earlier.control, *earlier.trials)}
+        for trial in (self._control, *self._trials):
+            trial.record = records.get((trial.record.faults, trial.record.fault_ids), trial.record)
+        self._other_violations = {other.signature: other for other in earlier.other_violations}
+        self._earlier_seconds = earlier.wall_seconds
+
+    def _conclude(self) -> Experiment:
+        experiment = conclude_experiment(
+            self._control.record, [trial.record for trial in self._trials], list(self._other_violations.values())
+        )
+        return replace(experiment, wall_seconds=round(self._earlier_seconds + self._series.elapsed_seconds, 1))
+
+    def _choose_next_trial(self) -> _RunningTrial | None:
+        control = self._control
+        if control.record.failed or not self._trials:
+            return control if control.attempts < MIN_RUNS_PER_TRIAL else None
+        if control.runs_without_verdict >= MIN_RUNS_PER_TRIAL:
+            return None  # Nothing can be concluded without the control.
+        if control.record.runs < max(1, *(trial.record.runs for trial in self._trials)):
+            return control
+        if self._conclude().conclusion != Conclusion.UNDECIDED:
+            return None
+        open_trials = [trial for trial in self._trials if trial.is_worth_another_run]
+        return max(open_trials, key=lambda trial: trial.estimated_rate, default=None)
+
+    def _run_and_count(self, trial: _RunningTrial) -> RunResult:
+        label = f"with {trial.record.faults}" if trial.record.faults else "without faults"
+        scenario = replace_scenario_fields(
+            trial.scenario, out=str(self._scratch_folder), name="r", stop_at_violation=trial.stops_at_violation
+        )
+        result = run_scenario(scenario, _TrialProgress(self._series, self._progress, label), report=False)
+        has_failed = any(_are_related(self._violation, found) for found in result.findings if found.is_store_failure)
+        if has_failed or _has_tested_whole_load(result, stops_at_violation=trial.stops_at_violation):
+            trial.record = replace(trial.record, failed=trial.record.failed + has_failed, runs=trial.record.runs + 1)
+            self._progress.print_message(f"  {label}: the same failure in {trial.record.counts}")
+        else:
+            trial.runs_without_verdict += 1
+            if result.outcome == Outcome.VIOLATION:
+                trial.stops_at_violation = False
+            self._progress.print_message(f"  {label}: not counted ({result.outcome}: {result.reasons[0]})")
+        self._keep_run_if_violation_is_new(result)
+        write_experiment(self._folder, self._conclude())
+        return result
+
+    def _keep_run_if_violation_is_new(self, result: RunResult) -> None:
+        signatures = set(compute_violation_signatures(result.findings)) - self._other_violations.keys()
+        new_findings = [
+            finding
+            for finding in result.findings
+            if compute_finding_signature(finding) in signatures
+            and not any(_are_related(finding, earlier) for earlier in self._findings)
+        ]
+        if not new_findings:
+            shutil.rmtree(result.run, ignore_errors=True)
+            return
+        kept_run = self._folder / OTHER_VIOLATIONS_FOLDER / Path(result.run).name
+        kept_run.parent.mkdir(exist_ok=True)
+        shutil.move(result.run, kept_run)
+        for finding in new_findings:
+            signature, headline = compute_finding_signature(finding), format_finding_for_terminal(finding)[0]
+            self._other_violations[signature] = OtherViolation(signature, headline, str(kept_run))
+
+
+class _TrialProgress(SilentProgress):
+    """Shows the progress of the whole experiment in place of that of one run."""
+
+    def __init__(self, series: RunSeries, progress: ProgressReporter, label: str) -> None:
+        self._series = series
+        self._progress = progress
+        self._status = f"experiment {label}"
+
+    def update_progress(self, elapsed_seconds: float, total_seconds: float, status: str) -> None:
+        self._progress.update_progress(self._series.elapsed_seconds, self._series.budget_seconds, self._status)

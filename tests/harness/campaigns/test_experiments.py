@@ -1,0 +1,59 @@
+"""Tests which failures of a campaign get an experiment, with how much time, and where its result is shown."""
+
+import pytest
+
+from splitbrain.checker import rules
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.campaigns import experiments
+from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.causes.experiment import Trial, conclude_experiment, write_experiment
+from tests.support.harness.fake_campaign import (
+    STALE_FOLLOWER_READ,
+    FakeRunner,
+    run_campaign_with_findings,
+    run_fake_campaign,
+)
+
+LOSS = Finding(Outcome.VIOLATION, Check.HISTORY, rules.LOST, subject="append", evidence="it is gone")
+
+
+@pytest.fixture
+def budgets(monkeypatch):
+    """Fakes the experiments, and returns their budgets by the seed of the failed run."""
+    budgets = {}
+
+    def run_experiment(folder, _results, seconds, _progress):
+        budgets[int(folder.name.rpartition("-")[2])] = seconds
+        write_experiment(folder, conclude_experiment(Trial(runs=5), [Trial("a <kill>", ("kill-1",), 4, 5)]))
+
+    monkeypatch.setattr(experiments, "run_experiment", run_experiment)
+    return budgets
+
+
+def test_each_group_gets_an_experiment_on_a_run_in_which_it_is_the_primary_violation(budgets, tmp_path):
+    report = run_campaign_with_findings(tmp_path, [LOSS, STALE_FOLLOWER_READ], [LOSS], [STALE_FOLLOWER_READ])
+    assert budgets.keys() == {1, 3}
+    for name in ("index.html", "summary.md", "findings.json"):
+        assert (report.folder / name).read_text().count("is enough: 4 of 5 runs, and 0 of 5 without faults") == 2
+    assert "<kill>" not in (report.folder / "index.html").read_text()
+
+
+@pytest.mark.parametrize("is_known, run_count, expected", [(False, 4, {1: 200}), (True, 6, {})])
+def test_only_a_new_failure_takes_time_from_the_budget(budgets, tmp_path, monkeypatch, is_known, run_count, expected):
+    if is_known:
+        (tmp_path / "known.toml").write_text('[[failure]]\nsignature = "stale-read"\n')
+    runner = FakeRunner(lambda _: STALE_FOLLOWER_READ)
+    monkeypatch.setattr("time.monotonic", lambda: 100.0 * len(runner.runs))
+    monkeypatch.setattr("splitbrain.harness.campaigns.job_dispatcher.MIN_OUTPUT_INTERVAL_SECONDS", 1000)
+    report = run_fake_campaign(tmp_path, runner, Campaign("night", (Matrix(seeds="1..9"),), time="10m"))
+    assert (report.results.run_count, budgets) == (run_count, expected)
+
+
+def test_ctrl_c_in_an_experiment_still_reports_the_failure(tmp_path, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(experiments, "run_experiment", interrupt)
+    report = run_campaign_with_findings(tmp_path, [LOSS])
+    assert (report.ended, report.outcome) == (True, Outcome.VIOLATION)

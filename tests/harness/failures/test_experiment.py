@@ -1,0 +1,155 @@
+"""Tests which runs an experiment makes, and that its claims follow from them. The store and the clock are fakes."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.checker import rules
+from splitbrain.harness.analysis.findings import Finding, worst_outcome
+from splitbrain.harness.cluster import ClusterError, Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import Scenario, encode_scenario
+from splitbrain.harness.failures import experiment
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.causes.experiment import Conclusion, Trial, conclude_experiment, read_experiment
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.runner.run_result import make_run_result
+from splitbrain.harness.simenv.environment_parameters import Conditions
+from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import SECOND
+from tests.support.harness.sample_run_folder import write_run_folder
+
+ORDER = {"order": ["n1", "n2", "n3", "n4", "n5"]}
+KILL = Fault("kill-1", "kill", "kill", ("leader",), ORDER, 12 * SECOND, 19 * SECOND)
+PAUSE = Fault("pause-1", "pause", "pause", ("leader",), ORDER, 3 * SECOND, 10 * SECOND)
+PASS = [Finding(Outcome.PASS, Check.GUARANTEE_HELD)]
+INCONCLUSIVE = [Finding(Outcome.INCONCLUSIVE, Check.UNDECIDED)]
+OTHER_VIOLATION = [Finding(Outcome.VIOLATION, Check.HISTORY, rules.INVENTED, evidence="7 was never written")]
+RUN_SECONDS = 30
+
+
+@pytest.fixture(scope="module")
+def sample_run(tmp_path_factory):
+    folder = write_run_folder(tmp_path_factory.mktemp("failed") / "run", violation=True, rate=60)
+    scenario = Scenario(Plan(faults=("kill", "pause")), Conditions(), (PAUSE, KILL))
+    (folder / "scenario.json").write_bytes(encode_scenario(scenario))
+    return folder
+
+
+class FakeStore:
+    def __init__(self, folder):
+        self.folder = folder
+        self.failure = read_run(folder).findings
+        self.scenarios = []
+        self.rendered = []
+
+    def experiment(self, behave, budget_seconds=1000):
+        """`behave` maps the fault types of a run to its findings."""
+        self.behave = behave
+        experiment.run_experiment(self.folder, self.folder.parent, budget_seconds, SilentProgress())
+        return read_experiment(self.folder)
+
+    def run_scenario(self, scenario, *_, **__):
+        self.scenarios.append(scenario)
+        folder = Path(scenario.plan.out, scenario.plan.name, str(len(self.scenarios)))
+        folder.mkdir(parents=True)
+        findings = self.behave({fault.family for fault in scenario.faults})
+        result = make_run_result(scenario.plan, worst_outcome(finding.outcome for finding in findings), ["a reason"])
+        return replace(result, run=str(folder), findings=findings)
+
+    def fail_with_any_fault(self, faults):
+        return self.failure if faults else PASS
+
+
+@pytest.fixture
+def store(sample_run, tmp_path, monkeypatch):
+    store = FakeStore(shutil.copytree(sample_run, tmp_path / "run"))
+    monkeypatch.setattr(experiment, "run_scenario", store.run_scenario)
+    monkeypatch.setattr(experiment, "write_report", store.rendered.append)
+    monkeypatch.setattr(experiment, "rank_suspect_episodes", lambda *_: [(KILL,), (PAUSE,)])
+    monkeypatch.setattr(experiment, "MAX_EXPERIMENT_SECONDS", 1000)
+    monkeypatch.setattr("time.monotonic", lambda: RUN_SECONDS * len(store.scenarios))
+    return store
+
+
+@pytest.mark.parametrize(
+    "control, trial, conclusion",
+    [
+        ((0, 3), (3, 3), Conclusion.FAULTS_ARE_ENOUGH),
+        ((0, 5), (4, 5), Conclusion.FAULTS_ARE_ENOUGH),
+        ((0, 2), (2, 2), Conclusion.UNDECIDED),
+        ((0, 0), (8, 8), Conclusion.UNDECIDED),
+        ((0, 8), (1, 8), Conclusion.UNDECIDED),
+        ((1, 8), (8, 8), Conclusion.NEEDS_NO_FAULT),
+    ],
+)
+def test_conclusion_follows_from_the_counts(control, trial, conclusion):
+    assert conclude_experiment(Trial("", (), *control), [Trial("a kill", ("kill-1",), *trial)]).conclusion == conclusion
+
+
+def test_failure_that_needs_no_fault_gets_no_run_with_faults(store):
+    assert store.experiment(lambda _: store.failure).sentence == "needs no fault: 3 of 3 runs without faults"
+    assert {(scenario.faults, scenario.plan.faults) for scenario in store.scenarios} == {((), ())}
+    assert store.rendered == [store.folder]
+    assert list(store.folder.parent.iterdir()) == [store.folder]
+
+
+@pytest.mark.parametrize("needed", [{"kill"}, {"pause"}, {"kill", "pause"}])
+def test_needed_faults_are_found_with_a_control_of_the_same_length(store, needed):
+    result = store.experiment(lambda faults: store.failure if needed <= faults else PASS)
+    assert set(result.sufficient_fault_ids) == {f"{name}-1" for name in needed}
+    assert result.sentence.endswith("is enough: 3 of 3 runs, and 0 of 3 without faults")
+    assert len({scenario.plan.seconds for scenario in store.scenarios}) == 1
+
+
+def test_failure_that_never_comes_back_is_undecided(store):
+    assert store.experiment(lambda _: PASS).conclusion == Conclusion.UNDECIDED
+
+
+def test_runs_without_a_verdict_count_for_nothing(store):
+    result = store.experiment(lambda faults: store.failure if faults else INCONCLUSIVE)
+    assert (result.conclusion, result.control.runs) == (Conclusion.UNDECIDED, 0)
+
+
+def test_other_violation_is_kept_and_a_run_that_stopped_at_it_does_not_count(store):
+    result = store.experiment(lambda faults: store.failure if faults else OTHER_VIOLATION)
+    assert result.control == Trial(failed=0, runs=3)
+    stops = [scenario.plan.stop_at_violation for scenario in store.scenarios if not scenario.faults]
+    assert stops == [True, False, False, False]
+    (other,) = result.other_violations
+    assert Path(other.run).is_dir()
+    assert other.run in result.lines[1]
+
+
+def test_experiment_keeps_its_budget_and_can_be_continued(store):
+    assert store.experiment(store.fail_with_any_fault, 5) is None
+    assert store.experiment(store.fail_with_any_fault, 4.9 * RUN_SECONDS).conclusion == Conclusion.UNDECIDED
+    assert len(store.scenarios) == 4
+    for _ in range(2):
+        result = store.experiment(store.fail_with_any_fault)
+        assert (result.sufficient_fault_ids, len(store.scenarios)) == (("kill-1",), 6)
+        assert result.wall_seconds == 6 * RUN_SECONDS
+
+
+def test_ctrl_c_keeps_the_counts_so_far(store):
+    runs = iter([store.failure, [Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)]])
+    with pytest.raises(KeyboardInterrupt):
+        store.experiment(lambda _: next(runs))
+    assert read_experiment(store.folder).control == Trial(failed=1, runs=1)
+    assert store.rendered == [store.folder]
+
+
+@pytest.mark.parametrize("error", [ClusterError, ZeroDivisionError])
+def test_error_in_an_experiment_is_not_raised(store, error):
+    def fail(_):
+        raise error
+
+    assert store.experiment(fail) is None
+    assert len(store.scenarios) == 1
+
+
+def test_external_cluster_gets_no_experiment():
+    assert experiment.can_experiment_with(Plan())
+    assert not experiment.can_experiment_with(Plan(cluster="external"))
