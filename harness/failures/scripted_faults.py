@@ -31,7 +31,6 @@ from splitbrain.harness.faults.crashes.records import (
     encode_crashes_as_fault_parameters,
     parse_crashes_from_fault_parameters,
 )
-from splitbrain.harness.faults.scheduling.schedule import postpone_faults
 from splitbrain.harness.faults.scheduling.triggers import drop_references_to_removed_faults
 from splitbrain.harness.util.units import SECOND
 
@@ -91,33 +90,6 @@ def extra_run_time_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
         if is_scripted_fault(fault)
     )
     return round(SLOWDOWN_ALLOWANCE * exclusive_ns)
-
-
-def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[Fault]:
-    """Returns the faults, moved earlier to remove long idle periods around multi-step faults.
-
-    A multi-step fault runs alone. For example, `crash` waits for a system call, crashes the node there, and restarts
-    it. The gaps directly before and after such a fault are limited to `max_gap_ns`. Other gaps are unchanged.
-
-    All faults must have fixed times, and be sorted by their start.
-    """
-    moved_faults: list[Fault] = []
-    shift_ns = 0
-    for fault in faults:
-        if moved_faults and (is_scripted_fault(fault) or is_scripted_fault(moved_faults[-1])):
-            gap_ns = scheduled_start_time_ns(fault) - shift_ns - max(map(scheduled_end_time_ns, moved_faults))
-            shift_ns += max(0, gap_ns - max_gap_ns)
-        moved_faults += postpone_faults([fault], -shift_ns)
-    return moved_faults
-
-
-def disable_torn_writes(fault: Fault) -> Fault:
-    """Returns a copy of the fault in which a power cut loses all unsynced data.
-
-    Otherwise a random part of that data may survive. The part differs between runs even with the same seed, which makes
-    a failure hard to reproduce.
-    """
-    return _override_active_parameters(fault, {"survives": 0})
 
 
 def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:

@@ -8,13 +8,6 @@ import msgspec
 
 Z_95 = 1.959963984540054  # This is the 0.975 quantile of the standard normal distribution.
 
-# `is_frequent_failure` decides whether a flaky test fails often or rarely. It checks whether the observed runs look
-# more like a test that fails 80 % of the time, or one that fails 40 % of the time. The two rates are far apart, so that
-# a few runs are enough to decide.
-FREQUENT_FAILURE_RATE = 0.8
-RARE_FAILURE_RATE = 0.4
-MAX_DECISION_ERROR_RATE = 0.15
-MAX_RUNS_TO_DECIDE = 8
 
 DEFAULT_RUNS_TO_REPRODUCE = 10
 """The number of runs in which to try to reproduce a failure, if it is not known how often the failure occurs."""
@@ -55,24 +48,6 @@ def fisher_exact_p_value(hits: tuple[int, int], tries: tuple[int, int]) -> float
     extreme_hit_counts = range(hits[1], min(total_hits, tries[1]) + 1)
     extreme_outcomes = sum(math.comb(tries[1], k) * math.comb(tries[0], total_hits - k) for k in extreme_hit_counts)
     return extreme_outcomes / math.comb(sum(tries), total_hits)
-
-
-def is_frequent_failure(failures: int, runs: int) -> bool | None:
-    """Returns whether a test that failed in `failures` of `runs` runs fails often, or None if more runs are needed.
-
-    This is a sequential probability ratio test, which decides as early as the evidence allows. If the first three runs
-    fail, the answer is True. If the first two pass, it is False. After `MAX_RUNS_TO_DECIDE` runs, the answer is
-    whichever is more likely.
-
-    See A. Wald, "Sequential tests of statistical hypotheses", Annals of Mathematical Statistics 16 (1945).
-    """
-    weight_of_failure = math.log(FREQUENT_FAILURE_RATE / RARE_FAILURE_RATE)
-    weight_of_pass = math.log((1 - FREQUENT_FAILURE_RATE) / (1 - RARE_FAILURE_RATE))
-    log_likelihood_ratio = failures * weight_of_failure + (runs - failures) * weight_of_pass
-    threshold = math.log((1 - MAX_DECISION_ERROR_RATE) / MAX_DECISION_ERROR_RATE)
-    if runs < MAX_RUNS_TO_DECIDE and abs(log_likelihood_ratio) < threshold:
-        return None
-    return log_likelihood_ratio > 0
 
 
 def runs_needed_to_reproduce(failures: int, runs: int, miss_probability: float = 0.01) -> int:

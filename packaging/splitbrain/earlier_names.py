@@ -287,7 +287,7 @@ MOVED_MODULES = {
         "reports.fault_coverage_text": "reports.coverage.summary",
         "reports.faults_per_node_role_table": "reports.coverage.role_table",
         "reports.find_causal_messages": "reports.animation.causal_messages",
-        "reports.find_faults_that_hit_backend_nodes": "reports.causes.backend_outages",
+        "reports.find_faults_that_hit_backend_nodes": "reports.causes.dependencies",
         "reports.format_faults": "reports.text.faults",
         "reports.format_findings": "reports.text.findings",
         "reports.format_operations": "reports.text.operations",

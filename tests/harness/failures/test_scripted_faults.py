@@ -25,17 +25,16 @@ from splitbrain.harness.campaigns.regressions import save_failure_as_regression_
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
+from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario, unroll_rounds
 from splitbrain.harness.failures import replay
 from splitbrain.harness.failures.bug_report import write_bug_report
+from splitbrain.harness.failures.episodes import (
+    LOAD_BEFORE_FAULTS_NS,
+)
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.failures.scripted_faults import split_maintenance_fault_by_action
 from splitbrain.harness.failures.shrink import real
-from splitbrain.harness.failures.suspect_faults import (
-    LOAD_BEFORE_FAULTS_NS,
-    shorten_scenario_around_faults,
-)
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.crashes.records import parse_crashes_from_fault_parameters
 from splitbrain.harness.outcome import Check, Outcome
@@ -109,6 +108,7 @@ def shrink_with_fake_store(failed_run, tmp_path, monkeypatch):
             return replace(run_result, run=str(folder), findings=findings)
 
         monkeypatch.setattr(real, "run_scenario", run_scenario)
+        monkeypatch.setattr(real, "write_experiment", lambda *_: None)
         monkeypatch.setattr(real, "read_run", lambda _: files)
         scenario = load_run_or_scenario_to_replay(tmp_path, str(failed_run)).scenario
         result, _ = real.shrink_real_cluster_run(scenario, failed_run, tmp_path / "scratch", 3600.0, SilentProgress())
@@ -181,21 +181,14 @@ def test_last_exclusive_fault_before_the_violation_is_tried_first_alone_and_earl
     assert "# crash: power cut before `rename snap`" in test.read_text()
 
 
-def test_earlier_exclusive_fault_is_tried_alone_before_several_faults_together(shrink_with_fake_store):
-    result, tried = shrink_with_fake_store(lambda scenario: "sync wal" in crash_points_of(scenario))
+def test_earlier_exclusive_fault_is_found(shrink_with_fake_store):
+    result, _ = shrink_with_fake_store(lambda scenario: "sync wal" in crash_points_of(scenario))
     assert crash_points_of(result) == ["sync wal"]
-    assert max(len(scenario.faults) for scenario in tried) == 1
 
 
-def test_fault_at_the_start_of_the_counterexample_is_tried_second(shrink_with_fake_store, monkeypatch):
-    monkeypatch.setattr(real, "violation_interval_ns", lambda _: (SECOND, 5 * SECOND))
-    monkeypatch.setattr(real, "MAX_TOP_SUSPECTS", 1)
-    _, tried = shrink_with_fake_store(lambda scenario: "sync db" in crash_points_of(scenario))
-    first, second, *_ = dict.fromkeys(tuple(crash_points_of(scenario)) for scenario in tried)
-    assert (first, second) == (("rename snap",), ("sync db",))
-    assert len([scenario for scenario in tried if crash_points_of(scenario) == ["rename snap"]]) == 2, (
-        "two runs reject the candidate, and it is not tried again"
-    )
+def test_two_episodes_stay_if_the_failure_needs_both(shrink_with_fake_store):
+    result, _ = shrink_with_fake_store(lambda scenario: {"sync db", "rename snap"} <= set(crash_points_of(scenario)))
+    assert crash_points_of(result) == ["sync db", "rename snap"]
 
 
 def test_later_crash_of_a_series_is_tried_alone(shrink_with_fake_store):
@@ -286,16 +279,10 @@ def test_long_error_with_control_characters_works_in_reports_regressions_and_kno
     )
 
 
-def test_fault_that_needs_a_store_with_more_history_keeps_its_start_time(shrink_with_fake_store):
-    result, _ = shrink_with_fake_store(lambda scenario: any(fault.at > 4 * SECOND for fault in scenario.faults))
-    assert [(fault.id, fault.at) for fault in result.faults] == [("crash-3", 4.5 * SECOND)]
-
-
-def test_gap_between_exclusive_faults_is_closed_in_a_short_scenario(failed_run):
-    scenario = load_run_or_scenario_to_replay(failed_run, str(failed_run)).scenario
-    short = shorten_scenario_around_faults(scenario, [make_crash(1, 3, 5), make_crash(2, 20, 22)], 21 * SECOND)
-    assert [(fault.at / SECOND, fault.until / SECOND) for fault in short.faults] == [(1.5, 3.5), (5.0, 7.0)]
-    assert short.plan.seconds < 10
+def test_rounds_stay_if_the_failure_needs_a_store_with_more_history(shrink_with_fake_store):
+    result, _ = shrink_with_fake_store(lambda scenario: len(unroll_rounds(scenario).faults) > 2)
+    assert len(result.faults) == 1
+    assert result.summary[-1] == "the faults repeat every 1.6 s"
 
 
 @pytest.mark.parametrize("has_taken_effect", [True, False])

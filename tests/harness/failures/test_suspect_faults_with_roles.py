@@ -1,13 +1,10 @@
-"""Tests which faults shrinking tries first in a store with roles, and that its short scenarios keep roles and aims."""
-
-from msgspec.structs import replace
+"""Tests which faults shrinking tries first in a store with roles."""
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.suspect_faults import (
-    rank_suspect_faults,
-    shorten_scenario_around_faults,
+    rank_suspect_episodes,
 )
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.simenv.environment_parameters import Conditions
@@ -24,9 +21,4 @@ def test_backend_that_went_down_after_the_lost_write_is_the_first_suspect(tmp_pa
     operations = [(1.0, 1.01, "write", 1, 1, "app1"), (6.0, 6.01, "read", None, None, "app1")]
     faults = [("kill", "kill", {"nodes": ["db"]}, 3, 4), ("pause", "pause", {"nodes": ["app2"]}, 5, 7)]
     run = read_run(write_run_with_roles(tmp_path, WEB_SERVICE, operations, faults=faults))
-    assert [fault.id for fault in rank_suspect_faults(SCENARIO, run)] == ["kill-0", "pause-1"]
-
-
-def test_short_scenario_keeps_the_nodes_and_the_aims_of_its_faults():
-    plan = shorten_scenario_around_faults(SCENARIO, SCENARIO.faults, 6 * SECOND).plan
-    assert plan == replace(PLAN, faults=("kill:db:one", "pause"), seconds=plan.seconds)
+    assert [fault.id for (fault,) in rank_suspect_episodes(SCENARIO, run)] == ["kill-0", "pause-1"]

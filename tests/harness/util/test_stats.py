@@ -7,7 +7,6 @@ import pytest
 from splitbrain.harness.util.stats import (
     Estimate,
     fisher_exact_p_value,
-    is_frequent_failure,
     runs_needed_to_reproduce,
     wilson_interval,
 )
@@ -42,12 +41,6 @@ def test_fisher_p_value_matches_known_values() -> None:
     assert fisher_exact_p_value((1, 3), (4, 4)) == pytest.approx(17 / 70)
     assert fisher_exact_p_value((0, 4), (4, 4)) == pytest.approx(1 / 70)
     assert fisher_exact_p_value((0, 0), (5, 5)) == 1
-
-
-def test_few_runs_decide_whether_a_failure_is_frequent() -> None:
-    assert [is_frequent_failure(failed, tried) for failed, tried in ((3, 3), (0, 2), (2, 2), (1, 2), (2, 5))] == [
-        *(True, False, None, None, False)
-    ]
 
 
 def test_rarer_failure_needs_more_runs_to_reproduce() -> None:

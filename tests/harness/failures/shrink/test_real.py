@@ -26,20 +26,15 @@ from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 from splitbrain.harness.failures import replay
 from splitbrain.harness.failures.bug_report import write_bug_report
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_run_or_scenario_to_replay
-from splitbrain.harness.failures.shrink import real
+from splitbrain.harness.failures.shrink import real, real_passes
 from splitbrain.harness.failures.shrink.real import (
     find_or_reproduce_failed_run,
     shrink_real_cluster_run,
 )
 from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, ShrinkResult
-from splitbrain.harness.failures.suspect_faults import (
-    LOAD_BEFORE_FAULTS_NS,
-    rank_suspect_faults,
-    shorten_scenario_around_faults,
-    violation_interval_ns,
-)
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.simenv.environment_parameters import Conditions
@@ -61,9 +56,15 @@ FailurePredicate = Callable[[Scenario], bool]
 
 
 @pytest.fixture(scope="module")
-def failed_run(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def sample_run(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Returns a run with a stale read at 5.1 s, from a node that the first partition had isolated."""
     return write_run_folder(tmp_path_factory.mktemp("failed") / "run", violation=True, rate=60)
+
+
+@pytest.fixture
+def failed_run(sample_run: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Returns a copy, because shrinking adds its experiment to the run."""
+    return shutil.copytree(sample_run, tmp_path_factory.mktemp("copy") / "run")
 
 
 @pytest.fixture
@@ -87,27 +88,15 @@ def shrink_with_fake_store(
     return run_shrinker
 
 
-def test_fault_that_was_active_during_the_violation_is_tried_first_and_alone(failed_run: Path) -> None:
-    run = read_run(failed_run)
-    assert [fault.id for fault in rank_suspect_faults(SCENARIO, run)] == ["partition-1"], (
-        "the other faults started after the violation"
-    )
-    short = shorten_scenario_around_faults(SCENARIO, rank_suspect_faults(SCENARIO, run), violation_interval_ns(run)[1])
-    (fault,) = short.faults
-    assert isinstance(fault.at, int)
-    assert isinstance(fault.until, int)
-    assert fault.at == LOAD_BEFORE_FAULTS_NS
-    assert fault.until - fault.at == pytest.approx(2.5 * SECOND, rel=0.01)
-    assert short.plan.seconds < 6
-    assert short.periods[2], "the run must not extend itself with new faults"
-
-
 def test_result_has_only_the_faults_clients_and_keys_that_the_failure_needs(
-    shrink_with_fake_store: Callable[..., ShrinkResult],
+    shrink_with_fake_store: Callable[..., ShrinkResult], failed_run: Path
 ) -> None:
     result = shrink_with_fake_store(lambda scenario: bool(scenario.faults) and scenario.plan.concurrency >= 2)
     plan = result.scenario.plan
     assert ([fault.id for fault in result.scenario.faults], plan.concurrency, plan.nodes) == (["partition-1"], 2, 3)
+    experiment = read_experiment(failed_run)
+    assert experiment
+    assert experiment.sentence.endswith("is enough: 8 of 8 runs, and 0 of 3 without faults")
     assert plan.workloads == ("register",)
     assert {operation.key for operation in result.scenario.operations or ()} == {"r77"}
     assert (result.ended_by, result.rate.share, result.scenario.recurrence) == (
@@ -150,10 +139,10 @@ def test_shrinking_ends_when_the_budget_runs_out_or_on_ctrl_c(
     assert shrink_with_fake_store(lambda _: True, 0.1).ended_by == ShrinkEnd.BUDGET
     run_numbers = iter(range(100))
 
-    def interrupt_fifth_run(_: Scenario) -> bool:
+    def interrupt_fifth_run(scenario: Scenario) -> bool:
         if next(run_numbers) == 4:
             raise KeyboardInterrupt
-        return True
+        return bool(scenario.faults)
 
     result = shrink_with_fake_store(interrupt_fifth_run)
     assert (result.ended_by, len(result.scenario.faults)) == (ShrinkEnd.INTERRUPT, 1)
@@ -425,6 +414,6 @@ def test_failed_run_of_the_example_store_shrinks_to_a_small_scenario(
     assert run_command_line(["shrink", "latest-violation", "--out", "small", "--budget", "3000"]) == 0
     shrunk_scenario = load_run_or_scenario_to_replay(tmp_path, "small/scenario.json").scenario
     assert not shrunk_scenario.faults
-    assert shrunk_scenario.plan.concurrency <= real.SMALL_CLIENT_COUNT
+    assert shrunk_scenario.plan.concurrency <= real_passes.SMALL_CLIENT_COUNT
     assert shrunk_scenario.recurrence[0] >= real.MIN_MEASURED_FAILURE_SHARE * shrunk_scenario.recurrence[1] > 0
     assert not list(tmp_path.glob("results/shrink-*"))

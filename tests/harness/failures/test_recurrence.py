@@ -1,0 +1,173 @@
+"""Tests how `replay --budget` repeats the suspect episodes, and what it says about the result."""
+
+import json
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.__main__ import run_command_line
+from splitbrain.harness.analysis.findings import Failure, Finding
+from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.cluster import Fault, Trigger
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
+from splitbrain.harness.failures import recurrence
+from splitbrain.harness.failures.episodes import build_repeating_scenario
+from splitbrain.harness.failures.scenario_validation import find_scenario_problems
+from splitbrain.harness.failures.shrink.real_passes import remove_nodes_and_clients
+from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.scheduling.rounds import LeaderExchange
+from splitbrain.harness.faults.targets import resolve_targets
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.runner.run_result import make_run_result
+from splitbrain.harness.simenv.environment_parameters import Conditions
+from splitbrain.harness.util.units import SECOND
+
+PLAN = Plan(system="mine.py", faults=("kill", "pause"), options=("a=1",), varied_options=("b=2", "c=3"))
+EXIT = Finding(Outcome.VIOLATION, Check.EXIT, part="bad log", node="n5", evidence="n5 exited", at_ns=22 * SECOND)
+
+
+def make_fault(fault_id, start_s, end_s, first_node):
+    family = fault_id.partition("-")[0]
+    order = sorted(PLAN.node_ids, key=lambda node: node != first_node)
+    return Fault(fault_id, family, family, ("one",), {"order": order}, start_s * SECOND, end_s * SECOND)
+
+
+FAULTS = (
+    make_fault("kill-1", 3, 4, "n1"),
+    make_fault("pause-1", 10, 12, "n2"),
+    make_fault("kill-2", 11, 13, "n5"),
+    make_fault("pause-2", 20, 21, "n3"),
+    make_fault("kill-3", 25, 26, "n5"),
+)
+SCENARIO = Scenario(PLAN, Conditions(), FAULTS)
+
+
+def write_run(folder, faults):
+    """Writes a run in which n5 leads, and exits at 22 s."""
+    folder.mkdir()
+    metadata = {"plan": PLAN, "outcome": "violation", "findings": [EXIT], "failure": Failure(Check.EXIT)}
+    (folder / "run.json").write_bytes(msgspec.json.encode(metadata))
+    (folder / "schedule.json").write_bytes(msgspec.json.encode(faults))
+    with (folder / "faults.jsonl").open("w") as file:
+        for fault in faults:
+            resolved = {"leader": "n5", "nodes": fault.parameters["order"][:1]}
+            for phase in (FaultPhase.REQUESTED, FaultPhase.INSTALLED, FaultPhase.TOOK_EFFECT, FaultPhase.HEALED):
+                at_ns = fault.until if phase == FaultPhase.HEALED else fault.at
+                line = {"fault": fault.id, "family": fault.family, "phase": phase, "t": at_ns, "resolved": resolved}
+                print(json.dumps(line), file=file)
+    return folder
+
+
+@pytest.fixture
+def episodes(tmp_path):
+    return rank_suspect_episodes(SCENARIO, read_run(write_run(tmp_path / "run", FAULTS)))
+
+
+@pytest.fixture
+def replay(tmp_path, monkeypatch, capsys):
+    """Runs the command on a fake store, whose runs have the findings that `find` returns for their scenario."""
+
+    def run_command(find, *arguments):
+        tried = []
+
+        def run_scenario(scenario, *_, **__):
+            tried.append(scenario)
+            findings = find(scenario)
+            result = make_run_result(scenario.plan, findings[0].outcome if findings else Outcome.PASS, ["why"])
+            folder = write_run(tmp_path / str(len(tried)), unroll_rounds(scenario).faults)
+            failure = Failure(Check.EXIT) if result.outcome == Outcome.VIOLATION else None
+            return replace(result, run=str(folder), findings=findings, failure=failure)
+
+        monkeypatch.setattr(recurrence, "run_scenario", run_scenario)
+        status = run_command_line(["replay", str(write_run(tmp_path / "run", FAULTS)), *arguments])
+        return status, capsys.readouterr().out, tried
+
+    return run_command
+
+
+def list_ids(faults):
+    return [fault.id for fault in faults]
+
+
+def test_episode_that_hit_the_failed_node_ranks_before_a_later_one(episodes):
+    assert list(map(list_ids, episodes)) == [["kill-2", "pause-1"], ["pause-2"], ["kill-1"]]
+
+
+def test_rounds_keep_order_and_overlap_but_not_long_gaps(episodes):
+    scenario = unroll_rounds(build_repeating_scenario(SCENARIO, episodes[:2], 20))
+    times = [(fault.at / SECOND, fault.until / SECOND) for fault in scenario.faults]
+    assert times == [(1, 3), (2, 4), (6, 7), (8, 10), (9, 11), (13, 14)]
+    assert not list(find_scenario_problems(scenario))
+    log = create_empty_run_log(scenario.plan, scenario.faults, scenario.periods)
+    assert not log.baseline_end_ns, "a pass must not require faults that were left out"
+
+
+def test_run_with_rounds_has_each_episode_only_once(episodes, tmp_path):
+    scenario = build_repeating_scenario(SCENARIO, episodes[:1], 30)
+    run = read_run(write_run(tmp_path / "again", unroll_rounds(scenario).faults))
+    assert list(map(list_ids, rank_suspect_episodes(scenario, run))) == [["kill-2", "pause-1"]]
+
+
+def test_crash_during_the_first_start_is_not_repeated():
+    crash = Fault("crash-0", "crash", "kill", ("one",), {"order": ["n1"], "phase": "first-start"}, 0, 1)
+    scenario = unroll_rounds(build_repeating_scenario(SCENARIO, [(crash,), FAULTS[:1]], 10))
+    assert list_ids(scenario.faults) == ["crash-0", "kill-1", "kill-1.round2"]
+
+
+def test_each_round_hits_the_node_that_led_when_its_episode_began(episodes):
+    faults = unroll_rounds(build_repeating_scenario(SCENARIO, episodes[:1], 10)).faults
+    exchange = LeaderExchange()
+    hit = [
+        resolve_targets(exchange.reorder_nodes(fault, leader), leader, PLAN.node_ids)
+        for fault, leader in zip(faults, ["n2", "n3", "n1", "n1"], strict=True)
+    ]
+    assert hit == [("n5",), ("n2",), ("n2",), ("n1",)]
+
+
+def test_former_leader_stays_among_fewer_nodes(episodes):
+    smaller = next(remove_nodes_and_clients(build_repeating_scenario(SCENARIO, episodes[:1], 10)))
+    assert not list(find_scenario_problems(smaller))
+    assert LeaderExchange().reorder_nodes(smaller.faults[1], "n3").parameters["order"][0] == "n3"
+
+
+@pytest.mark.parametrize("round_ns, at", [(1, SECOND), (SECOND, Trigger("leader-elected"))])
+def test_invalid_rounds_are_rejected(round_ns, at):
+    scenario = replace(SCENARIO, faults=(replace(FAULTS[0], at=at),), round_ns=round_ns)
+    assert [problem.path for problem in find_scenario_problems(scenario)] == ["round_ns"]
+
+
+def test_replay_adds_suspects_until_the_failure_is_back(replay):
+    status, text, tried = replay(lambda scenario: [EXIT] * ("kill-1" in list_ids(scenario.faults)), "--budget", "1h")
+    assert (status, [len(scenario.faults) for scenario in tried]) == (1, [2, 4])
+    assert text.startswith("the same failure came back (exit/bad log): 2 runs with 6 rounds")
+
+
+def test_another_failure_is_counted_and_does_not_end_the_replay(replay):
+    findings = iter([replace(EXIT, part="other"), EXIT])
+    _, text, tried = replay(lambda _: [next(findings)], "--budget", "1h", "--json")
+    output = json.loads(text)
+    assert (output["same"], output["another"]) == (1, 1)
+    assert [attempt["same"] for attempt in output["attempts"]] == [False, True]
+    assert [scenario.plan.stop_at_violation for scenario in tried] == [True, False]
+
+
+def test_fix_is_tested_with_other_settings(replay):
+    status, text, (scenario,) = replay(lambda _: [], "--budget", "1e-9", "--set", "a=5", "--set", "b=6")
+    assert (scenario.plan.options, scenario.plan.varied_options) == (("a=5", "b=6"), ("c=3",))
+    assert (status, text.partition(" (")[0]) == (0, "the failure did not come back")
+
+
+def test_runs_that_cannot_start_do_not_look_like_a_fix(replay):
+    error = Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR)
+    status, text, tried = replay(lambda _: [error], "--budget", "1h")
+    assert (status, len(tried)) == (4, recurrence.MAX_ERRORS_IN_A_ROW)
+    assert "nothing is known" in text
+
+
+@pytest.mark.parametrize("arguments", [("--times", "2"), ("--cluster", "sim")])
+def test_budget_conflicts_with_times_and_the_simulator(replay, arguments):
+    assert replay(lambda _: [], "--budget", "1", *arguments) == (2, "", [])
