@@ -34,6 +34,7 @@ from splitbrain.harness.failures.shrink.real import (
     shrink_real_cluster_run,
 )
 from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, ShrinkResult, shrink_simulated_run
+from splitbrain.harness.failures.shrink.simulated_experiment import record_experiment_from_shrinking
 from splitbrain.harness.run_dir import require_writable_results_dir
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
@@ -42,10 +43,9 @@ from splitbrain.harness.util.text import format_count
 
 HELP = """Reduce a failing run to a minimal scenario with the same failure.
 
-On real nodes, the command first estimates how long it will take. It then makes many short runs, with only the faults
-that were active at the failure, and with fewer clients, nodes and operations. The smallest scenario that still fails
-often is written to a folder that you can share. That folder has a scenario for `replay`, a test for pytest, a report,
-and the text for an issue.
+On real nodes, the command brings the failure back as `replay --budget` does. It then makes many short runs with fewer
+faults, clients, nodes and operations. The smallest scenario that still fails often is written to a folder that you can
+share. That folder has a scenario for `replay`, a test for pytest, a report, and the text for an issue.
 
 For a simulated run (`run --cluster sim`), the command removes everything that the failure does not need, and prints the
 scenario step by step. A smaller scenario is accepted only if it fails in the same way, and at least as often as the
@@ -103,6 +103,8 @@ def shrink_failing_run(
     budget_seconds = budget_seconds or DEFAULT_SIMULATED_BUDGET_SECONDS
     result = shrink_simulated_run(source.scenario, budget_seconds, make_progress_reporter())
     target.write_bytes(encode_scenario(result.scenario))
+    if source.run_folder:
+        record_experiment_from_shrinking(source.run_folder, result)
     if json:
         print_json(_shrink_result_to_json(result, target))
     else:

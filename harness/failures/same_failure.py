@@ -6,10 +6,13 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from splitbrain.checker import rules
 from splitbrain.harness.analysis.failure_signature import compute_finding_signature
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.stale_read_roles import EXPLAINED_ROLES
 from splitbrain.harness.failures.sim_to_real import node_error_signature
+
+OLD_VALUE_ANOMALIES = frozenset({rules.STALE, rules.LOST, rules.DIVERGED})
 
 
 def has_same_violation(expected: Finding, findings: Iterable[Finding]) -> bool:
@@ -27,6 +30,8 @@ def is_same_violation(expected: Finding, actual: Finding) -> bool:
         return node_error_signature(actual) == error_signature
     if (actual.outcome, actual.check) != (expected.outcome, expected.check):
         return False
+    if _name_anomaly(expected) == rules.STALE_OR_LOST and _name_anomaly(actual) in OLD_VALUE_ANOMALIES:
+        return True  # The later run has decided what the first one left open.
     if _name_anomaly(actual) != _name_anomaly(expected):
         return False
     return not expected.part or actual.part in {"", expected.part, *EXPLAINED_ROLES.get(expected.part, ())}
