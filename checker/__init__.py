@@ -2,7 +2,7 @@
 
 A history is a list of events in the order in which they happened. `check` compares a history with a model, which
 specifies how the system should behave, and returns a `Verdict`. In this example two clients write one after the other,
-and a third client then reads the value that was overwritten:
+and a third client then reads the overwritten value before it sees the new one:
 
 >>> from splitbrain.checker import History, check, make_model
 >>> history = History.from_events(
@@ -13,6 +13,8 @@ and a third client then reads the value that was overwritten:
 ...         {"process": 1, "type": "ok", "f": "write"},
 ...         {"process": 2, "type": "invoke", "f": "read"},
 ...         {"process": 2, "type": "ok", "f": "read", "value": 1},
+...         {"process": 2, "type": "invoke", "f": "read"},
+...         {"process": 2, "type": "ok", "f": "read", "value": 2},
 ...     ]
 ... )
 >>> verdict = check(history, make_model("register"))

@@ -10,7 +10,7 @@ violation.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -18,6 +18,8 @@ import msgspec
 from . import algorithms
 from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget_instance_or_none
 from .explain import explanation
+from .fate.classifier import Classifier
+from .fate.verdicts import add_fate
 from .history import History, Op, require_history_instance
 from .models.base import Model, ModelError, format_frozen_value, validate_operations
 from .models.embedded_keys import (
@@ -109,7 +111,7 @@ def check(
     validate_operations(normalized, model)
     require_keys_on_reads(normalized, model)
     interpretations = _list_interpretations(keyed, normalized, model)
-    attempt = _InterpretationSearch(meter, workers, progress).find_best_attempt(interpretations)
+    attempt = _InterpretationSearch(meter, workers, progress, history.final_indexes).find_best_attempt(interpretations)
     verdict = attempt.verdict
     if verdict.verdict == INVALID and attempt.key_checks is not None:
         reject_reads_with_key_in_value_field(normalized, model)
@@ -124,7 +126,7 @@ def check(
     verdict.seconds = round(meter.elapsed_seconds() - verdict.explanation_seconds, 6)
 
     try:
-        attempt.explain(meter)
+        attempt.explain(meter, history.final_indexes)
         if witness:
             attempt.add_witness(meter)
     except KeyboardInterrupt:
@@ -147,9 +149,12 @@ class _InterpretationVerdict(msgspec.Struct):
     verdict: Verdict
     key_checks: list[KeyCheck] | None = None
 
-    def explain(self, meter: BudgetMeter) -> None:
-        if self.key_checks is not None and not self.verdict.explanation:
-            _add_explanation(self.verdict, self.model, self.key_checks, meter)
+    def explain(self, meter: BudgetMeter, final_indexes: Collection[int]) -> None:
+        if self.key_checks is None:
+            with explanation.warn_about_errors(self.verdict):
+                add_fate(self.verdict, self.interpretation.history, self.model, final_indexes)
+        elif not self.verdict.explanation:
+            _add_explanation(self.verdict, self.model, self.key_checks, meter, final_indexes)
 
     def add_witness(self, meter: BudgetMeter) -> None:
         if self.verdict.verdict != VALID or self.key_checks is None:
@@ -177,7 +182,14 @@ class _InterpretationSearch:
     For example, the result of an add could be the old value or the new one. Each meaning is an `Interpretation`.
     """
 
-    def __init__(self, meter: BudgetMeter, workers: int | None, progress: Callable[[Progress], None] | None) -> None:
+    def __init__(
+        self,
+        meter: BudgetMeter,
+        workers: int | None,
+        progress: Callable[[Progress], None] | None,
+        final_indexes: Collection[int],
+    ) -> None:
+        self._final_indexes = final_indexes
         self._meter = meter
         self._workers = workers
         self._progress = progress
@@ -249,7 +261,7 @@ class _InterpretationSearch:
         early, so the violation that comes latest in the history is chosen.
         """
         for attempt in attempts:
-            attempt.explain(self._meter)
+            attempt.explain(self._meter, self._final_indexes)
         furthest = max(attempts, key=_InterpretationVerdict.violation_position)
         if furthest.interpretation.is_fallback:
             # If two checks found the same problem, report the one that is easier to explain. The history was checked
@@ -313,7 +325,7 @@ class _InterpretationSearch:
             return Verdict(verdict=UNKNOWN, reason="interrupted", model=model.name, operations=verdict.operations)
         with contextlib.suppress(KeyboardInterrupt):
             explain_budget = Budget(seconds=_EXPLAIN_SECONDS, bytes=meter.budget.bytes)
-            _add_explanation(verdict, model, key_checks, BudgetMeter(explain_budget))
+            _add_explanation(verdict, model, key_checks, BudgetMeter(explain_budget), self._final_indexes)
         return verdict
 
 
@@ -485,7 +497,9 @@ def _mark_keys_interrupted(key_checks: Sequence[KeyCheck]) -> None:
             key_check.record_result(KeyResult(GaveUp(f"interrupted ({result.outcome.reason})"), result.algorithm))
 
 
-def _add_explanation(verdict: Verdict, model: Model, key_checks: Sequence[KeyCheck], meter: BudgetMeter) -> None:
+def _add_explanation(
+    verdict: Verdict, model: Model, key_checks: Sequence[KeyCheck], meter: BudgetMeter, final_indexes: Collection[int]
+) -> None:
     invalid_objects = {
         key_check.key: explanation.InvalidObject(key_check.operations, key_check.result.outcome.evidence)
         for key_check in key_checks
@@ -493,7 +507,10 @@ def _add_explanation(verdict: Verdict, model: Model, key_checks: Sequence[KeyChe
     }
     if invalid_objects:
         stopwatch = BudgetMeter(Budget())
-        explanation.add_explanation_to_verdict(verdict, model, invalid_objects, meter)
+        objects = {key_check.key: key_check.operations for key_check in key_checks}
+        with explanation.warn_about_errors(verdict, next(iter(invalid_objects))):
+            classifier = Classifier(model, objects, invalid_objects, final_indexes)
+            explanation.add_explanation_to_verdict(verdict, model, invalid_objects, classifier, meter)
         verdict.explanation_seconds = round(stopwatch.elapsed_seconds(), 6)
 
 

@@ -144,6 +144,7 @@ class EventPairer:
     def __init__(self) -> None:
         self.position = 0
         self.open: dict[Any, _OpenInvocation] = {}
+        self.final_indexes: set[int] = set()
         self._last_index: int | None = None
 
     def add_event(self, event: Mapping[str, Any], line: int | None = None) -> Op | None:
@@ -174,6 +175,8 @@ class EventPairer:
         completed = None
         if event_type == INVOKE:
             self._add_invocation(process, _OpenInvocation(self.position, line, event))
+            if index is not None and event.get("final") is True:
+                self.final_indexes.add(index)
         else:
             completed = self._add_completion(process, self.position, line, event)
         self._last_index = index
@@ -365,6 +368,8 @@ class History:
         whereas Jepsen's completions just repeat the argument."""
         self.declared_model: str | None = None
         """The model that the file's header or the roles of its fields call for."""
+        self.final_indexes: set[int] = set()
+        """The `invoke_index` of each final read, which a run makes after all faults have healed."""
 
     @staticmethod
     def of_columns(columns: Columns, kept: Mapping[int, Op] | None = None) -> History:
@@ -480,6 +485,7 @@ class History:
         self.ignored = list(original.ignored)
         self.has_separate_results = original.has_separate_results
         self.declared_model = original.declared_model
+        self.final_indexes = original.final_indexes
         return self
 
     @staticmethod
@@ -514,13 +520,16 @@ class History:
         first_block = list(islice(completed, OPS_PER_BLOCK))
         if len(first_block) < OPS_PER_BLOCK:
             # Store a small history as a list of `Op` objects. It is converted to NumPy arrays only when needed.
-            return History([*first_block, *pairer.unfinished_operations()])
-        builder = HistoryBuilder()
-        for op in chain(first_block, completed):
-            builder.add(op)
-        for op in pairer.unfinished_operations():
-            builder.add(op)
-        return builder.finish()
+            history = History([*first_block, *pairer.unfinished_operations()])
+        else:
+            builder = HistoryBuilder()
+            for op in chain(first_block, completed):
+                builder.add(op)
+            for op in pairer.unfinished_operations():
+                builder.add(op)
+            history = builder.finish()
+        history.final_indexes = pairer.final_indexes
+        return history
 
     @staticmethod
     def from_intervals(operations: Sequence[Op]) -> History:

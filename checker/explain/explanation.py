@@ -2,7 +2,7 @@
 
 The steps are:
 
-1. Find the most severe violation on each invalid key (`worst_violation.py`).
+1. Find the most severe violation on each invalid key (`checker/fate/` and `worst_violation.py`).
 2. Find the first operation that cannot be linearized (`first_nonlinearizable_event.py`, or
    `long_registers.py` for long register histories).
 3. Find the values that this operation could legally have seen (`legal_results.py`).
@@ -17,20 +17,21 @@ These steps may take several times as long as the check itself. If one of them r
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from .. import algorithms
 from ..budget import Budget, BudgetMeter, OutOfBudgetError
+from ..fate.classifier import Case, Classifier
+from ..fate.description import describe_case
+from ..fate.verdicts import RULE_BY_ANOMALY, describe_counterexample
 from ..history import FAIL, OK, Op
 from ..models.base import Model, State
 from ..models.lists import AppendList
-from ..models.queues import ElementContainer
 from ..models.registers import Register
 from ..models.results.model import ResultCheckingModel
 from ..models.revisions.versioned import Versioned
-from ..models.sets import GrowOnlySet
 from ..models.user_model_validation import is_builtin_model
 from ..sessions import guarantees
 from ..verdict import UNKNOWN, Valid, Verdict
@@ -86,6 +87,7 @@ _MIN_SECONDS = 2.0
 _OVERTIME_FRACTION = 0.1
 """A violation that was found just before the time limit still gets this fraction of the limit for its explanation."""
 
+_UNEXPECTED_VALUE_RULES = {rules.INVENTED, rules.EARLY, rules.REFUSED, rules.TWICE}
 _VAGUE_RULES = {rules.NO_ORDER, rules.WRONG_SUM}
 """The kinds of violation that tell the user little.
 
@@ -111,28 +113,41 @@ class InvalidObject(NamedTuple):
     evidence: Sequence[Op] = ()
 
 
-def add_explanation_to_verdict(
-    verdict: Verdict, model: Model, invalid_objects: Mapping[Hashable, InvalidObject], meter: BudgetMeter
-) -> None:
-    """Fills in the verdict with an explanation of the worst violation, or of the earliest among equally bad ones.
-
-    A bug in the explanation must not discard the proof that the history is invalid, so exceptions become warnings.
-    """
-    explain_meter = _make_explanation_meter(meter)
+@contextlib.contextmanager
+def warn_about_errors(verdict: Verdict, invalid_key: Hashable = None) -> Iterator[None]:
+    """Turns exceptions into warnings: a bug in an explanation must not discard the proof that a history is invalid."""
     try:
-        model = copy_model_with_memoized_methods(model, explain_meter)
-        violations = _find_worst_violation_per_object(model, invalid_objects, explain_meter)
-        try:
-            _explain_worst_object(verdict, model, invalid_objects, violations, explain_meter)
-        except OutOfBudgetError:
-            verdict.explanation += " The budget was too small to say why."
-        _add_weaker_guarantees(verdict, model, invalid_objects, violations)
+        yield
     except Exception as error:  # noqa: BLE001 - any bug in this package or in a user-defined model
         description = f"{type(error).__name__}: {error}"
         if verdict.key is None:
-            verdict.key = next(iter(invalid_objects))
+            verdict.key = invalid_key
         verdict.warnings = [*verdict.warnings, f"the violation is proved, but explaining it failed with {description}"]
         verdict.explanation = verdict.explanation or f"It is not linearizable; no explanation: {description}."
+        verdict.reason = verdict.explanation
+
+
+def add_explanation_to_verdict(
+    verdict: Verdict,
+    model: Model,
+    invalid_objects: Mapping[Hashable, InvalidObject],
+    classifier: Classifier,
+    meter: BudgetMeter,
+) -> None:
+    """Fills in the verdict with an explanation of the worst violation, or of the earliest among equally bad ones."""
+    explain_meter = _make_explanation_meter(meter)
+    model = copy_model_with_memoized_methods(model, explain_meter)
+    violations = _find_worst_violation_per_object(model, invalid_objects, classifier, explain_meter)
+    try:
+        _explain_worst_object(verdict, model, invalid_objects, violations, explain_meter)
+    except OutOfBudgetError:
+        verdict.explanation += " The budget was too small to say why."
+    case = violations[verdict.key].case if verdict.key in violations else None
+    if case is not None and verdict.rule in {RULE_BY_ANOMALY[case.anomaly], rules.STALE_VALUE}:
+        verdict.fate = describe_case(case, classifier)
+    else:
+        verdict.fate = describe_counterexample(verdict)
+    _add_weaker_guarantees(verdict, model, invalid_objects, violations)
     verdict.reason = verdict.explanation
 
 
@@ -146,7 +161,7 @@ def _make_explanation_meter(check_meter: BudgetMeter) -> BudgetMeter:
 
 
 def _find_worst_violation_per_object(
-    model: Model, invalid: Mapping[Hashable, InvalidObject], meter: BudgetMeter
+    model: Model, invalid: Mapping[Hashable, InvalidObject], classifier: Classifier, meter: BudgetMeter
 ) -> dict[Hashable, WorstViolation]:
     """Finds the worst violation for each invalid key, using at most a third of the remaining time and steps."""
     seconds = meter.seconds_left()
@@ -156,9 +171,12 @@ def _find_worst_violation_per_object(
     if steps is not None:
         steps //= 3
     share = meter.make_sub_meter(seconds=seconds, steps=steps)
+    worst_cases: dict[Hashable, Case] = {}
+    for case in classifier.cases:
+        worst_cases.setdefault(case.key, case)
     return {
-        key: find_worst_violation(model, operations, evidence, share)
-        for key, (operations, evidence) in islice(invalid.items(), _MAX_CLASSIFIED_OBJECTS)
+        key: find_worst_violation(model, *invalid[key], share, worst_cases.get(key), is_traced=key in classifier.traces)
+        for key in islice(dict.fromkeys([*worst_cases, *invalid]), _MAX_CLASSIFIED_OBJECTS)
     }
 
 
@@ -387,13 +405,10 @@ def _refine_diagnosis(model: Model, impossible: Op, diagnosis: Diagnosis, object
     `diagnosis` was made at the first wrong response, when a lost update still looks like a stale read. `object_rule` is
     the name of the worst violation in the key's whole history.
     """
-    if object_rule == rules.LOST:
-        reason = diagnosis.reason
-        if reason and isinstance(model, AppendList | GrowOnlySet):
-            reason += ", and no later read has it"
-        elif reason and not isinstance(model, ElementContainer):
-            reason += ", and no later read returned anything newer"
-        return diagnosis._replace(rule=rules.LOST, reason=reason)
+    if object_rule == rules.LOST and diagnosis.rule not in _UNEXPECTED_VALUE_RULES:
+        return diagnosis._replace(rule=rules.LOST)
+    if object_rule in {rules.DIVERGED, rules.VANISHED, rules.STALE_OR_LOST} and diagnosis.rule in rules.SYMPTOMS:
+        return diagnosis._replace(rule=object_rule)
     # If stale reads are the key's only problem, label the violation "stale read". That tells the user more than a vague
     # label such as "wrong sum".
     is_stale_read = object_rule == rules.STALE and impossible.type == OK and model.readonly(impossible)
@@ -416,7 +431,8 @@ def _add_weaker_guarantees(
     verdict.promises = guarantees.summarize_session_guarantees(
         model, ops_by_key, undecided_keys=undecided_count, lost=lost_from
     )
-    if verdict.promises["sentence"]:
+    # After a loss, the broken session guarantees are only its consequences.
+    if verdict.promises["sentence"] and verdict.rule != rules.LOST:
         verdict.explanation += f" {verdict.promises['sentence']}"
 
 

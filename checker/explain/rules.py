@@ -36,6 +36,7 @@ NAMED = {
     LOST: "which shows a lost update",
     REPLACED_TWICE: "which shows a lost update",
     STALE_VALUE: "a stale value",
+    STALE_OR_LOST: "a stale read or a lost update",
 }
 """The phrases that explanations use for violations that have a well-known name."""
 
@@ -44,6 +45,9 @@ GENERAL = (REPLACED_TWICE, DIVERGED, VANISHED, NO_ORDER, STALE, STALE_OR_LOST)
 
 Any lost or delayed update can lead to these. The other kinds point to a specific cause.
 """
+
+SYMPTOMS = frozenset({*GENERAL, STALE_VALUE, WRONG_SUM})
+"""What a response that lacks an update may look like at first. The rest of the history decides (`checker/fate/`)."""
 
 _LOSSES = {LOST, LOST_WRITE, "lost"}
 _UNEXPECTED_VALUES = {

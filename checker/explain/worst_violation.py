@@ -5,7 +5,8 @@ do not change the state, so they can safely be dropped or weakened. This module 
 the history:
 
 1. Drop all reads. If the history is still invalid, the updates contradict each other.
-2. Drop all but the final reads. If they all miss an acknowledged update, that update was lost.
+2. Drop all but the final reads. If they all miss an acknowledged update, that update was lost. This step is only for
+   keys that `checker/fate/` cannot trace, such as those of a user-defined model.
 3. Allow every read to return old data. If the history is now valid, stale reads are its only problem.
 
 If the history is still invalid in step 3, the module looks for a read whose result was never correct, or for two reads
@@ -15,7 +16,7 @@ that contradict each other.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Collection, Hashable, Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -23,12 +24,15 @@ from msgspec.structs import replace
 
 from .. import algorithms
 from ..budget import BudgetMeter
+from ..fate.classifier import LASTING, LOSSES, Case, has_enough_readers
+from ..fate.trace import get_end
+from ..fate.verdicts import RULE_BY_ANOMALY
 from ..history import FAIL, OK, Op, freeze
 from ..models.base import Model
 from ..models.lists import AppendList
 from ..models.queues import ElementContainer
 from ..models.registers import Register
-from ..models.sets import GrowOnlySet, get_elements_returned_by_read
+from ..models.sets import GrowOnlySet
 from ..search import problem_arrays
 from ..search.problem import OpKind, can_affect_verdict
 from ..search.problem_arrays import Int64Array, ProblemArrays
@@ -53,22 +57,61 @@ class WorstViolation(NamedTuple):
     """The operations that a checking algorithm found to conflict within `operations`, if it reported any."""
     lost_from: int = NEVER
     """If an acknowledged update was lost, no read that starts at this event index or later sees that update."""
+    case: Case | None = None
+    """What became of the update that the violation is about."""
 
 
 def find_worst_violation(
-    model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
+    model: Model,
+    operations: Sequence[Op],
+    evidence: Sequence[Op],
+    meter: BudgetMeter,
+    case: Case | None,
+    *,
+    is_traced: bool,
 ) -> WorstViolation:
     """Returns the most severe violation in the non-linearizable history of one object.
 
-    `evidence` holds the operations that the checking algorithm blamed.
+    `evidence` holds the operations that the checking algorithm blamed. `case` is the object's worst one, if any.
     """
-    worst = _classify_violation(model, operations, meter)
+    if case is not None and (
+        case.anomaly in LOSSES or (case.anomaly in LASTING and not case.trace.has_unexpected_value)
+    ):
+        worst = _isolate_case(model, operations, case, meter)
+    else:
+        worst = _classify_violation(model, operations, meter, is_traced=is_traced and case is not None)
+        if worst.rule in {rules.STALE, None} and case is not None:
+            worst = _isolate_case(model, operations, case, meter)
+        elif worst.rule == rules.STALE and is_traced:
+            worst = worst._replace(rule=rules.STALE_OR_LOST)
     if not worst.operations:
         return worst._replace(operations=operations, evidence=evidence)
     return worst
 
 
-def _classify_violation(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> WorstViolation:
+def _isolate_case(model: Model, operations: Sequence[Op], case: Case, meter: BudgetMeter) -> WorstViolation:
+    """Drops the reads that would put an earlier and milder violation into the counterexample."""
+    wrong = case.wrong[0].op
+    lost_from = wrong.invoked if case.anomaly in LASTING else NEVER
+    violation = WorstViolation(RULE_BY_ANOMALY[case.anomaly], (), lost_from=lost_from, case=case)
+    is_first = all(get_end(miss.wrong[0].op) >= get_end(wrong) for miss in case.trace.misses)
+    if is_first and case.anomaly not in LOSSES:
+        return violation
+    needed = {op.invoked for op in (*case.miss.proof, wrong)}
+    subset = [
+        op
+        for op in operations
+        if op.invoked in needed or (op.type == FAIL and not model.observes(op)) or not model.readonly(op)
+    ]
+    outcome = algorithms.check_object_linearizability(model, subset, meter, witness=False)
+    if isinstance(outcome, Invalid):
+        return violation._replace(operations=subset, evidence=outcome.evidence)
+    return violation
+
+
+def _classify_violation(
+    model: Model, operations: Sequence[Op], meter: BudgetMeter, *, is_traced: bool
+) -> WorstViolation:
     """Returns the most severe violation in the history of one key.
 
     The result lists the operations that show the violation. The list is empty if they could not be narrowed down.
@@ -76,10 +119,10 @@ def _classify_violation(model: Model, operations: Sequence[Op], meter: BudgetMet
     if isinstance(operations, SelectedOperations) and operations.is_exact and len(operations) >= _MIN_OPS_FOR_ARRAYS:
         encoded = problem_arrays.encode_register_history_as_arrays(model, operations.columns)
         if encoded is not None:
-            return _classify_large_register(model, operations, encoded, meter)
+            return _classify_large_register(model, operations, encoded, meter, is_traced=is_traced)
     if isinstance(model, ElementContainer):
         return _classify_queue_or_stack(model, operations)
-    return _ReadAnalysis(model, operations, meter).classify()
+    return _ReadAnalysis(model, operations, meter).classify(is_traced=is_traced)
 
 
 class _ReadAnalysis:
@@ -94,7 +137,7 @@ class _ReadAnalysis:
         read_positions = {op.invoked for op in self._reads}
         self._updates = [op for op in operations if op.invoked not in read_positions]
 
-    def classify(self) -> WorstViolation:
+    def classify(self, *, is_traced: bool) -> WorstViolation:
         """Returns the most severe violation, together with the operations that show it.
 
         An empty list of operations means that the history could not be narrowed down, so the whole history is needed.
@@ -112,11 +155,7 @@ class _ReadAnalysis:
                 return WorstViolation(rules.REPLACED_TWICE, self._updates)
             return WorstViolation(rules.NO_ORDER, self._updates)
 
-        if is_collection:
-            last_reads = self._find_reads_missing_element()
-        else:
-            last_reads = self._find_reads_missing_update()
-        if last_reads:
+        if not is_traced and (last_reads := self._find_reads_missing_update()):
             return WorstViolation(
                 rules.LOST, self._combine_reads_with_updates(last_reads), lost_from=last_reads[0].invoked
             )
@@ -183,7 +222,7 @@ class _ReadAnalysis:
         last_acknowledgement = max(acknowledgements, default=BEFORE_ALL)
         late_reads = [op for op in final_run if op.invoked > last_acknowledgement]
         if (
-            self._can_prove_loss(late_reads)
+            has_enough_readers([op.process for op in late_reads], (op.process for op in self._reads))
             and isinstance(self._check_updates_with_reads(late_reads), Invalid)
             # Confirm that a lost update is the cause. If it is, the reads become linearizable once the checker is
             # allowed to leave out acknowledged updates.
@@ -198,29 +237,6 @@ class _ReadAnalysis:
             return freeze(read.result)
         return effect.requires
 
-    def _find_reads_missing_element(self) -> Sequence[Op]:
-        """Looks for a lost element of a list or set: one that was acknowledged, but is missing from the final reads.
-
-        Returns those reads, or an empty list if they do not prove a loss.
-        """
-        acknowledged_at = {
-            freeze(op.value): op.returned for op in self._updates if op.type == OK and op.returned is not None
-        }
-        final_run: list[Op] = []
-        for read in reversed(self._reads):
-            absent = acknowledged_at.keys() - set(get_elements_returned_by_read(read))
-            missing = [element for element in absent if acknowledged_at[element] < read.invoked]
-            if not missing:
-                break
-            acknowledged_at = {element: acknowledged_at[element] for element in missing}
-            final_run.append(read)
-        if not self._can_prove_loss(final_run):
-            return []
-        return final_run[::-1]
-
-    def _can_prove_loss(self, reads: Sequence[Op]) -> bool:
-        return _has_enough_readers([op.process for op in reads], (op.process for op in self._reads))
-
     def _classify_wrong_reads(self) -> WorstViolation:
         """Finds one read whose result was never correct, or two reads that contradict each other."""
         reads = sorted(self._reads, key=lambda op: op.returned or 0)
@@ -230,8 +246,8 @@ class _ReadAnalysis:
             return WorstViolation(rules.INVENTED, self._combine_reads_with_updates([wrong_read]))
         pair = [reads[self._bisect_reads(reads[:index], wrong_read)], wrong_read]
         if isinstance(self._check_allowing_stale(pair), Invalid):
-            return WorstViolation(rules.DIVERGED, self._combine_reads_with_updates(pair))
-        return WorstViolation(rules.DIVERGED, ())
+            return WorstViolation(rules.NO_ORDER, self._combine_reads_with_updates(pair))
+        return WorstViolation(rules.NO_ORDER, ())
 
     def _bisect_reads(self, reads: Sequence[Op], *extra_reads: Op) -> int:
         """Returns the index of the first read whose result cannot be explained even as a stale read.
@@ -243,16 +259,6 @@ class _ReadAnalysis:
             return isinstance(self._check_allowing_stale([*reads[: index + 1], *extra_reads]), Invalid)
 
         return bisect_left(range(len(reads) - 1), True, key=is_invalid_up_to)
-
-
-def _has_enough_readers(readers: Collection[int | str], all_readers: Iterable[int | str]) -> bool:
-    """Checks whether enough reads missed an update to report the update as lost.
-
-    `readers` has the client process of each such read. Normally two different clients must have missed the update,
-    because one client might just be connected to a lagging node. If only one client reads at all, two of its reads are
-    enough.
-    """
-    return len(readers) > 1 and (len(set(readers)) > 1 or set(readers) == set(all_readers))
 
 
 def _classify_queue_or_stack(model: ElementContainer, operations: Sequence[Op]) -> WorstViolation:
@@ -272,7 +278,7 @@ def _classify_queue_or_stack(model: ElementContainer, operations: Sequence[Op]) 
         puts = [op for op in element_ops if op.f == model.puts and op.type != FAIL]
         if not take_returns and not has_indeterminate_take and puts and puts[0].type == OK:
             later_empty_takes = [op for op in empty_takes if op.invoked > (puts[0].returned or 0)]
-            if _has_enough_readers([op.process for op in later_empty_takes], (op.process for op in empty_takes)):
+            if has_enough_readers([op.process for op in later_empty_takes], (op.process for op in empty_takes)):
                 return WorstViolation(rules.LOST, [puts[0], *later_empty_takes])
         put_invocations = [BEFORE_ALL] * model.init.count(element) + [op.invoked for op in puts]
         is_taken_too_often = len(take_returns) > len(put_invocations)
@@ -285,7 +291,7 @@ def _classify_queue_or_stack(model: ElementContainer, operations: Sequence[Op]) 
 
 
 def _classify_large_register(
-    model: Model, selection: SelectedOperations, encoded: ProblemArrays, meter: BudgetMeter
+    model: Model, selection: SelectedOperations, encoded: ProblemArrays, meter: BudgetMeter, *, is_traced: bool
 ) -> WorstViolation:
     """Finds the most severe violation in a register with many operations. Works on NumPy arrays for speed."""
     reads = np.flatnonzero(encoded.kinds == OpKind.READER)
@@ -308,14 +314,14 @@ def _classify_large_register(
         return WorstViolation(rule, subset, outcome.evidence)
 
     worst = check_with_reads(rules.REPLACED_TWICE, reads[:0])
-    if worst is None and len(reads):
+    if worst is None and len(reads) and not is_traced:
         # Look for a lost write. The sign is that the final reads all return the same old value, although some of them
         # began after every write was acknowledged.
         final_run = reads[np.flatnonzero(observed != observed[-1]).max(initial=-1) + 1 :]
         last_acknowledgement = encoded.returned[is_update & (encoded.returned != NEVER)].max(initial=BEFORE_ALL)
         late_reads = final_run[encoded.invoked[final_run] > last_acknowledgement]
         processes = selection.columns.process[encoded.rows]
-        if _has_enough_readers(processes[late_reads].tolist(), processes[reads].tolist()):
+        if has_enough_readers(processes[late_reads].tolist(), processes[reads].tolist()):
             worst = check_with_reads(rules.LOST, final_run)
     if worst is None and len(reads):
         # Look for a read that returned before any write of its value was invoked.

@@ -80,7 +80,7 @@ class FastRunEvent(FastEvent, kw_only=True):
     worker: int
     workload: str
     patience: msgspec.Raw = msgspec.Raw()
-    final: msgspec.Raw = msgspec.Raw()
+    final: Any = None
     attempts: msgspec.Raw = msgspec.Raw()
     waited: msgspec.Raw = msgspec.Raw()
 
@@ -96,6 +96,7 @@ class FastHistoryBuilder:
         self._next_position = 0
         self._last_index = -1
         self._open_rows: dict[int, int] = {}  # Maps each process to the row number of its pending operation.
+        self._final_indexes: set[int] = set()
         self._skipped = IgnoredTally()
         # True if the value of some "fail" or "info" event is a list that differs from the invocation's value. This
         # matters if the values later turn out to be Jepsen's [key value] pairs. Only the slower, general parser can
@@ -158,6 +159,8 @@ class FastHistoryBuilder:
                     set_lazy("op", row, event.op)
                 if event.workload:
                     set_lazy("workload", row, event.workload)
+                    if type(event) is FastRunEvent and event.final is True:
+                        self._final_indexes.add(index)
                 if event.extra is not None:
                     set_lazy("fields", row, event.extra)
                 row += 1
@@ -249,6 +252,7 @@ class FastHistoryBuilder:
                 raise FastPathError
             _split_key_value_pairs(columns)
         history = History.of_columns(columns)
+        history.final_indexes = self._final_indexes
         history.ignored = self._skipped.sorted_records()
         return history
 

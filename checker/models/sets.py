@@ -8,7 +8,7 @@ from itertools import accumulate
 from typing import Any, ClassVar, NamedTuple
 
 from ..budget import BudgetMeter
-from ..explain import text_formatting
+from ..explain import rules, text_formatting
 from ..history import OK, History, Op, freeze
 from .base import NOTHING, BuiltInModel, Effect, Model, State, format_frozen_value, is_integer
 from .invariants.base import InvariantModel, KeyAnalysis, KeyAnomaly
@@ -351,7 +351,7 @@ def _report_lost_elements(lost: Sequence[_ElementTimeline]) -> KeyAnomaly:
         f"which process {absent.process} began {text_formatting.format_invocation_time(absent)}"
     )
     distinct_ops = {op.invoked: op for op in (add, known, absent)}
-    return KeyAnomaly("lost", message, list(distinct_ops.values()), len(lost))
+    return KeyAnomaly("lost" if acknowledged else rules.VANISHED, message, list(distinct_ops.values()), len(lost))
 
 
 def _describe_losses(acknowledged: int, unacknowledged: int) -> str:

@@ -132,7 +132,7 @@ def _format_summary(results: Mapping[str, GuaranteeResult], worst: Sequence[Stal
         clauses.append(_describe_staleness(worst[0]))
     held = [phrase for name, phrase in _PHRASES_IF_HELD.items() if results[name].holds]
     if held:
-        clauses.append(f"each client still {' and '.join(held)}")
+        clauses.append(f"on these keys, each client still {' and '.join(held)}")
     clauses += [f"not {name}: {results[name].because}" for name in GUARANTEES if results[name].holds is False]
     if not clauses:
         return ""
@@ -143,21 +143,12 @@ def _format_summary(results: Mapping[str, GuaranteeResult], worst: Sequence[Stal
 def _describe_staleness(read: StaleRead) -> str:
     noun = "update" if read.versions_at_least == 1 else "updates"
     versions = f"{read.versions_at_least} {noun} behind"
-    if read.versions_at_most != read.versions_at_least:
-        versions += f" (at most {read.versions_at_most})"
-    if read.milliseconds_at_least is None or read.milliseconds_at_most is None:
-        return f"reads were up to {versions}"
-    min_ms = _format_milliseconds(read.milliseconds_at_least)
-    max_ms = _format_milliseconds(read.milliseconds_at_most)
-    age = f"{min_ms} ms stale"
-    if max_ms != min_ms:
-        age += f" (at most {max_ms})"
-    return f"reads were up to {age}, {versions}"
+    if not read.milliseconds_at_least:  # also if the times are mere ticks
+        return f"the stalest read was at least {versions}"
+    return f"the stalest read was at least {_format_milliseconds(read.milliseconds_at_least)} ms and {versions}"
 
 
 def _format_milliseconds(milliseconds: float) -> str:
-    if milliseconds == 0:
-        return "0"  # This avoids printing "-0".
     if abs(milliseconds) < 100:
         return f"{milliseconds:.3g}"
     return f"{milliseconds:,.0f}"

@@ -28,7 +28,6 @@ from . import consistency_models, explain, list_append, rw_register, version_ord
 from .cycles import Cycle, CycleReport, find_cycles
 from .graph import DependencyGraph
 from .inferred_dependencies import Anomaly, AnomalyExample, Findings
-from .lost_writes import find_lost_writes
 from .numba_graph_loops import RW
 from .transaction_table import TransactionTable, build_transaction_table
 from .version_order_constraints import G2_ITEM, OrderFacts
@@ -37,9 +36,8 @@ from .visibility_anomalies import find_visibility_anomaly
 
 ALGORITHM_NAME = "dependency graph"
 _COMMON_NAMES = {
-    rules.LOST_WRITE: ", an acknowledged write that is gone",
-    "G-single-realtime": ", a stale read",
-    "G-single-process": ", a stale read",
+    "G-single-realtime": ", a read of an old state",
+    "G-single-process": ", a read of an old state",
 }
 """Plain-language descriptions that are printed after the names of some anomalies.
 
@@ -216,10 +214,6 @@ def build_verdict(
     if decision.unorderable is not None:
         refutation = Refutation(analysis.findings, decision.unorderable, consistency_model, meter)
         analysis = TransactionAnalysis(analysis.findings, analysis.cycles, refutation=refutation)
-    if decision.verdict == INVALID and consistency_models.model_forbids_anomaly(consistency_model, rules.LOST_WRITE):
-        lost_writes = find_lost_writes(analysis.findings, meter)
-        if lost_writes:
-            analysis.anomalies[lost_writes.kind] = lost_writes
 
     counts = analysis.anomaly_counts()
     violations = [kind for kind in counts if consistency_models.model_forbids_anomaly(consistency_model, kind)]

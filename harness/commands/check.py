@@ -16,6 +16,7 @@ import typer
 from msgspec.structs import replace
 
 from splitbrain.checker import Budget, History, HistoryError, Interrupted, Model, ModelError, Verdict
+from splitbrain.checker.fate.description import list_fate_lines
 from splitbrain.checker.file_check import (
     check_file,
     parse_memory_size,
@@ -436,6 +437,9 @@ def _print_checker_verdict(verdict: Verdict) -> None:
     details: list[str] = []
     if verdict.verdict == "invalid" and headline:
         headline, *details = split_explanation_into_short_lines(headline)
+        if verdict.fate is not None:
+            proof = [line for line in (headline, *details) if not verdict.fate.headline.startswith(line.rstrip("."))]
+            headline, details = verdict.fate.headline, [*list_fate_lines(verdict.fate), *proof]
     elif verdict.verdict == "unknown":
         details = _list_keys_by_verdict(verdict)
     print_verdict(verdict.verdict, headline, details)

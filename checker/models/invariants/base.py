@@ -11,7 +11,7 @@ from collections.abc import Hashable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from ...budget import BudgetMeter
-from ...explain import text_formatting
+from ...explain import rules, text_formatting
 from ...history import OK, History, Op
 from ...verdict import INVALID, UNKNOWN, VALID, Verdict, worst_verdict
 from ..base import BuiltInModel, format_frozen_value
@@ -132,7 +132,11 @@ def _add_anomalies(verdict: Verdict, analyses: Mapping[Hashable, KeyAnalysis]) -
             else:
                 verdict.warnings.append(anomaly.message + _format_key_suffix(key))
     if forbidden:
-        verdict.key, anomaly = min(forbidden, key=lambda pair: _last_event_position(pair[1]))
+        # An element that was never acknowledged must not hide anything else.
+        serious = [pair for pair in forbidden if pair[1].kind != rules.VANISHED]
+        if rules.VANISHED in verdict.anomalies:
+            verdict.anomalies[rules.VANISHED] = verdict.anomalies.pop(rules.VANISHED)
+        verdict.key, anomaly = min(serious or forbidden, key=lambda pair: _last_event_position(pair[1]))
         verdict.reason = verdict.explanation = anomaly.message + _format_key_suffix(verdict.key)
         verdict.core = [op.as_dict() for op in anomaly.operations]
         if verdict.core:

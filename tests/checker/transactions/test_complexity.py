@@ -5,15 +5,12 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-import numpy as np
 import pytest
 
 from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.checker.budget import BudgetMeter
-from splitbrain.checker.explain.rules import LOST_WRITE
-from splitbrain.checker.history import Op
 from splitbrain.checker.models import history_warnings
-from splitbrain.checker.transactions import analyze, cycles, lost_writes, version_order_search
+from splitbrain.checker.transactions import analyze, cycles, version_order_search
 from tests.support.checker import transaction_histories as stores
 
 
@@ -55,16 +52,6 @@ def test_very_stale_read_costs_little_more_than_a_valid_history() -> None:
     assert stale_steps < 1.5 * valid_steps
 
 
-def test_only_keys_whose_last_reads_lack_an_append_are_searched_for_lost_writes(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    calls = _record_calls(monkeypatch, lost_writes, "find_worst_violation")
-    final_reads: list[Op] = [stores.make_transaction([["r", 7, []]], index, index + 1) for index in (1_000, 1_002)]
-    verdict = check(History([*_chain_history(200, ["r", 3, []]), *final_reads]), make_model("list-append"))
-    assert verdict.anomalies[LOST_WRITE]["count"] == 1
-    assert len(calls) == 1
-
-
 def test_type_mismatch_check_makes_no_call_per_element(monkeypatch: pytest.MonkeyPatch) -> None:
     calls = _record_calls(monkeypatch, history_warnings, "iter_nested_scalars")
     assert check(_chain_history(200, ["r", 3, []]), make_model("list-append")).verdict == "invalid"
@@ -91,5 +78,4 @@ def test_shortcuts_change_neither_anomaly_counts_nor_cycle_lengths(monkeypatch: 
     monkeypatch.setattr(cycles, "_MAX_STARTS_IN_ONE_ROUND", 0)
     with_shortcuts = list(map(summarize_anomalies, histories))
     monkeypatch.setattr(cycles, "_MAX_STARTS_IN_ONE_ROUND", 1_000_000)
-    monkeypatch.setattr(lost_writes, "_find_lists_with_possible_loss", lambda table, *_: np.arange(len(table.keys)))
     assert with_shortcuts == list(map(summarize_anomalies, histories))

@@ -1,0 +1,327 @@
+"""Decides which anomaly each miss is. `trace.py` defines the terms.
+
+| the update | anomaly |
+|---|---|
+| is seen after the response that missed it | stale; diverged if that response has a gap |
+| is at some nodes in the end, and others have gone on without it | diverged |
+| is never seen again, and the final reads miss it, or the store has gone on without it | lost |
+| is never seen again, and the nodes that had it keep missing it for longer than reads ever lagged | lost |
+| anything else | undecided, unless other keys show that the node lagged |
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
+from functools import cached_property
+from typing import NamedTuple
+
+from ..history import OK, Op
+from ..models.base import Model
+from ..models.counters import is_marked_final
+from ..models.revisions.version_fields import DELETES
+from .data_types import trace_key
+from .record import Anomaly
+from .trace import Miss, Response, Trace, get_end
+
+MAX_TRACED_OPS = 200_000
+"""Tracing needs an object for each operation. Keys that do not fit into this total are not traced."""
+_LAG_FACTOR = 2
+"""A miss may be mere lag until it has lasted this many times as long as the longest lag that was proved."""
+_MIN_ROLLBACK_READS = 4
+"""If overwrites end every miss, this many reads must have missed updates, with none seen again, to show a loss."""
+_MIN_UPDATES_BEHIND = 20
+"""A node that shows none of this many consecutive updates, of any key, has fallen behind as a whole."""
+_MAX_COMPARED_CASES = 8
+"""Comparing a case with all other keys takes a pass over the history."""
+
+LOSSES = frozenset({Anomaly.LOST, Anomaly.RESURRECTED})
+LASTING = LOSSES | {Anomaly.DIVERGED, Anomaly.VANISHED}
+_RANKS = {anomaly: rank for rank, anomaly in enumerate(Anomaly)}
+
+
+class Case(NamedTuple):
+    """A classified miss. `wrong` holds those of its responses that show the anomaly."""
+
+    key: Hashable
+    trace: Trace
+    miss: Miss
+    wrong: list[Response]
+    anomaly: Anomaly = Anomaly.UNDECIDED
+    reason: str = ""
+    is_proved: bool = False  # by final reads or by a gap, which holds even if reads may be stale
+
+    def decide(self, anomaly: Anomaly, reason: str, *, is_proved: bool = False) -> Case:
+        if anomaly is Anomaly.LOST and not self.miss.is_acknowledged:
+            anomaly = Anomaly.VANISHED
+        return self._replace(anomaly=anomaly, reason=reason, is_proved=is_proved)
+
+    def list_forks(self) -> list[Response]:
+        """Returns the wrong responses that are no earlier state of the key."""
+        if not self.trace.is_ordered:
+            return []
+        return [
+            wrong for wrong in self.wrong if wrong not in self.miss.disputed and self.trace.has_gap(wrong, self.miss)
+        ]
+
+    def list_unasked_holders(self) -> list[str]:
+        """Returns the nodes that acknowledged or last showed the update, and gave none of the wrong responses."""
+        holders = [self.miss.last_sighting.op] if self.miss.last_sighting else []
+        if self.miss.update is not None and self.miss.is_acknowledged:
+            holders.append(self.miss.update)
+        elif self.miss.update is None:
+            holders += self.trace.updates[-1:]
+        return sorted(
+            str(node) for node in {op.node for op in holders} - _collect_nodes(self.wrong) if node is not None
+        )
+
+
+class Classifier:
+    """Classifies the misses of the suspect keys. `cases` has the worst first, and among equals the earliest."""
+
+    def __init__(
+        self,
+        model: Model,
+        objects: Mapping[Hashable, Sequence[Op]],
+        suspects: Iterable[Hashable],
+        final_indexes: Collection[int],
+    ) -> None:
+        self._model = model
+        self._objects = objects
+        self._final_indexes = final_indexes
+        self.traces = self._trace_keys(suspects)
+        self.last_responses = {key: self._find_last_responses(trace) for key, trace in self.traces.items()}
+        cases = [Case(key, trace, miss, miss.wrong) for key, trace in self.traces.items() for miss in trace.misses]
+        cases = [part for case in cases for part in self._classify_by_sightings(case)]
+        cases = self._doubt_stuck_nodes(cases)
+        stale = [case for case in cases if case.anomaly is Anomaly.STALE]
+        self._longest_lag = max(map(_measure_duration, stale), default=0)
+        self._lagging_nodes = {wrong.op.node for case in stale for wrong in case.wrong}
+        self._diverged_nodes = {case.wrong[0].op.node for case in cases if case.anomaly is Anomaly.DIVERGED}
+        self._wrong_count = len({wrong for case in cases for wrong in case.wrong})
+        cases = [case if case.reason else self._classify_unseen(case) for case in cases]
+        self.cases = sorted(self._compare_with_other_keys(sorted(cases, key=_rank)), key=_rank)
+
+    def is_final(self, response: Response) -> bool:
+        return response.op.invoke_index in self._final_indexes or is_marked_final(response.op)
+
+    def _trace_keys(self, keys: Iterable[Hashable]) -> dict[Hashable, Trace]:
+        traces = {}
+        room = MAX_TRACED_OPS
+        for key in keys:
+            operations = self._objects[key]
+            if len(operations) <= room and (trace := trace_key(self._model, operations)) is not None:
+                traces[key] = trace
+                room -= len(operations)
+        return traces
+
+    @cached_property
+    def _all_traces(self) -> list[Trace]:
+        others = self._trace_keys(key for key in self._objects if key not in self.traces)
+        return [*self.traces.values(), *others.values()]
+
+    @cached_property
+    def _sightings(self) -> list[tuple[Op, Op]]:
+        """The responses of all keys, each with the newest update that it shows."""
+        responses = (response for trace in self._all_traces for response in trace.responses)
+        return [
+            (response.op, response.source) for response in responses if response.source and not response.is_repeated
+        ]
+
+    @cached_property
+    def _newest_seen(self) -> dict[int, int]:
+        """Maps each final read to the invocation of the newest update, of any key, that its node had shown before."""
+        finals = [last.op for lasts in self.last_responses.values() for last in lasts if self.is_final(last)]
+        upcoming = sorted(self._sightings, key=lambda sighting: -get_end(sighting[0]))
+        newest_by_node: dict[str | None, int] = {}
+        newest = {}
+        for final in sorted(finals, key=lambda op: op.invoked):
+            while upcoming and get_end(upcoming[-1][0]) < final.invoked:
+                read, update = upcoming.pop()
+                # Only plain reads count, because a node may forward a cas.
+                if read.node is not None and read.f == final.f:
+                    newest_by_node[read.node] = max(newest_by_node.get(read.node, -1), update.invoked)
+            newest[final.invoked] = newest_by_node.get(final.node, -1)
+        return newest
+
+    def _find_last_responses(self, trace: Trace) -> list[Response]:
+        last: dict[Hashable, Response] = {}
+        for response in trace.responses:
+            # Without nodes, the clients of the final reads stand in for them.
+            is_by_client = response.op.node is None and self.is_final(response)
+            last[(response.op.process,) if is_by_client else response.op.node] = response
+        return list(last.values())
+
+    def _classify_by_sightings(self, case: Case) -> list[Case]:
+        """Classifies the responses after which the store still had the update. The others remain undecided."""
+        trace, miss = case.trace, case.miss
+        lasts = self.last_responses[case.key]
+        finals = [last for last in lasts if self.is_final(last)]
+        lacking = [last for last in finals or lasts if last in case.wrong]
+        holders = [last for last in finals or lasts if lacking and trace.is_sighting(last, miss)]
+        for last in lacking:
+            at_node = case._replace(wrong=[wrong for wrong in case.wrong if wrong.op.node == last.op.node])
+            start = (at_node.list_forks() or [last])[0]
+            is_held = any(finals or holder.op.invoked > get_end(start.op) for holder in holders)
+            if is_held and self._has_moved_on(case, last):
+                reason = f"{last.op.node or 'A node'} has gone on without it, while another node still has it."
+                return [at_node.decide(Anomaly.DIVERGED, reason, is_proved=True)]
+        is_kept = bool(finals and holders)
+        seen = case._replace(wrong=[wrong for wrong in case.wrong if is_kept or miss.is_seen_after(wrong)])
+        unseen = case._replace(wrong=[wrong for wrong in case.wrong if not is_kept and not miss.is_seen_after(wrong)])
+        if forks := seen.list_forks():
+            reason = "The response is no earlier state of the key, and the update was seen again afterwards."
+            seen = seen._replace(wrong=forks).decide(Anomaly.DIVERGED, reason)
+        elif is_kept and miss.disputed.intersection(lacking):
+            seen = seen._replace(reason="The final reads disagree on which of two concurrent writes came last.")
+        elif is_kept:
+            seen = seen.decide(Anomaly.STALE, "A final read has the update, but some nodes still lagged at the end.")
+        else:
+            seen = seen.decide(Anomaly.STALE, "The update was not lost: a later response shows it.")
+        return [part for part in (seen, unseen) if part.wrong]
+
+    def _has_moved_on(self, case: Case, last: Response) -> bool:
+        if last in case.miss.disputed:
+            return False
+        has_gap = case.trace.has_gap(last, case.miss)
+        if not self.is_final(last):
+            return has_gap and case.trace.is_ordered
+        return has_gap or self._newest_seen[last.op.invoked] > case.miss.since
+
+    def _doubt_stuck_nodes(self, cases: list[Case]) -> list[Case]:
+        """Withdraws "stale" for a node that kept missing an update while it showed later ones, and never caught up.
+
+        Either it has skipped the update, or its keys lag independently.
+        """
+        stale_by_node: dict[str | None, list[Case]] = {}
+        for case in cases:
+            if case.anomaly is Anomaly.STALE and len(_collect_nodes(case.wrong)) == 1:
+                stale_by_node.setdefault(case.wrong[0].op.node, []).append(case)
+        doubtful: set[Miss] = set()
+        for node, stale in stale_by_node.items():
+            longest = sorted(stale, key=lambda case: -len(case.wrong))[:_MAX_COMPARED_CASES]
+            if node is not None and not any(map(_has_caught_up, stale)) and any(map(self._was_overtaken, longest)):
+                doubtful.update(case.miss for case in stale)
+        reason = "Other nodes kept it. This node never showed it, although it showed later updates."
+        return [
+            case.decide(Anomaly.UNDECIDED, reason) if case.miss in doubtful and case.anomaly is Anomaly.STALE else case
+            for case in cases
+        ]
+
+    def _was_overtaken(self, case: Case) -> bool:
+        first, last = case.wrong[0].op, case.wrong[-1].op
+        return first is not last and any(
+            (read.node, read.f) == (last.node, last.f)
+            and first.invoked <= read.invoked
+            and get_end(read) < last.invoked
+            and update.invoked > case.miss.since
+            for read, update in self._sightings
+        )
+
+    def _classify_unseen(self, case: Case) -> Case:
+        """Classifies responses after which no response shows the update."""
+        nodes = _collect_nodes(case.wrong)
+        unasked = case.list_unasked_holders()
+        forks = case.list_forks()
+        is_final = self.is_final(case.wrong[-1])
+        may_lag = nodes <= self._lagging_nodes
+        if case.miss.disputed.issuperset(case.wrong):
+            return case._replace(reason="Two writes were concurrent, and the responses disagree on which came last.")
+        if forks and not is_final and None not in nodes and nodes <= self._diverged_nodes:
+            return case.decide(Anomaly.DIVERGED, "The node has gone on without it, as it did for other updates.")
+        if is_final and (forks or not (unasked and may_lag)):
+            return case.decide(Anomaly.LOST, "No final read has it.", is_proved=True)
+        if forks and (len(case.wrong) > 1 or forks[0].op.f != "read"):
+            reason = "Later updates were applied to a value without it, and it was never seen again."
+            return case.decide(Anomaly.LOST, reason, is_proved=True)
+        if forks:
+            return case.decide(Anomaly.DIVERGED, "The response is no earlier state of the key.")
+        is_last = case.wrong[-1] is case.trace.responses[-1]
+        if not unasked and self._is_persistent(case, is_last=is_last):
+            reason = f"{len(case.wrong):,} responses in a row lack it, and it was never seen again."
+            return case.decide(Anomaly.LOST, reason)
+        if may_lag and not is_final and _measure_duration(case) <= _LAG_FACTOR * self._longest_lag:
+            return case.decide(Anomaly.STALE, "It was not seen again, but other reads lagged like this and caught up.")
+        if not is_last:
+            return case._replace(reason="Later updates hide whether the store still had it.")
+        if unasked:
+            return case._replace(reason=f"The key was not read again at {' or '.join(unasked)}, which had it.")
+        return case._replace(reason="The key was not read long enough to show whether the store still had it.")
+
+    def _is_persistent(self, case: Case, *, is_last: bool) -> bool:
+        readers = [wrong.op.process for wrong in case.wrong]
+        if not is_last and (self._longest_lag or self._wrong_count < _MIN_ROLLBACK_READS):
+            return False
+        if _measure_duration(case) <= _LAG_FACTOR * self._longest_lag:
+            return False
+        nodes = _collect_nodes(case.wrong)
+        if not is_last and (None in nodes or nodes != _collect_nodes(self.last_responses[case.key])):
+            return False
+        return has_enough_readers(readers, (response.op.process for response in case.trace.responses))
+
+    def _compare_with_other_keys(self, cases: list[Case]) -> list[Case]:
+        """Refines the worst cases by whether the store as a whole was rolled back."""
+        worst = [case for case in cases if case.anomaly is cases[0].anomaly]
+        if not worst:
+            return cases
+        compared = worst[:_MAX_COMPARED_CASES]
+        if worst[0].anomaly is Anomaly.UNDECIDED:
+            reason = "The node was behind on all keys, and updates that others acknowledged meanwhile survived."
+            compared = [case.decide(Anomaly.STALE, reason) if self._was_behind(case) else case for case in compared]
+            return compared + cases[len(compared) :]
+        are_seen_deletes = all(is_delete(case.miss.update) and case.miss.last_sighting for case in worst)
+        if worst[0].anomaly is Anomaly.LOST and are_seen_deletes and all(map(self._has_survivor, compared)):
+            reason = "The delete was seen to work, and later updates of other keys survived."
+            return [case._replace(anomaly=Anomaly.RESURRECTED, reason=reason) for case in worst] + cases[len(worst) :]
+        return cases
+
+    def _has_survivor(self, case: Case) -> bool:
+        """Checks for an update that followed the missed one, and that a rollback would have taken with it."""
+        wrong, sighting = case.wrong[0].op, case.miss.last_sighting
+        # The store cannot have been rolled back until it last had the update.
+        last_held = [case.miss.update, sighting.op if sighting else None]
+        deadline = max((op.invoked for op in last_held if op is not None), default=-1)
+        return any(
+            case.miss.since < update.invoked and get_end(update) < deadline and read.invoked > get_end(wrong)
+            for read, update in self._sightings
+        )
+
+    def _was_behind(self, case: Case) -> bool:
+        wrong, since = case.wrong[0].op, case.miss.since
+        if not case.list_unasked_holders() or self.is_final(case.wrong[-1]):
+            return False
+        updates = (update for trace in self._all_traces for update in trace.updates if update.type == OK)
+        meanwhile = [update for update in updates if since < update.invoked and get_end(update) < wrong.invoked]
+        fresh = [read for read, update in self._sightings if since < update.invoked and get_end(read) < wrong.invoked]
+        is_silent = all(op.node != wrong.node for op in [*meanwhile, *fresh])
+        return is_silent and len(meanwhile) >= _MIN_UPDATES_BEHIND and self._has_survivor(case)
+
+
+def has_enough_readers(readers: Collection[int | str], all_readers: Iterable[int | str]) -> bool:
+    """Checks whether two clients missed an update, or the only one did twice. One of several may use a lagging node."""
+    return len(readers) > 1 and (len(set(readers)) > 1 or set(readers) == set(all_readers))
+
+
+def is_delete(update: Op | None) -> bool:
+    return update is not None and update.f in {*DELETES, "remove"}
+
+
+def _has_caught_up(case: Case) -> bool:
+    """Checks whether the next response of the node that missed the update shows it."""
+    last, responses = case.wrong[-1].op, case.trace.responses
+    start = bisect_right(responses, last.invoked, key=lambda response: response.op.invoked)
+    following = next((response for response in responses[start:] if response.op.node == last.node), None)
+    return following is not None and case.trace.is_sighting(following, case.miss)
+
+
+def _collect_nodes(responses: Iterable[Response]) -> set[str | None]:
+    return {response.op.node for response in responses}
+
+
+def _measure_duration(case: Case) -> int:
+    """Returns for how many events the update was missed."""
+    return case.wrong[-1].op.invoked - case.miss.since
+
+
+def _rank(case: Case) -> tuple[int, int]:
+    return _RANKS[case.anomaly], get_end(case.wrong[0].op)

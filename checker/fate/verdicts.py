@@ -1,0 +1,131 @@
+"""Adds a fate to an invalid verdict, and corrects its rule. Whether a history is valid never depends on this."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from ..explain import rules
+from ..history import FAIL, History, Op
+from ..models.base import Model
+from ..models.counters import Counter
+from ..models.sets import GrowOnlySet
+from ..subhistories import split_into_independent_objects
+from ..transactions.consistency_models import model_forbids_anomaly
+from ..verdict import INVALID, Verdict
+from .classifier import LASTING, LOSSES, MAX_TRACED_OPS, Case, Classifier
+from .data_types import TRANSACTION_MODELS, split_transactions
+from .description import describe_case, describe_operations
+from .record import Anomaly, Fate
+
+RULE_BY_ANOMALY = {
+    Anomaly.LOST: rules.LOST,
+    Anomaly.RESURRECTED: rules.LOST,  # One bug may lose writes in one run, and only deletes in the next.
+    Anomaly.DIVERGED: rules.DIVERGED,
+    Anomaly.VANISHED: rules.VANISHED,
+    Anomaly.STALE: rules.STALE,
+    Anomaly.UNDECIDED: rules.STALE_OR_LOST,
+}
+_LOST_ELEMENTS = "lost"  # the rule of set-full, which is Jepsen's name
+_SYMPTOMS = {*RULE_BY_ANOMALY.values(), *rules.SYMPTOMS, _LOST_ELEMENTS, "read-your-writes", "monotonic-reads"}
+_MAX_TRANSACTIONS = MAX_TRACED_OPS // 2
+
+
+def add_fate(verdict: Verdict, history: History, model: Model, final_indexes: Collection[int] = ()) -> None:
+    """Explains an invalid verdict by the whole history, of which the check may have seen only a part.
+
+    The store may be allowed to return stale reads, so only the response that the verdict objects to is explained.
+    """
+    if verdict.verdict != INVALID or verdict.rule == rules.ABSURD:
+        return
+    finals = {*final_indexes, *history.final_indexes}
+    if type(model) in TRANSACTION_MODELS:
+        if len(history) <= _MAX_TRANSACTIONS:
+            by_key = split_transactions(history)
+            _add_transaction_fate(verdict, history, Classifier(model, by_key, by_key, finals))
+        return
+    if verdict.rule not in _SYMPTOMS or verdict.first_impossible is None:
+        verdict.fate = verdict.fate or describe_counterexample(verdict)
+        return
+    objects = split_into_independent_objects(history, model)
+    classifier = Classifier(model, objects, [key for key in objects if key == verdict.key], finals)
+    cases = [case for case in classifier.cases if _find_wrong(case, verdict.first_impossible) is not None]
+    if not cases:
+        return
+    case = cases[0]
+    if case.anomaly is Anomaly.UNDECIDED and model.waits and isinstance(model, GrowOnlySet | Counter) and not finals:
+        case = case.decide(Anomaly.LOST, "The last read lacks it, and this model takes that read as final.")
+    if case.anomaly not in LASTING:
+        case = case._replace(wrong=case.wrong[_find_wrong(case, verdict.first_impossible) :])
+    if verdict.rule == _LOST_ELEMENTS and case.anomaly not in LASTING and not finals:
+        return  # Jepsen calls an element lost whenever the last read lacks it.
+    verdict.fate = describe_case(case, classifier)
+    if verdict.rule == _LOST_ELEMENTS and case.anomaly in LOSSES:
+        return
+    if case.anomaly in LASTING or verdict.rule in {rules.LOST, rules.STALE, rules.STALE_OR_LOST, _LOST_ELEMENTS}:
+        _change_rule(verdict, RULE_BY_ANOMALY[case.anomaly])
+
+
+def describe_counterexample(verdict: Verdict) -> Fate | None:
+    """Returns the fate of an update that happened twice or although it failed. No later response can change that."""
+    if verdict.first_impossible is None:
+        return None
+    wrong = _to_operation(verdict.first_impossible)
+    updates = [op for op in map(_to_operation, verdict.core) if op != wrong and op.value is not None]
+    if verdict.rule == rules.REFUSED:
+        return describe_operations(Anomaly.FAILED_UPDATE, next((op for op in updates if op.type == FAIL), None), wrong)
+    if verdict.rule in {rules.TWICE, "duplicated"} and wrong.f == "read":
+        return describe_operations(Anomaly.DUPLICATED, next(iter(updates), None), wrong)
+    if verdict.rule == rules.STALE_OR_LOST:
+        return describe_operations(Anomaly.UNDECIDED, None, wrong, "The values do not show which update is missing.")
+    return None
+
+
+def _change_rule(verdict: Verdict, rule: str) -> None:
+    if verdict.rule in rules.NAMED:
+        old, new = f", {rules.NAMED[verdict.rule]}: ", f", {rules.NAMED.get(rule, 'which is wrong')}: "
+        verdict.reason = verdict.explanation = verdict.explanation.replace(old, new, 1)
+    verdict.rule = rule
+
+
+def _add_transaction_fate(verdict: Verdict, history: History, classifier: Classifier) -> None:
+    level = verdict.consistency.get("asked")
+    is_real_time = level is not None and model_forbids_anomaly(level, rules.LOST_WRITE)
+    terms = [kind for kind, row in verdict.anomalies.items() if row["forbidden"] and kind != rules.LOST_WRITE]
+    losses = [case for case in classifier.cases if case.anomaly in LOSSES and (case.is_proved or is_real_time)]
+    cases = losses or [case for case in classifier.cases if case.anomaly in LASTING and case.is_proved]
+    if not losses and rules.severity(verdict.rule) == rules.severity(rules.INVENTED):
+        return
+    if not cases and rules.severity(verdict.rule) == rules.severity(rules.STALE):
+        wrong = verdict.first_impossible or {}
+        cases = [case for case in classifier.cases if is_real_time or _find_wrong(case, wrong) is not None]
+        cases = [case for case in cases if case.anomaly not in LASTING]
+    if not cases:
+        return
+    case = cases[0]
+    fate = describe_case(case, classifier, "transaction")
+    verdict.fate = replace(fate, headline=f"{fate.headline} ({terms[0]})") if terms else fate
+    if not losses:
+        return
+    if verdict.rule != rules.LOST_WRITE:
+        verdict.reason = verdict.explanation = f"{fate.headline}.\n{verdict.explanation}"
+    verdict.rule = rules.LOST_WRITE
+    summary = {"count": len({loss.key for loss in losses}), "forbidden": True, "examples": [fate.headline]}
+    verdict.anomalies = {rules.LOST_WRITE: summary, **verdict.anomalies}
+    positions = {op.invoked for op in (case.miss.update, case.wrong[0].op) if op is not None}
+    verdict.core = [op.as_dict() for op in history if op.invoked in positions]
+    verdict.first_impossible = verdict.core[-1]
+
+
+def _find_wrong(case: Case, row: Mapping[str, Any]) -> int | None:
+    """Returns the position in `case.wrong` of an operation from the verdict."""
+    for index, wrong in enumerate(case.wrong):
+        if all(getattr(wrong.op, name) == row.get(name) for name in ("process", "invoke_index", "invoke_time")):
+            return index
+    return None
+
+
+def _to_operation(row: Mapping[str, Any]) -> Op:
+    return Op(invoked=0, **{name: value for name, value in row.items() if name in Op.__struct_fields__})

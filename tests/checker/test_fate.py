@@ -1,0 +1,148 @@
+"""Tests that the whole history decides the anomaly, and that a doubtful one is called undecided."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from splitbrain.checker import Budget, History, check, make_model, rules
+from splitbrain.checker.fate.description import list_fate_lines
+from splitbrain.checker.fate.record import Anomaly, Fate
+from splitbrain.checker.fate.verdicts import add_fate
+from tests.support.checker.faulty_replicas import UPDATES, FaultyReplicas
+from tests.support.sampling import seeds
+
+BUDGET = Budget(steps=20_000, seconds=None)
+LOSSES = {Anomaly.LOST, Anomaly.RESURRECTED, Anomaly.VANISHED}
+FUNCTIONS = {"w": "write", "c": "cas", "a": "append", "i": "add", "d": "delete", "r": "read", "R": "read"}
+
+
+def parse_events(script: str) -> list[dict[str, Any]]:
+    """Parses sequential operations of the form <node><function><JSON value>[?|!][/key]. "R" is a final read."""
+    events: list[dict[str, Any]] = []
+    for process, token in enumerate(script.split()):
+        call, _, key = token.partition("/")
+        f, value = FUNCTIONS[call[1]], json.loads(call[2:].rstrip("?!") or "null")
+        common = {"process": process, "f": f, "key": key or "k", "node": f"n{call[0]}", "worker": 0, "workload": "w"}
+        argument = None if f == "read" else value
+        events.append({**common, "i": len(events), "type": "invoke", "value": argument, "final": call[1] == "R"})
+        events.append(
+            {**common, "i": len(events), "type": {"?": "info", "!": "fail"}.get(call[-1], "ok"), "value": value}
+        )
+    return events
+
+
+def find_fate(model: str, script: str) -> Fate:
+    verdict = check(History.from_events(parse_events(script)), make_model(model), BUDGET)
+    return msgspec.convert(verdict.as_dict()["fate"], Fate)
+
+
+@pytest.mark.parametrize(
+    "model, script, anomaly",
+    [
+        ("register", "1w1 1w2 2r1 1r2", "stale"),
+        ("register", "1w1 1w2 2r1 1w3 1R3 2R3", "undecided"),
+        ("register", "1w1 1w2 2r1 2r1", "undecided"),  # n1 may still have it.
+        ("register", "1w1 1w2 2r1 2R1", "lost"),
+        ("register", "1w1 1w2 2r1 2r2 1w3 2R2", "stale"),  # Only a node that is known to lag was read.
+        ("register", "1w1 1w2 1r1 1r1 1r1 1r2 1w3 1r2 1r2 1r2", "stale"),  # The history just ends.
+        ("register", "1w1 1w2 1r2 1r1 1r1 1r1 1r1 1w3 1R3", "lost"),
+        ("register", "1w1 1w2 2r1 2c[1,3] 2R3", "lost"),
+        ("register", "1w1 1w2 1R2 2R1", "stale"),
+        ("register", "1w1 1w2 1w3/b 2R3/b 1R2 2R1", "diverged"),
+        ("register", "1w1 1w2 1w3/b 2r1 2r3/b 2r1 1r2 1w4 2R4", "undecided"),
+        ("register", "1w1 1w2? 1r2 1R1", "vanished"),
+        ("register", "1w1? 2w2 1r1 1R2 2R2", "undecided"),  # Perhaps 1 came first, and its read was stale.
+        ("register", "1w1 1d 1r 1R1", "lost"),
+        ("register", "1w1 1d 1w5/b 1r 1R1 1R/b", "lost"),
+        ("register", "1w1 1d 1w5/b 1r 1R1 1R5/b", "resurrected"),
+        ("register", "1w1! 1r1", "failed-update"),
+        ("versioned", "1w1 1w2 1R1", "lost"),
+        ("append", "1a1 1a2 2r[1] 1a3 2r[1,3] 2r[1,3]", "lost"),
+        ("append", "1a1 1a2 2r[1] 1a3 2r[1,3] 1r[1,2,3]", "diverged"),
+        ("append", "1a1 1a2 1a3 2r[1,3] 2R[1,2,3]", "diverged"),
+        ("append", "1a1 1a2 1R[1,2] 2R[1] 3R[1]", "stale"),
+        ("append", "1a1 1r[1,1]", "duplicated"),
+        ("key-value", "1a1 1a2 1a3 1r[1,3] 1w7 1R7", "lost"),
+        ("grow-only-set", "1i1 1i2 2r[2] 2R[1,2]", "stale"),
+        ("set-full", "1i1 1i2 1R[1,2] 2R[2]", "diverged"),
+        ("set-full", "1i1 1i2? 1r[1,2] 1R[1]", "vanished"),
+        ("set-full", "1i1 1i2? 1r[1,2] 1r[1] 1i3/b 1R[]/b", "lost"),
+        ("counter", "1i1 1i2 2r1 2r3", "stale"),
+        ("counter", "1i1 1i2 2r1 1i2? 2R3", "undecided"),
+        ("g-counter", "1i1 1i2 1R1", "lost"),
+    ],
+)
+def test_anomaly(model: str, script: str, anomaly: str) -> None:
+    assert find_fate(model, script).anomaly == anomaly
+
+
+def test_other_keys_show_that_a_node_was_behind() -> None:
+    meanwhile = " ".join(f"2w{value}/b" for value in range(25))
+    assert find_fate("register", f"1w1 2w2 {meanwhile} 2r2 1r1 2w3 2r24/b").anomaly is Anomaly.STALE
+    assert find_fate("register", f"1w1 2w2 {meanwhile} 2r2 1r1 2w3").anomaly is Anomaly.UNDECIDED
+
+
+def test_fate_tells_the_story_of_the_value() -> None:
+    fate = find_fate("append", "1a1 3r[] 1a2 1r[1,2] 3r[1,2] 1a9? 2r[1] 2a3 1R[1,3]")
+    assert fate.headline == "Lost update: the append of 2 on key k was acknowledged by n1, and is gone"
+    assert list_fate_lines(fate) == [
+        "No final read has it.",
+        "earlier wrong response: read [] (n3, at event 3)",
+        "update: append of 2 (n1, at event 5)",
+        "last good response: read [1 2] (n3, at event 9)",
+        "outcome unknown: append of 9 (n1, at event 11)",
+        "first wrong response: read [1] (n2, at event 13)",
+        "final read, without it: read [1 3] (n1, at event 17)",
+    ]
+
+
+def test_final_reads_are_recognized_in_a_file(tmp_path: Path) -> None:
+    path = tmp_path / "history.jsonl"
+    path.write_text("".join(f"{json.dumps(event)}\n" for event in parse_events("1w1 1w2 2R1")))
+    assert check(History.open(path).of_workload("w"), make_model("register")).rule == rules.LOST
+
+
+def test_whole_history_explains_the_verdict_on_a_part() -> None:
+    events, model = parse_events("1w1 1w2 1r2 2r1 2R1"), make_model("register")
+    verdict = check(History.from_events(events[:4] + events[8:]), model)
+    add_fate(verdict, History.from_events(events), model)
+    assert (verdict.fate.last_good.invoke_index, verdict.fate.first_wrong.invoke_index) == (4, 6)
+
+
+def test_lost_transaction_is_called_lost_before_adyas_term() -> None:
+    events = parse_events("1a1 1a2 1r[1,2] 1a3 1r[1,3] 1R[1,3]")
+    for event in events:
+        event.update(f="txn", key=None, value=[["r" if event["f"] == "read" else "append", "k", event["value"]]])
+    verdict = check(History.from_events(events), make_model("list-append", consistency="serializable"))
+    assert verdict.rule == rules.LOST_WRITE
+    assert verdict.fate.headline.startswith("Lost transaction: the append of 2 on key k")
+    assert verdict.fate.headline.endswith("(incompatible-order)")
+
+
+@pytest.mark.parametrize("model", UPDATES)
+@pytest.mark.parametrize("defect", ["lag", "lasting lag", "rollback", "drop", "skip"])
+def test_generated_history_never_gets_a_wrong_anomaly(model: str, defect: str) -> None:
+    true = {"rollback": LOSSES - {Anomaly.RESURRECTED}, "drop": LOSSES, "skip": {Anomaly.DIVERGED}}.get(
+        defect, {Anomaly.STALE}
+    )
+    keeps_evidence = UPDATES[model] in {("append",), ("add",)} and model != "counter"
+    for seed in seeds(20):
+        for final_reads in (True, False):
+            verdict = check(
+                FaultyReplicas(seed, model, defect).run(final_reads=final_reads), make_model(model), BUDGET, workers=1
+            )
+            assert not any("failed with" in warning for warning in verdict.warnings)
+            if verdict.verdict != "invalid" or (model == "set-full" and not final_reads):
+                continue
+            allowed = set(true)
+            if not (keeps_evidence and final_reads):
+                allowed.add(Anomaly.UNDECIDED)
+            if defect == "skip":
+                allowed.add(Anomaly.STALE)  # Until the node shows a later update, that is all there is to see.
+            assert verdict.fate is None or verdict.fate.anomaly in allowed, (seed, final_reads)
+            assert verdict.fate is not None or not (keeps_evidence and final_reads), seed
