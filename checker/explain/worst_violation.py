@@ -80,13 +80,20 @@ def find_worst_violation(
         worst = _isolate_case(model, operations, case, meter)
     else:
         worst = _classify_violation(model, operations, meter, is_traced=is_traced and case is not None)
-        if worst.rule in {rules.STALE, None} and case is not None:
+        if case is not None and _can_explain(case, model, worst.rule):
             worst = _isolate_case(model, operations, case, meter)
         elif worst.rule == rules.STALE and is_traced:
             worst = worst._replace(rule=rules.STALE_OR_LOST)
     if not worst.operations:
         return worst._replace(operations=operations, evidence=evidence)
     return worst
+
+
+def _can_explain(case: Case, model: Model, rule: str | None) -> bool:
+    """Checks whether a violation of this kind may be a mere consequence of missed updates."""
+    if isinstance(model, GrowOnlySet) and not case.trace.has_unexpected_value:
+        return True  # A lagging replica may have any subset of the adds.
+    return rule in {rules.STALE, None} or (rule == rules.NO_ORDER and isinstance(model, Register))
 
 
 def _isolate_case(model: Model, operations: Sequence[Op], case: Case, meter: BudgetMeter) -> WorstViolation:
