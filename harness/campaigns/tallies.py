@@ -16,9 +16,10 @@ from msgspec.structs import replace
 from scipy.cluster.hierarchy import fcluster, linkage
 from scipy.spatial.distance import pdist
 
+from splitbrain.checker import rules
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.findings import worst_outcome
-from splitbrain.harness.analysis.stale_read_roles import RESTARTED
+from splitbrain.harness.analysis.signature_groups import find_group_signature
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
@@ -81,7 +82,8 @@ class FailureGroup(msgspec.Struct):
         counts: Counter[str] = Counter()
         for bucket in self.buckets:
             counts[bucket.signature] += bucket.runs
-        return sorted(counts, key=lambda signature: (-counts[signature], signature))
+        # An undecided anomaly does not name a group that has a decided one.
+        return sorted(counts, key=lambda name: (name.endswith(rules.STALE_OR_LOST), -counts[name], name))
 
     @property
     def id(self) -> str:
@@ -278,16 +280,10 @@ class CampaignResults:
         all_signatures = {bucket.signature for bucket in buckets}
         signature_counts: list[Mapping[str, int]] = []
         for bucket in buckets:
-            general_signature = bucket.signature.removesuffix(f"/{RESTARTED}")
             if len(bucket.variant_signatures) > 1:
                 signature_counts.append(bucket.variant_signatures)
-            elif general_signature in all_signatures:
-                # Group "stale-read/restarted" (a stale read from a restarted node) with plain "stale-read" if both
-                # occurred. The failure evidently happens without a restart too, so the restart does not point to a
-                # separate bug.
-                signature_counts.append({general_signature: 1})
             else:
-                signature_counts.append({bucket.signature: 1})
+                signature_counts.append({find_group_signature(bucket.signature, all_signatures): 1})
         buckets_by_cause: dict[int, list[FailureBucket]] = {}
         for bucket, cause in zip(buckets, group_failures_by_similar_symptoms(signature_counts), strict=True):
             buckets_by_cause.setdefault(cause, []).append(bucket)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.analysis.findings import sort_root_causes_first
+from splitbrain.harness.analysis.signature_groups import find_group_signature
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.failures.experiment import EXPERIMENT_BUDGET_SHARE, can_experiment_with, run_experiment
 from splitbrain.harness.outcome import Outcome
@@ -79,7 +80,9 @@ def _needs_experiment(results: Sequence[RunResult]) -> bool:
     """Returns whether the latest run is the first one with its primary violation."""
     *earlier, latest = results
     signature = _find_primary_signature(latest)
-    return bool(signature) and not latest.is_interrupted and signature not in map(_find_primary_signature, earlier)
+    if latest.is_interrupted or signature not in group_runs_by_violation_type(results):
+        return False
+    return signature not in map(_find_primary_signature, earlier)
 
 
 def _find_primary_signature(result: RunResult) -> str | None:
@@ -120,9 +123,11 @@ def _run_seed(series: RunSeries, plan: Plan, seeds: range, seed: int) -> RunResu
 def group_runs_by_violation_type(results: Sequence[RunResult]) -> dict[str, list[int]]:
     """Returns which runs had which type of violation, such as {"stale-read/follower": [1, 4]}. Runs count from 1."""
     groups: dict[str, list[int]] = {}
-    for number, result in enumerate(results, 1):
-        for signature in compute_violation_signatures(result.findings):
-            groups.setdefault(signature, []).append(number)
+    signatures_by_run = [compute_violation_signatures(result.findings) for result in results]
+    all_signatures = {signature for signatures in signatures_by_run for signature in signatures}
+    for number, signatures in enumerate(signatures_by_run, 1):
+        for group_signature in dict.fromkeys(find_group_signature(name, all_signatures) for name in signatures):
+            groups.setdefault(group_signature, []).append(number)
     return groups
 
 

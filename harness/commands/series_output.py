@@ -24,20 +24,19 @@ def print_latest_run(results: Sequence[RunResult], *, with_passes: bool) -> None
     number, result = len(results), results[-1]
     if result.outcome == Outcome.PASS and not with_passes:
         return
-    first_runs = {
-        signature: numbers[0]
-        for signature, numbers in group_runs_by_violation_type(results).items()
-        if number in numbers
-    }
-    if first_runs and number not in first_runs.values():
-        groups = [f"{describe_failure_signature(name)}, as in run {first}" for name, first in first_runs.items()]
+    signatures = [name for name, numbers in group_runs_by_violation_type(results).items() if number in numbers]
+    earlier_runs = group_runs_by_violation_type(results[:-1])
+    new_groups = [describe_failure_signature(name) for name in signatures if name not in earlier_runs]
+    if signatures and not new_groups:
+        groups = [f"{describe_failure_signature(name)}, as in run {earlier_runs[name][0]}" for name in signatures]
         print_verdict(result.outcome, f"run {number}: {'; '.join(groups)}; {relative_to_cwd(Path(result.run))}")
     else:
-        _explain_run(number, result)
+        _explain_run(number, result, new_groups if earlier_runs else ())
 
 
-def _explain_run(number: int, result: RunResult) -> None:
+def _explain_run(number: int, result: RunResult, new_groups: Sequence[str] = ()) -> None:
     print_plain(f"run {number}, seed {result.seed}")
+    print_lines_with_label("new", *new_groups)
     print_run_result(result, with_coverage=False, with_limits=False)
     print_plain()
 
@@ -49,7 +48,8 @@ def print_results_of_runs(results: Sequence[RunResult], *, has_printed_passes: b
     if last.outcome == Outcome.PASS and Outcome.VIOLATION not in outcomes and not has_printed_passes:
         _explain_run(len(results), last)
     if last.coverage:
-        print_lines_with_label("coverage", *format_fault_coverage_lines(last.coverage, last.crash_points))
+        coverage_lines = format_fault_coverage_lines(last.coverage, last.crash_points)
+        print_lines_with_label("coverage", *(coverage_lines[:1] if Outcome.VIOLATION in outcomes else coverage_lines))
     details = []
     for group in summarize_groups(results):
         details.append(f"{_format_run_numbers(group.runs)}: {describe_failure_signature(group.signature)}")

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import shutil
+import textwrap
 import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from splitbrain.checker import rules
 from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.analysis.findings import NODE_FAILURE_CHECKS, Finding, find_primary_violation
 from splitbrain.harness.cluster import ClusterError
@@ -60,6 +62,7 @@ ESTIMATED_OVERHEAD_SECONDS = 6.0  # to start and stop the cluster, and to check 
 MAX_LENGTH_FACTOR = 1.75
 MIN_RUNS_PER_TRIAL = 3
 MAX_RUNS_PER_TRIAL = 8
+MAX_REASON_LENGTH = 160
 OTHER_VIOLATIONS_FOLDER = "experiment"
 
 
@@ -137,9 +140,21 @@ def _plan_trials(run: RunFiles) -> tuple[_RunningTrial, list[_RunningTrial]]:
     return _RunningTrial(build_repeating_scenario(original, [], seconds), Trial()), trials
 
 
-def _are_related(first: Finding, second: Finding) -> bool:
+def _is_repeat(expected: Finding, found: Finding) -> bool:
     """Either may be the special case: without faults, a stale read by a restarted node comes back as a follower's."""
-    return is_same_violation(first, second) or is_same_violation(second, first)
+    return is_same_violation(expected, found) or (
+        found.rule != rules.STALE_OR_LOST and is_same_violation(found, expected)
+    )
+
+
+def _may_be_repeat(expected: Finding, found: Finding) -> bool:
+    """Returns whether `found` is an undecided anomaly, of which `expected` is one possible meaning."""
+    return found.rule == rules.STALE_OR_LOST and is_same_violation(found, expected)
+
+
+def _adds_nothing(earlier: Finding, found: Finding) -> bool:
+    """A run that decides an earlier, undecided anomaly is worth keeping: it may be the only proof of a loss."""
+    return _may_be_repeat(earlier, found) or (earlier.rule != rules.STALE_OR_LOST and _is_repeat(earlier, found))
 
 
 def _has_tested_whole_load(result: RunResult, *, stops_at_violation: bool) -> bool:
@@ -221,15 +236,20 @@ class _Experimenter:
             trial.scenario, out=str(self._scratch_folder), name="r", stop_at_violation=trial.stops_at_violation
         )
         result = run_scenario(scenario, _TrialProgress(self._series, self._progress, label), report=False)
-        has_failed = any(_are_related(self._violation, found) for found in result.findings if found.is_store_failure)
-        if has_failed or _has_tested_whole_load(result, stops_at_violation=trial.stops_at_violation):
+        violations = [finding for finding in result.findings if finding.is_store_failure]
+        has_failed = any(_is_repeat(self._violation, found) for found in violations)
+        is_unclear = any(_may_be_repeat(self._violation, found) for found in violations)
+        if has_failed or (
+            not is_unclear and _has_tested_whole_load(result, stops_at_violation=trial.stops_at_violation)
+        ):
             trial.record = replace(trial.record, failed=trial.record.failed + has_failed, runs=trial.record.runs + 1)
             self._progress.print_message(f"  {label}: the same failure in {trial.record.counts}")
         else:
             trial.runs_without_verdict += 1
             if result.outcome == Outcome.VIOLATION:
                 trial.stops_at_violation = False
-            self._progress.print_message(f"  {label}: not counted ({result.outcome}: {result.reasons[0]})")
+            reason = textwrap.shorten(result.reasons[0], MAX_REASON_LENGTH)
+            self._progress.print_message(f"  {label}: not counted ({result.outcome}: {reason})")
         self._keep_run_if_violation_is_new(result)
         write_experiment(self._folder, self._conclude())
         return result
@@ -240,7 +260,7 @@ class _Experimenter:
             finding
             for finding in result.findings
             if compute_finding_signature(finding) in signatures
-            and not any(_are_related(finding, earlier) for earlier in self._findings)
+            and not any(_adds_nothing(earlier, finding) for earlier in self._findings)
         ]
         if not new_findings:
             shutil.rmtree(result.run, ignore_errors=True)

@@ -57,3 +57,18 @@ def test_ctrl_c_in_an_experiment_still_reports_the_failure(tmp_path, monkeypatch
     monkeypatch.setattr(experiments, "run_experiment", interrupt)
     report = run_campaign_with_findings(tmp_path, [LOSS])
     assert (report.ended, report.outcome) == (True, Outcome.VIOLATION)
+
+
+@pytest.mark.parametrize(
+    "decided, groups",
+    [
+        (LOSS, [[rules.LOST, rules.STALE_OR_LOST]]),
+        (STALE_FOLLOWER_READ, [[rules.STALE_OR_LOST], ["stale-read/follower"]]),
+    ],
+)
+def test_undecided_anomaly_shares_the_group_and_experiment_of_a_loss_only(budgets, tmp_path, decided, groups):
+    undecided = Finding(Outcome.VIOLATION, Check.HISTORY, rules.STALE_OR_LOST)
+    report = run_campaign_with_findings(tmp_path, [undecided], [undecided], [decided])
+    assert [group.signatures for group in report.groups] == groups
+    assert len(budgets) == len(groups)
+    assert 3 in budgets

@@ -108,8 +108,9 @@ def test_failure_that_never_comes_back_is_undecided(store):
     assert store.experiment(lambda _: PASS).conclusion == Conclusion.UNDECIDED
 
 
-def test_runs_without_a_verdict_count_for_nothing(store):
-    result = store.experiment(lambda faults: store.failure if faults else INCONCLUSIVE)
+@pytest.mark.parametrize("findings", [INCONCLUSIVE, [Finding(Outcome.VIOLATION, Check.HISTORY, rules.STALE_OR_LOST)]])
+def test_runs_without_a_verdict_count_for_nothing(store, findings):
+    result = store.experiment(lambda faults: store.failure if faults else findings)
     assert (result.conclusion, result.control.runs) == (Conclusion.UNDECIDED, 0)
 
 

@@ -1,0 +1,23 @@
+"""Decides which failure signatures of different runs form one group, in a search and in a campaign alike."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from splitbrain.checker import rules
+from splitbrain.harness.analysis.failure_signature import matches_known_failure_entry
+from splitbrain.harness.analysis.stale_read_roles import RESTARTED
+
+
+def find_group_signature(signature: str, all_signatures: Collection[str]) -> str:
+    """Returns the signature whose group this one joins, or else itself. They may have a prefix such as `etcd: `."""
+    if (general_signature := signature.removesuffix(f"/{RESTARTED}")) != signature:
+        # If the failure also happens without a restart, the restart does not point to a separate bug.
+        return general_signature if general_signature in all_signatures else signature
+    if signature.endswith(rules.STALE_OR_LOST):
+        # Overwrites hide many losses. An undecided anomaly never joins stale reads, which could hide a loss.
+        store = signature.removesuffix(rules.STALE_OR_LOST)
+        has_stale_reads = any(matches_known_failure_entry(store + rules.STALE, other) for other in all_signatures)
+        if store + rules.LOST in all_signatures and not has_stale_reads:
+            return store + rules.LOST
+    return signature
