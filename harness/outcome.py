@@ -39,8 +39,7 @@ class Check(StrEnum):
     INTERRUPTED = "interrupted"  # The user interrupted the run.
     STOPPED = "stopped"  # The run stopped at its first violation, as `--stop-at-violation` requests.
     ENDED = "ended"  # The run ended early, for a reason other than Ctrl-C or `--stop-at-violation`.
-    # The violation was expected, because it followed a fault that even a correct store cannot always survive. An
-    # example is an fsync that reports success without syncing.
+    # A note beside a violation: the run had a fault that can break even a correct store, such as an fsync that lies.
     CONTROL = "control"
     GUARANTEE_HELD = "kept"  # The run passed, and no check found a problem.
     # This finding is a plain message that comes from no check, such as the reason why a run could not start.

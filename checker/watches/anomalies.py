@@ -79,7 +79,9 @@ def build_watch_verdict(anomalies: Iterable[WatchAnomaly], model_name: str, oper
             verdict.warnings.append(message)
         summary = verdict.anomalies.setdefault(anomaly.kind, {"count": 0, "forbidden": is_forbidden, "examples": {}})
         summary["count"] += 1
-        summary["examples"].setdefault(anomaly.cause, {"explanation": message, "node": anomaly.operations[-1].node})
+        last = anomaly.operations[-1]
+        example = {"explanation": message, "node": last.node, "time": last.return_time}
+        summary["examples"].setdefault(anomaly.cause, example)
         if is_forbidden and verdict.verdict == VALID:
             verdict.verdict = INVALID
             verdict.reason = verdict.explanation = message

@@ -11,6 +11,8 @@ saved run, also calls `check_workload_history`. So a history gets the same verdi
 | `liveness.py` | a healed cluster that does not serve |
 | `replica_comparison.py` | replicas that stay different |
 | `pass_criteria.py`, `durability.py`, `resource_growth.py` | runs that have tested too little to pass |
+
+`symptoms.py` then sets aside the violations that others explain.
 """
 
 from __future__ import annotations
@@ -27,12 +29,18 @@ from splitbrain.harness.analysis.caveats import list_caveats
 from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, describe_checked_guarantee
 from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
-    list_file_damage_events,
+    list_damage_that_nodes_ran_with,
     make_note_about_file_damage,
 )
 from splitbrain.harness.analysis.durability import evaluate_durability_criteria, make_notes_about_disk_model
-from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first, worst_outcome
-from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings
+from splitbrain.harness.analysis.findings import (
+    Failure,
+    Finding,
+    convert_violations_to_failure_records,
+    sort_root_causes_first,
+    worst_outcome,
+)
+from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings, correct_responding_nodes
 from splitbrain.harness.analysis.liveness import check_liveness
 from splitbrain.harness.analysis.logged_errors import find_logged_errors
 from splitbrain.harness.analysis.node_exits import check_for_unexpected_node_exits
@@ -61,13 +69,14 @@ from splitbrain.harness.analysis.run_log import (
     is_membership_restored,
     list_started_faults,
 )
+from splitbrain.harness.analysis.symptoms import separate_symptoms
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.storage.power import UNSYNCED_NAMES
 from splitbrain.harness.faults.storage.records import PowerCutEvidence
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
-from splitbrain.harness.util.units import SECOND
+from splitbrain.harness.util.units import NEVER_NS, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.invariant_evaluation import InvariantError
 
@@ -86,6 +95,8 @@ class RunAnalysis(msgspec.Struct):
     logs: RaftLogs = []  # `logs` holds the Raft logs that were read from the disks.
     resources: ResourceCheck | None = None  # The check for resource leaks, or None if the run was too short for it.
     caveats: list[str] = []
+    symptoms: list[Finding] = []  # the violations that `findings` explain
+    failures: list[Failure] = []  # of findings and symptoms alike; scenarios record the first one
 
     @property
     def explanation(self) -> str | None:
@@ -134,19 +145,27 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     outcome = worst_outcome(finding.outcome for finding in findings)
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
     caveats = list_caveats(log, verdicts) if outcome == Outcome.PASS else list(log.caveats)
-    return RunAnalysis(outcome, findings, verdicts, criteria, raft, disks, raft_logs, resources, caveats)
+    failures = list(dict.fromkeys(convert_violations_to_failure_records(findings)))
+    symptoms: list[Finding] = []
+    if outcome == Outcome.VIOLATION:
+        findings, symptoms = separate_symptoms(log, findings)
+        findings = _add_notes(log, findings)
+    return RunAnalysis(
+        outcome, findings, verdicts, criteria, raft, disks, raft_logs, resources, caveats, symptoms, failures
+    )
 
 
 def summarize_consensus_properties(log: RunLog, analysis: RunAnalysis) -> list[ConsensusProperty]:
     """Summarizes what an analyzed run shows about each consensus property, such as agreement."""
     requires_majority = ExtraCheck.MAJORITY_WRITES in get_store_specific_checks(log.plan.system).extra_checks
-    analyzed_log = msgspec.structs.replace(log, findings=analysis.findings)
+    analyzed_log = msgspec.structs.replace(log, findings=[*analysis.findings, *analysis.symptoms])
     return evaluate_consensus_properties(analyzed_log, analysis.raft, requires_majority=requires_majority)
 
 
 def _check_histories(log: RunLog, print_message: Callable[[str], None]) -> dict[str, Verdict]:
     """Checks the history of each workload. An error in one check neither stops nor invalidates the others."""
     budget = _checker_budget_per_workload(log)
+    events = correct_responding_nodes(log)
 
     def check_within_budget(history: History, model: Model) -> Verdict:
         print_message(f"checking {format_count(len(history), 'operation')} against the model {model.name}")
@@ -158,7 +177,7 @@ def _check_histories(log: RunLog, print_message: Callable[[str], None]) -> dict[
     }
     for name in log.plan.workloads:
         try:
-            verdicts[name] = check_workload_history(name, log.history, log.plan.promises, check_within_budget)
+            verdicts[name] = check_workload_history(name, events, log.plan.promises, check_within_budget)
         except KeyboardInterrupt as interrupt:
             log.interrupted = True
             if isinstance(interrupt, Interrupted):
@@ -211,7 +230,8 @@ def _collect_findings(
     findings += log.findings_of_checks(Check.REPLICAS, Check.LOG)
     findings += infrastructure_errors
     findings += log.findings_of_checks(Check.PASS_CRITERION)
-    findings += _early_end_findings(log)
+    has_violation = any(finding.is_violation for finding in (*findings, *liveness_failures))
+    findings += _early_end_findings(log, has_violation=has_violation)
     findings += _failed_heal_findings(log)
     # Blame the store for not recovering only if nothing else can explain it: neither an infrastructure error, nor the
     # user interrupting the run.
@@ -223,12 +243,11 @@ def _collect_findings(
     was_cut_short = (
         log.findings_of_checks(Check.INVARIANT, Check.PASS_CRITERION)
         or liveness_failures
+        or (has_violation and not log.completed)
         or (infrastructure_errors and not log.completed)
     )
     if not was_cut_short:
         findings += _unmet_criteria_findings(criteria, with_advice=not findings)
-    if any(finding.is_violation for finding in findings):
-        findings = _with_control_findings(log, findings)
     if not findings:
         return [_pass_finding(log)]
     return [finding for outcome in Outcome for finding in findings if finding.outcome == outcome]
@@ -241,19 +260,21 @@ def _history_findings_by_time(log: RunLog, verdicts: dict[str, Verdict]) -> list
         operation = verdicts[workload].first_impossible or {}
         return operation.get("return_index") or 0
 
-    return [
-        finding
+    by_workload = [
+        list(convert_verdict_to_findings(log, workload, verdicts[workload]))
         for workload in sorted(verdicts, key=first_impossible_index)
-        for finding in convert_verdict_to_findings(log, workload, verdicts[workload])
     ]
+    # Only a workload's first finding has a counterexample, so those come before all others.
+    firsts = [findings[0] for findings in by_workload if findings]
+    return firsts + [finding for findings in by_workload for finding in findings[1:]]
 
 
-def _early_end_findings(log: RunLog) -> list[Finding]:
+def _early_end_findings(log: RunLog, *, has_violation: bool) -> list[Finding]:
     if log.interrupted:
         return [Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)]
     if log.stopped_at_violation:
         return [Finding(Outcome.INCONCLUSIVE, Check.STOPPED)]
-    if not log.completed and not log.findings_of_checks(Check.PASS_CRITERION):
+    if not log.completed and not has_violation and not log.findings_of_checks(Check.PASS_CRITERION):
         return [Finding(Outcome.INCONCLUSIVE, Check.ENDED)]
     return []
 
@@ -295,23 +316,28 @@ def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool
     return findings
 
 
-def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding]:
+def _add_notes(log: RunLog, findings: list[Finding]) -> list[Finding]:
     """Returns the findings, plus a note for each kind of fault in this run that can break even a correct store.
 
     The notes warn the reader that a violation need not be a bug. These are:
 
     - A disk acknowledges an fsync without storing the data.
     - A power cut undoes unsynced changes to a directory.
-    - A node's files are corrupted.
+    - A node runs with damaged files.
     - A power cut discards data that ext4 would have kept, or the interception refuses io_uring.
     """
-    if any(FAULT_TYPES[fault.family].is_control for fault in log.schedule):
-        findings = [Finding(Outcome.VIOLATION, Check.CONTROL), *findings]
+    violations = [finding for finding in findings if finding.is_violation]
+    others = [finding for finding in findings if not finding.is_violation]
+    notes = []
     if _has_lost_unsynced_names(log):
-        findings = [*findings, Finding(Outcome.VIOLATION, Check.CONTROL, subject=UNSYNCED_NAMES)]
-    if file_damage := list_file_damage_events(log):
-        findings = [*findings, make_note_about_file_damage(file_damage)]
-    return [*findings, *make_notes_about_disk_model(log)]
+        notes.append(Finding(Outcome.INCONCLUSIVE, Check.CONTROL, subject=UNSYNCED_NAMES))
+    last_violation_ns = max(NEVER_NS if finding.at_ns is None else finding.at_ns for finding in violations)
+    if file_damage := list_damage_that_nodes_ran_with(log, before_ns=last_violation_ns):
+        notes.append(make_note_about_file_damage(file_damage))
+    findings = [*violations, *notes, *make_notes_about_disk_model(log), *others]
+    if any(FAULT_TYPES[fault.family].is_control for fault in log.schedule):
+        return [Finding(Outcome.INCONCLUSIVE, Check.CONTROL), *findings]
+    return findings
 
 
 def _has_lost_unsynced_names(log: RunLog) -> bool:

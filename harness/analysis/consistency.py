@@ -27,6 +27,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import Budget, History, Model, Op, Verdict, check, make_model, rules
+from splitbrain.checker.fate.verdicts import add_fate
 from splitbrain.checker.models.invariants.bank import Bank
 from splitbrain.checker.models.invariants.base import InvariantModel
 from splitbrain.harness.adapters.api import CONSISTENCY_MODELS, SESSIONS
@@ -101,11 +102,17 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
             declaration, history, {op.invoked for op in history if op.invoke_index in final_indexes}
         )
     verdict = _check_consistency(workload, events, store_consistency, check)
+    if verdict.verdict == "invalid" and _is_checked_in_parts(workload, store_consistency):
+        add_fate(verdict, History.from_events(events), WORKLOADS[workload].judge())
     outcomes = {event["type"] for event in events if is_cas_on_missing_key(event["f"], event["value"])}
     if outcomes == {"invoke", "info"}:
         warning = "no cas on a missing key had a known outcome; an adapter's cas() should return False for such a key"
         verdict.warnings = [*verdict.warnings, warning]
     return verdict
+
+
+def _is_checked_in_parts(workload: str, store_consistency: str) -> bool:
+    return get_required_consistency_model(workload, store_consistency) not in {LINEARIZABLE, *list_model_guarantees()}
 
 
 def _check_consistency(workload: str, events: Events, store_consistency: str, check: HistoryChecker) -> Verdict:

@@ -19,6 +19,7 @@ from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.storage.file_damage import NO_REPAIR, REFUSED_START
 from splitbrain.harness.faults.storage.records import DamageEvidence
 from splitbrain.harness.faults.storage.rot import BIT_ROT
 from splitbrain.harness.outcome import Check, Outcome
@@ -60,6 +61,16 @@ def list_file_damage_events(log: RunLog) -> list[FaultProgress]:
     return [step for step in log.fault_steps if is_file_damage_event(log, step)]
 
 
+def list_damage_that_nodes_ran_with(log: RunLog, before_ns: int) -> list[FaultProgress]:
+    """Leaves out damage with which the node refused to start, and which was then repaired."""
+    harmless_ids = {
+        step.fault
+        for step in log.fault_steps
+        if step.evidence.get("reaction") == REFUSED_START and step.evidence.get("repair") != NO_REPAIR
+    }
+    return [step for step in list_file_damage_events(log) if step.at <= before_ns and step.fault not in harmless_ids]
+
+
 def describe_file_damage(step: FaultProgress) -> str:
     damage = DamageEvidence.from_step(step)
     return f"on {step.resolved['nodes'][0]} at {step.at / SECOND:.1f} s, {step.fault} {damage.description}"
@@ -74,7 +85,7 @@ def make_note_about_file_damage(steps: Sequence[FaultProgress]) -> Finding:
     lines.append(MISLEADING_NODE_CAVEAT)
     if any(DamageEvidence.from_step(step).resembles_lost_write for step in steps):
         lines.append(LOST_WRITE_CAVEAT)
-    return Finding(Outcome.VIOLATION, Check.CONTROL, subject=BIT_ROT.name, evidence="\n".join(lines))
+    return Finding(Outcome.INCONCLUSIVE, Check.CONTROL, subject=BIT_ROT.name, evidence="\n".join(lines))
 
 
 def make_finding_for_corrupted_node(node: str, evidence_lines: Sequence[str], at_ns: int | None = None) -> Finding:

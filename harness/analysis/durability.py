@@ -96,7 +96,7 @@ def make_notes_about_disk_model(log: RunLog) -> list[Finding]:
     exits = [*log.crashes.items(), *log.failed_starts.items()]
     if any(node in log.disks.io_uring_nodes and IO_URING_ERROR.search(str(end.fields)) for node, end in exits):
         notes.append(f"{_describe_io_uring_refusal(log)}; that may have caused the exit")
-    return [Finding(Outcome.VIOLATION, Check.CONTROL, subject=POWER.name, evidence=note) for note in notes]
+    return [Finding(Outcome.INCONCLUSIVE, Check.CONTROL, subject=POWER.name, evidence=note) for note in notes]
 
 
 def _describe_io_uring_refusal(log: RunLog) -> str:

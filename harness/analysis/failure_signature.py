@@ -17,7 +17,9 @@ from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding, sort_ro
 from splitbrain.harness.outcome import Check
 
 ANTI_DEPENDENCY_CYCLES = ("G-single", "G-nonadjacent", "G2-item")
+OTHER_NAMES_OF_LOSS = (rules.LOST_WRITE, "lost")  # in transactions and logs; in sets and queues
 CANONICAL_RULES = {
+    **dict.fromkeys(OTHER_NAMES_OF_LOSS, rules.LOST),
     "prevote-quorum": "vote-quorum",
     **dict.fromkeys(ANTI_DEPENDENCY_CYCLES, MISSED_UPDATE),
     **{f"{cycle}-{order}": rules.STALE for cycle in ANTI_DEPENDENCY_CYCLES for order in ("process", "realtime")},

@@ -76,6 +76,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     evidence: str = ""
     at_ns: int | None = None  # when the problem was first seen; in a history, that is the first wrong response
     key: str = ""  # the key of that response
+    headline: str = ""  # the checker's short name for the anomaly, if it has traced the update
 
     @property
     def is_violation(self) -> bool:
@@ -85,8 +86,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     def is_store_failure(self) -> bool:
         """Returns whether this finding reports something that the store has done wrong.
 
-        That is true for all violations except those of the type `Check.CONTROL`. Those merely note that the run had a
-        fault which can break even a correct store, such as a disk that ignores fsync.
+        That is true for all violations except the notes (`Check.CONTROL`) that earlier releases stored as violations.
         """
         return self.is_violation and self.check != Check.CONTROL
 

@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import rules
+from splitbrain.harness.analysis.failure_signature import OTHER_NAMES_OF_LOSS
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
 from splitbrain.harness.outcome import Check, Outcome
 
@@ -226,6 +227,10 @@ def migrate_legacy_failure_signature(signature: str) -> str:
     if signature in RULE_BY_OLD_SIGNATURE:
         return RULE_BY_OLD_SIGNATURE[signature]
     prefix, colon, rest = signature.partition(": ")
+    if signature in OTHER_NAMES_OF_LOSS:
+        return rules.LOST
+    if rest in OTHER_NAMES_OF_LOSS and "/" not in prefix:
+        return f"{prefix}: {rules.LOST}"
     if rest in RULE_BY_OLD_SIGNATURE or rest.startswith(("liveness: ", OLD_ASSERTION_SIGNATURE_PREFIX)):
         return f"{prefix}: {migrate_legacy_failure_signature(rest)}"  # The prefix is the name of the store.
     if signature.startswith(OLD_ASSERTION_SIGNATURE_PREFIX):

@@ -146,7 +146,7 @@ def _divergence_finding(differences: Differences, since_ns: int, stable_ns: int)
     lines.append(f"all faults had healed, and the difference did not change for {stable_ns / SECOND:.0f} s")
     (_, rarest), (_, next_rarest), *_ = minority_first
     outlier = rarest[0] if len(rarest) == 1 < len(next_rarest) else ""
-    return Finding(Outcome.VIOLATION, Check.REPLICAS, node=outlier, evidence="\n".join(lines), at_ns=since_ns)
+    return Finding(Outcome.VIOLATION, Check.REPLICAS, node=outlier, evidence="\n".join(lines), at_ns=since_ns, key=key)
 
 
 def _format_differing_value(value: str, all_values: Collection[str]) -> str:

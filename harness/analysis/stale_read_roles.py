@@ -10,12 +10,14 @@ deposed leaders and restarted nodes. `EXPLAINED_ROLES` lists these cases.
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections import Counter
 from collections.abc import Iterable
 
 from splitbrain.harness.analysis.run_log import RunLog, is_node_killing_fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.workloads.catalog import WORKLOADS
 
 # These role names are stored in failure signatures, as in `stale-read/follower`, and in lists of known failures.
 LEADER = "leader"
@@ -52,6 +54,15 @@ class NodeRoles:
         self._elections_by_node = {
             node: log.elections_in(role) for role in log.plan.topology.roles_with_leader for node in role.nodes
         }
+        # For rerouted requests, by the index of the response. Lists of known failures match on this node's role.
+        self.addressed_nodes: dict[int | None, str] = {
+            event["i"]: event["node"] for event in log.history if "node" in event and event.get("op") in log.responders
+        }
+        self._update_times_ns = [
+            event["t"]
+            for event in log.history
+            if event["type"] == "ok" and not WORKLOADS[event["workload"]].is_read(event["f"], event["value"])
+        ]
         killing_ids = {fault.id for fault in log.schedule if is_node_killing_fault(fault)}
         steps = [step for step in log.fault_steps if step.fault in killing_ids]
         kills = [step for step in steps if step.phase == FaultPhase.INSTALLED]
@@ -87,7 +98,11 @@ class NodeRoles:
             name != node and (term, at_ns) > (own_term, elected_ns) and at_ns <= reported_by_ns
             for at_ns, name, term in elections
         )
-        return DEPOSED_LEADER if has_successor else LEADER
+        if has_successor:
+            return DEPOSED_LEADER
+        # A leader without a quorum stays new, however long ago it was elected.
+        has_committed = bisect(self._update_times_ns, elected_ns) < bisect(self._update_times_ns, start_ns)
+        return LEADER if has_committed else NEW_LEADER
 
 
 def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, time_scale: float) -> bool:

@@ -86,6 +86,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     build_signatures: list[tuple[str, str]] = msgspec.field(default_factory=list, name="shown")
     note: str = ""  # The user's note from the list of known failures.
     cause: str = ""  # what an experiment has shown
+    earlier_entries: list[str] = []  # known signatures that may have meant this new failure; `triage` sets them
 
     @property
     def title(self) -> str:

@@ -16,7 +16,9 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from splitbrain.checker import rules
 from splitbrain.harness.analysis.failure_signature import matches_known_failure_entry
+from splitbrain.harness.analysis.findings import MISSED_UPDATE
 from splitbrain.harness.analysis.legacy_results import RECOVERY_STEPS, migrate_legacy_failure_signatures
 from splitbrain.harness.reports.text.findings import NODE_ROLE_PHRASES, RULE_PHRASES
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS
@@ -28,6 +30,18 @@ KNOWN_FAILURES_HEADER = """\
 # Known failures, written by `splitbrain triage`. A campaign that finds only these does not fail.
 # With status = "fixed", a campaign fails if the failure comes back. Remove an entry to make its failure new again.
 """
+_FIRST_SYMPTOMS = (
+    *(rules.STALE, rules.STALE_VALUE, rules.REPLACED_TWICE, rules.NO_ORDER, rules.WRONG_SUM),
+    *(MISSED_UPDATE, "incompatible-order"),
+)
+EARLIER_RULES = {
+    rules.LOST: (*_FIRST_SYMPTOMS, rules.DIVERGED),
+    rules.DIVERGED: (*_FIRST_SYMPTOMS, rules.LOST),
+    rules.VANISHED: (*_FIRST_SYMPTOMS, rules.DIVERGED),
+    rules.STALE_OR_LOST: (rules.STALE, rules.STALE_VALUE, rules.LOST),
+    rules.STALE: (rules.LOST,),
+}
+"""What an anomaly could be called in releases that named it after its first wrong response."""
 
 
 class TriageStatus(StrEnum):
@@ -112,6 +126,16 @@ def lookup_failure_triage_status(known: Sequence[KnownFailure], signature: str, 
     if TriageStatus.FIXED in statuses:
         return TriageStatus.FIXED
     return TriageStatus.KNOWN if statuses else None
+
+
+def find_entries_with_earlier_class(known: Sequence[KnownFailure], signature: str) -> list[str]:
+    """Returns the known signatures that an earlier release may have given to this failure. They do not cover it."""
+    store, colon, rule = signature.partition("/")[0].rpartition(": ")
+    earlier_names = [f"{store}{colon}{earlier}" for earlier in EARLIER_RULES.get(rule, ())]
+    listed = {
+        name for entry in known if entry.status == TriageStatus.KNOWN and not entry.planted for name in entry.signatures
+    }
+    return sorted(name for name in listed if name.partition("/")[0] in earlier_names)
 
 
 def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:

@@ -256,7 +256,7 @@ def _try_claim(claim: Claim, options: list[str], seeds: range, *, is_first_claim
                 raise ClusterError(message)
             result.runs += 1
             result.seconds = round(series.elapsed_seconds, 1)
-            if any(finding.rule in claim.confirming_rules for finding in run.findings):
+            if any(finding.rule in claim.confirming_rules for finding in (*run.findings, *run.symptoms)):
                 result.status, result.run, result.command = ClaimStatus.SEEN, run.run, run.command
                 break
             if run.outcome in {Outcome.PASS, Outcome.VIOLATION}:

@@ -31,6 +31,7 @@ from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
     TriageStatus,
     compute_failure_group_id,
+    find_entries_with_earlier_class,
     find_typos_in_known_failures,
     read_known_failures,
     write_known_failures,
@@ -201,7 +202,8 @@ def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> 
         classify_failure_as_new_or_known(known, build_signatures),
         format_notes_on_known_failures(known, build_signatures),
     )
-    return replace(group, status=status, note=note)
+    earlier_entries = find_entries_with_earlier_class(known, group.signature) if status == GroupStatus.NEW else []
+    return replace(group, status=status, note=note, earlier_entries=earlier_entries)
 
 
 def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary]) -> None:
@@ -219,8 +221,10 @@ def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary
         builds = ", ".join(f"{build} ({count})" for build, count in group.builds.items())
         frequency = f"{format_count(group.runs, 'run')}, {format_failure_rate(group.rate)}"
         print_plain(f"       {frequency}, of {builds}; there since {group.first_seen}")
-        if group.cause:
-            print_plain(f"       cause: {group.cause}")
+        for line in group.cause.splitlines():
+            print_plain(f"       cause: {line}")
         print_plain(f"       {group.command}")
+        for entry in group.earlier_entries:
+            print_plain(f'       the known "{entry}" does not cover it; an earlier release may have called it that')
         if group.note:
             print_plain(f"       note: {group.note}")

@@ -105,7 +105,9 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     loop.log.completions.append((at_ns, completed.workload, completed.f, completed.type))
     if completed.type == "ok":
         _track_successful_operation(loop, invoked, completed, details["node"], at_ns)
-    track_recovery(loop.log.recovery, invoked, completion, loop.invoked_ns[worker.number], is_ok=completed.type == "ok")
+    if loop.introspection is None:  # Otherwise `check_recovery` probes the nodes.
+        invoked_ns = loop.invoked_ns[worker.number]
+        track_recovery(loop.log.recovery, invoked, completion, invoked_ns, is_ok=completed.type == "ok")
     if loop.is_final_phase:
         _track_final_operation(loop, invoked, completed, completion)
     elif loop.convergence_results is not None and _was_served(completed, completion):

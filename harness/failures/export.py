@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import Failure, convert_violations_to_failure_records
+from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events, simulate_and_summarize_failure
@@ -174,7 +174,7 @@ def _simulate_for_failures(scenario: Scenario) -> list[Failure]:
         run = simulate(scenario)
     except Exception:  # noqa: BLE001 - The cluster may never elect a leader, or a buggy node may raise any exception.
         return []
-    return convert_violations_to_failure_records(run.analysis.findings)
+    return run.analysis.failures
 
 
 def _describe_fault_timings(original_faults: Sequence[Fault], exported_faults: Sequence[Fault]) -> Iterator[str]:

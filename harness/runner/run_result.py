@@ -13,11 +13,11 @@ import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.client_errors import ClientError, list_most_frequent_errors
+from splitbrain.harness.analysis.examined_keys import ExaminedKey, list_examined_keys
 from splitbrain.harness.analysis.findings import (
     INTERRUPTED_MESSAGE,
     Failure,
     Finding,
-    convert_violations_to_failure_records,
 )
 from splitbrain.harness.analysis.raft.consensus_properties import ConsensusProperty
 from splitbrain.harness.analysis.role_faults import (
@@ -65,6 +65,8 @@ class RunResult(msgspec.Struct):
     # was never exercised.
     promises: list[ConsensusProperty] = []
     findings: list[Finding] = []
+    symptoms: list[Finding] = []  # the violations that `findings` explain
+    examination: list[ExaminedKey] = []
     caveats: list[str] = []  # what the run did not test or check, and the checker's warnings
     adapter_check_skipped: bool = False
     # Warnings from the test of the adapter that precedes a run. Either the adapter or the store may be at fault,
@@ -119,13 +121,15 @@ def make_run_result_from_analysis(scenario: Scenario, log: RunLog, analysis: Run
         make_run_result(log.plan, analysis.outcome, [], command),
         reasons=format_findings_as_lines(analysis.findings),
         findings=analysis.findings,
+        symptoms=analysis.symptoms,
+        examination=list_examined_keys(log, analysis.verdicts),
         caveats=analysis.caveats,
         operations={type_: count_by_type[type_] for type_ in ("ok", "fail", "info")},
         explanation=analysis.explanation,
         extended_seconds=round(log.extended_ns / SECOND, 3),
         extended_for=log.extended_for,
         strategy=scenario.strategy,
-        failure=next(iter(convert_violations_to_failure_records(analysis.findings)), None),
+        failure=next(iter(analysis.failures), None),
         client_errors=list_most_frequent_errors(log.failed),
         crash_points=log.crash_points,
         roles=list(log.plan.roles),

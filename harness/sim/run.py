@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
-from splitbrain.harness.analysis.findings import Failure, Finding, convert_violations_to_failure_records
+from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.loop_state import LoopState
@@ -40,7 +40,7 @@ class SimulatedRun(msgspec.Struct, frozen=True):
     @property
     def failure(self) -> Failure | None:
         """Returns the run's first failure, which a replay must reproduce, or None if there was no violation."""
-        return next(iter(convert_violations_to_failure_records(self.analysis.findings)), None)
+        return next(iter(self.analysis.failures), None)
 
     @property
     def history(self) -> list[dict[str, Any]]:

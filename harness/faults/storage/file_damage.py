@@ -56,6 +56,8 @@ WATCH_AFTER_START_NS = SECOND
 # The minimum age of the old content, when a fault reverts one block of a file to an earlier version.
 OLD_BLOCK_AGE_NS = SECOND
 
+REFUSED_START = "the node did not start"
+NO_REPAIR = "none"
 NO_NEWER_UPDATE = "the other nodes acknowledged no update without it, so the damage might have cost the only copy"
 
 
@@ -236,7 +238,7 @@ class _DamageScript:
         node = self._node
         if node.is_serving and node.runtime.exit_status() is None:
             return {"reaction": "the node runs, and the damage stays"}
-        reaction = "the node stopped" if node.has_served else "the node did not start"
+        reaction = "the node stopped" if node.has_served else REFUSED_START
         node.kill()
         node.await_exit()
         start_count = node.start_count
@@ -250,7 +252,7 @@ class _DamageScript:
         ):
             repair = "the node had changed the file, so all its files were restored"
         else:
-            repair = "none"
+            repair = NO_REPAIR
         # Also undo the damage from earlier faults, because that may be what made the node stop.
         node.call_while_down(node.repair_files)
         return {"reaction": reaction, "repair": repair}

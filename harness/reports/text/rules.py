@@ -14,8 +14,8 @@ import msgspec
 
 from splitbrain.checker import rules as history_rules
 from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations
-from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding, sort_root_causes_first
-from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding, find_primary_violation
+from splitbrain.harness.outcome import Check
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 
@@ -205,7 +205,6 @@ RULE_BY_CHECK: dict[str, str] = {
 RULE_BY_ANOMALY = {
     history_rules.REFUSED: "failed-stays-failed",
     history_rules.LOST: "done-stays-done",
-    history_rules.LOST_WRITE: "done-stays-done",
     history_rules.REPLACED_TWICE: "done-stays-done",
 }
 SESSION_GUARANTEES = frozenset({"sequential", "sessions"})
@@ -217,11 +216,11 @@ def find_violated_rule(findings: Sequence[Finding]) -> RuleDescription | None:
     If the run broke a Raft invariant and also gave clients wrong responses, the invariant is chosen, because the wrong
     responses are only a consequence.
     """
-    for finding in sort_root_causes_first(findings):
-        if finding.outcome == Outcome.VIOLATION and finding.check != Check.CONTROL:
-            guarantee = "sessions" if finding.promise in SESSION_GUARANTEES else finding.promise
-            return RULE_DESCRIPTIONS.get(_find_specific_rule_name(finding) or guarantee)
-    return None
+    finding = find_primary_violation(findings)
+    if finding is None:
+        return None
+    guarantee = "sessions" if finding.promise in SESSION_GUARANTEES else finding.promise
+    return RULE_DESCRIPTIONS.get(_find_specific_rule_name(finding) or guarantee)
 
 
 def _find_specific_rule_name(finding: Finding) -> str | None:
@@ -231,4 +230,4 @@ def _find_specific_rule_name(finding: Finding) -> str | None:
         return RULE_BY_CHECK.get(finding.check, finding.rule)
     if common_name_for_related_violations(finding.rule) == MISSED_UPDATE:
         return "isolated"
-    return RULE_BY_ANOMALY.get(finding.rule)
+    return RULE_BY_ANOMALY.get(common_name_for_related_violations(finding.rule))

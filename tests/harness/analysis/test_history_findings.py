@@ -12,7 +12,10 @@ from splitbrain.harness.analysis.consistency import check_workload_history
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.findings import sort_root_causes_first
 from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.storage.file_damage import REFUSED_START
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.util.units import SECOND
 
@@ -69,16 +72,23 @@ def test_stale_read_near_an_election_is_attributed_to_a_new_leader(elected_at_se
     assert compute_violation_signatures(analyze_run(log).findings) == (f"stale-read/{role}",)
 
 
+def test_leader_is_new_until_an_update_has_succeeded() -> None:
+    log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
+    log.history = make_history("w1@1 w2@1 r2@1 r2@1 r1@2 R2@1 R2@2")
+    log.elections = [(-SECOND, "n1", 1), (3 * SECOND, "n2", 2)]
+    assert compute_violation_signatures(analyze_run(log).findings) == ("stale-read/new-leader",)
+
+
 def test_corrected_responder_changes_the_message_but_not_the_signature() -> None:
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     history = make_history("w1@1 w2@1 r1@2 w3@1 r2@2 w4@1 r3@1 R4@1 R4@2")
     log.history = [{**event, "op": f"op-{index // 2}"} for index, event in enumerate(history)]
     log.elections, log.completed = [(-SECOND, "n1", 1)], True
     uncorrected = analyze_run(log).findings
-    assert any(finding.evidence.startswith("n1 was another cause, as leader") for finding in uncorrected)
+    assert any("n1 responded to a read of a without" in finding.evidence for finding in uncorrected)
     log.responders = {"op-6": ""}
     corrected = analyze_run(log).findings
-    assert any(finding.evidence.startswith("a node was another cause: ") for finding in corrected)
+    assert any("a node responded to a read" in finding.evidence for finding in corrected)
     assert compute_violation_signatures(corrected) == compute_violation_signatures(uncorrected)
 
 
@@ -107,7 +117,7 @@ def test_allowed_stale_read_is_not_reported_next_to_another_anomaly(notation: st
 
 def test_most_severe_anomaly_comes_first_in_any_order_of_workloads() -> None:
     """The run has a stale read of a register, and later a lost append."""
-    stale, lost = make_history("w1@1 w2@1 r1@2 R2@1 R2@2"), make_history("w1@1/l w2@1/l r1@2/l R1@1/l R1@2/l", "append")
+    stale, lost = make_history("w1@1 w2@1 r1@3 R2@1 R2@2"), make_history("w1@1/l w2@1/l r1@2/l R1@1/l R1@2/l", "append")
     events = [*stale, *({**event, "process": event["process"] + 100, "i": event["i"] + 1000} for event in lost)]
     for workloads in (("register", "append"), ("append", "register")):
         log = create_empty_run_log(Plan(workloads=workloads, system="my_store.py", nodes=3, faults=()), ())
@@ -147,7 +157,26 @@ def test_workload_that_fails_first_is_reported_first() -> None:
     events = [*early, *({**event, "t": event["t"] + 60 * SECOND, "process": event["process"] + 50} for event in late)]
     log = create_empty_run_log(Plan(workloads=("register", "append"), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.completed = [{**event, "i": index} for index, event in enumerate(events)], True
-    assert [finding.subject for finding in sort_root_causes_first(analyze_run(log).findings)][:2] == [
-        "append",
-        "register",
+    analysis = analyze_run(log)
+    assert [finding.subject for finding in analysis.findings if finding.is_violation] == ["append"]
+    assert [finding.subject for finding in analysis.symptoms] == ["register"]
+
+
+@pytest.mark.parametrize(
+    "damaged_at_seconds, reaction, outcomes",
+    [(1, "the node stopped", ["inconclusive"]), (1, REFUSED_START, []), (4, "the node stopped", [])],
+)
+def test_damage_is_noted_only_if_a_node_ran_with_it_before_the_violation(
+    damaged_at_seconds: int, reaction: str, outcomes: list[str]
+) -> None:
+    fault = Fault("rot-1", "rot", "rot", ("one",), {}, 0, 1)
+    log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3), (fault,))
+    log.history = make_history("w1@1 w2@1 r1@2 R2@1 R2@2")
+    damage = {"damage": "flipped a bit", "file": "wal", "byte": 0, "resembles_lost_write": False}
+    log.fault_steps = [
+        FaultProgress("rot-1", FaultPhase.TOOK_EFFECT, damaged_at_seconds * SECOND, {"nodes": ["n2"]}, damage),
+        FaultProgress("rot-1", FaultPhase.HEAL_CONFIRMED, 5 * SECOND, {}, {"reaction": reaction, "repair": "undone"}),
     ]
+    violation, *notes = analyze_run(log).findings
+    assert violation.rule == "stale-read"
+    assert [(note.check, note.outcome) for note in notes] == [("control", outcome) for outcome in outcomes]

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
@@ -95,3 +97,26 @@ def test_marks_go_to_the_working_directory_if_the_folder_of_the_campaign_file_is
     monkeypatch.chdir(working_directory)
     triage.list_or_mark_campaign_failures("nightly", known_="all", results=str(tmp_path / "results"))
     assert [entry.status for entry in read_known_failures(working_directory / "known.toml")] == [TriageStatus.KNOWN]
+
+
+@pytest.mark.parametrize("rule", ["lost-update", "lost-write", "updates-diverged", "stale-or-lost"])
+def test_known_stale_read_is_named_but_covers_nothing_worse(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], rule: str
+) -> None:
+    write_known_failures(tmp_path / "known.toml", [KnownFailure("stale-read"), KnownFailure("other: stale-read")])
+    report = run_campaign_with_findings(
+        tmp_path, [STALE_FOLLOWER_READ, replace(STALE_FOLLOWER_READ, rule=rule, part="")]
+    )
+    assert report.outcome == "violation"
+    triage.list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"))
+    assert re.findall('the known "(.*)" does not cover it', capsys.readouterr().out) == ["stale-read"]
+
+
+@pytest.mark.parametrize("rule", ["lost", "lost-write"])
+def test_earlier_signatures_of_a_loss_still_match(tmp_path: Path, rule: str) -> None:
+    write_known_failures(tmp_path / "known.toml", [KnownFailure(rule)])
+    assert run_campaign_with_findings(tmp_path, [replace(STALE_FOLLOWER_READ, rule=rule, part="")]).outcome == "pass"
+    assert KnownFailure(f"etcd: {rule}", also=(f"log/lease: {rule}",)).signatures == {
+        "etcd: lost-update",
+        f"log/lease: {rule}",
+    }

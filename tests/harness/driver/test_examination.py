@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.examined_keys import list_examined_keys
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
@@ -78,3 +79,24 @@ def test_node_that_is_down_is_neither_awaited_for_long_nor_accused() -> None:
     log = run_store(lag_at_n1(until_seconds=2.8, silent_nodes=("n3",)))
     assert measure_seconds(log) < STOP_SECONDS + 5
     assert {finding.check for finding in analyze_run(log).findings if finding.is_violation} == {"history"}
+
+
+@pytest.mark.parametrize("until_seconds, observation", [(8, "observed"), (math.inf, "lagging")])
+def test_lag_is_a_stale_read_and_no_loss(until_seconds: float, observation: str) -> None:
+    log = run_store(lag_at_n1(until_seconds, silent_nodes=("n3",)))
+    analysis = analyze_run(log)
+    assert [finding.rule or finding.check for finding in analysis.findings] == ["stale-read", "stopped"]
+    examined = next(key for key in list_examined_keys(log, analysis.verdicts) if key.workload == "append")
+    assert examined.nodes == {"n1": observation, "n2": "observed", "n3": "unobserved"}
+    assert examined.errors == {"n3": "refused"}
+
+
+def test_loss_in_all_workloads_is_one_finding() -> None:
+    def forget_everything(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
+        if 2.3 < seconds < 2.6:
+            state.clear()
+        return correct_response(request, state)
+
+    analysis = analyze_run(run_store(forget_everything))
+    assert [finding.rule or finding.check for finding in analysis.findings] == ["lost-update", "stopped"]
+    assert {failure.kind for failure in analysis.failures} == {"register", "append"}

@@ -1,0 +1,142 @@
+"""Separates the violations of a run from their symptoms, so that one bug is reported once.
+
+A symptom is a violation that another one explains. *Damage* is a lost update or a divergence.
+
+| symptom | explained by |
+|---|---|
+| an anomaly that reveals no cause, such as an undecided old value | any damage, or a failed or duplicated update |
+| a stale read | damage at the same node and time, or that node's earlier divergence |
+| other anomalies, such as a wrong refusal or a gap in a watch | worse damage at the same time |
+| an undecided old value, or a stale read | a stale read in a related role (`stale_read_roles.py`) |
+| an anomaly | the same one in another key or workload |
+| replicas that differ | damage at that node or key |
+| a cluster that does not serve | nodes that have exited for good, if no majority is left |
+
+A loss is never a symptom of anything else. Neither is a value that should not exist, or a user's broken invariant.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from splitbrain.checker import rules
+from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations, compute_finding_signature
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.analysis.stale_read_roles import merge_node_roles_with_same_likely_bug
+from splitbrain.harness.outcome import Check
+from splitbrain.harness.util.units import SECOND
+
+SAME_TIME_NS = 3 * SECOND
+DAMAGE = (rules.LOST, rules.DIVERGED, rules.VANISHED)  # worst first
+RULES_WITHOUT_CAUSE = frozenset({rules.STALE_OR_LOST, rules.REPLACED_TWICE, rules.VANISHED, rules.NO_ORDER})
+
+
+def separate_symptoms(log: RunLog, findings: Sequence[Finding]) -> tuple[list[Finding], list[Finding]]:
+    """Returns the findings that remain, and one symptom for each rule and workload.
+
+    Among anomalies with the same signature, the first one remains.
+    """
+    anomalies = [finding for finding in findings if finding.check == Check.HISTORY]
+    damage = _Damage(anomalies, round(SAME_TIME_NS * log.time_scale))
+    unexplained = [finding for finding in anomalies if not damage.explains_anomaly(finding)]
+    by_signature: dict[str, Finding] = {}
+    for finding in _merge_stale_reads(unexplained):
+        by_signature.setdefault(compute_finding_signature(finding), finding)
+    remaining = list(by_signature.values())
+    listed = {(finding.rule, finding.subject) for finding in remaining}
+    symptoms = []
+    for finding in findings:
+        if finding.check == Check.HISTORY:
+            if (finding.rule, finding.subject) not in listed:
+                listed.add((finding.rule, finding.subject))
+                symptoms.append(finding)
+        elif damage.explains_replicas(finding) or _is_outage_after_exits(log, finding, findings):
+            symptoms.append(finding)
+        else:
+            remaining.append(finding)
+    return remaining, symptoms
+
+
+class _Damage:
+    """Knows when and where responses have shown damage."""
+
+    def __init__(self, anomalies: Sequence[Finding], same_time_ns: int) -> None:
+        self._same_time_ns = same_time_ns
+        self._rules = set(map(_name_rule, anomalies))
+        self._proved = [finding for finding in anomalies if _name_rule(finding) in DAMAGE]
+        # Overwrites hide most losses of a register. Once one is proved, the undecided values mark further ones.
+        self._presumed = [finding for finding in anomalies if self._proved and finding.rule in RULES_WITHOUT_CAUSE]
+
+    def explains_anomaly(self, finding: Finding) -> bool:
+        rule = _name_rule(finding)
+        if finding.is_broken_user_invariant or rules.severity(rule) <= rules.severity(rules.INVENTED):
+            return False
+        worse = DAMAGE[: DAMAGE.index(rule)] if rule in DAMAGE else DAMAGE
+        if rule in RULES_WITHOUT_CAUSE:
+            return not self._rules.isdisjoint({*worse, rules.REFUSED, rules.TWICE})
+        causes = [cause for cause in self._proved if _name_rule(cause) in worse]
+        if rule == rules.DIVERGED:
+            return any(cause.node == finding.node or self._is_same_time(cause, finding) for cause in causes)
+        if rule == rules.STALE:
+            return any(
+                self._is_same_time(cause, finding) or (cause.rule == rules.DIVERGED and _is_earlier(cause, finding))
+                for cause in causes
+                if cause.node == finding.node
+            )
+        return any(self._is_same_time(cause, finding) for cause in (*causes, *self._presumed))
+
+    def explains_replicas(self, finding: Finding) -> bool:
+        return finding.check == Check.REPLICAS and any(
+            (cause.node and cause.node == finding.node) or (cause.key and cause.key == finding.key)
+            for cause in self._proved
+        )
+
+    def _is_same_time(self, cause: Finding, finding: Finding) -> bool:
+        if cause.at_ns is None or finding.at_ns is None:
+            return False
+        return abs(cause.at_ns - finding.at_ns) <= self._same_time_ns
+
+
+def _is_earlier(cause: Finding, finding: Finding) -> bool:
+    return cause.at_ns is not None and finding.at_ns is not None and cause.at_ns <= finding.at_ns
+
+
+def _name_rule(finding: Finding) -> str:
+    return common_name_for_related_violations(finding.rule)
+
+
+def _merge_stale_reads(anomalies: Sequence[Finding]) -> list[Finding]:
+    """Gives stale reads with the same likely bug the same role, and drops the undecided values that it explains."""
+    proved_roles = {finding.part for finding in anomalies if _name_rule(finding) == rules.STALE}
+
+    def is_presumed_stale(finding: Finding) -> bool:
+        return finding.rule == rules.STALE_OR_LOST and any(_are_related(finding.part, role) for role in proved_roles)
+
+    roles = merge_node_roles_with_same_likely_bug(
+        finding.part for finding in anomalies if _name_rule(finding) == rules.STALE or is_presumed_stale(finding)
+    )
+    merged = []
+    for finding in anomalies:
+        if _name_rule(finding) == rules.STALE:
+            role = next((role for role in roles if _are_related(role, finding.part)), finding.part)
+            merged.append(replace(finding, part=role))
+        elif finding.rule != rules.STALE_OR_LOST:
+            merged.append(finding)
+        elif not is_presumed_stale(finding):
+            merged.append(replace(finding, part=""))  # If the update was lost, the reader was only a witness.
+    return merged
+
+
+def _are_related(role: str, other_role: str) -> bool:
+    return len(merge_node_roles_with_same_likely_bug([role, other_role])) == 1
+
+
+def _is_outage_after_exits(log: RunLog, finding: Finding, findings: Sequence[Finding]) -> bool:
+    if finding.check != Check.LIVENESS:
+        return False
+    exited = {other.node for other in findings if other.check == Check.EXIT and other.is_violation}
+    down = exited & {node for _, node in log.unresponsive_nodes}
+    return any(2 * len(down.intersection(role.nodes)) >= len(role.nodes) for role in log.plan.topology.roles)
