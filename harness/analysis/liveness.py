@@ -18,7 +18,6 @@ from splitbrain.harness.analysis.corrupted_nodes import (
     make_finding_for_corrupted_node,
 )
 from splitbrain.harness.analysis.error_signature import error_signature
-from splitbrain.harness.analysis.fault_history import describe_last_crash
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.logged_errors import find_error_of_unresponsive_node
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
@@ -121,9 +120,7 @@ def _check_missing_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
 
 def _finding_with_logged_error(log: RunLog, node: str, error: str, *, is_proved: bool) -> Finding:
     """Returns a finding for a node that is running but unresponsive, with the likely cause quoted from its log."""
-    crash = describe_last_crash(log, node)
-    headline = f"{node} runs, but does not serve" if crash is None else f"{crash}, and now runs without serving"
-    evidence = f"{headline}\nits first error: {error}"
+    evidence = f"{node} runs, but does not serve\nits first error: {error}"
     if not is_proved:
         return Finding(Outcome.INCONCLUSIVE, Check.UNRESPONSIVE_NODE, node=node, evidence=evidence)
     evidence += f"\n{_describe_missing_reads(log)}"

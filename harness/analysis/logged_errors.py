@@ -22,8 +22,6 @@ import msgspec
 from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.fault_history import (
-    describe_faults_before,
-    describe_last_crash,
     is_exit_justified_by_fault,
 )
 from splitbrain.harness.analysis.findings import Finding
@@ -103,7 +101,7 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> list
     for finding in reported_exits:
         occurrences.pop(finding.part, None)
     distinct = list(occurrences.items())[:MAX_FINDINGS]
-    return [_logged_error_finding(log, signature, same_errors) for signature, same_errors in distinct]
+    return [_logged_error_finding(signature, same_errors) for signature, same_errors in distinct]
 
 
 def _scan_node_log(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpan]) -> Iterator[LoggedError]:
@@ -127,15 +125,12 @@ def _scan_node_log(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpa
                 break
 
 
-def _logged_error_finding(log: RunLog, signature: str, occurrences: list[LoggedError]) -> Finding:
+def _logged_error_finding(signature: str, occurrences: list[LoggedError]) -> Finding:
     first = occurrences[0]
     when = f"at {first.at_ns / SECOND:.1f} s" if first.at_ns >= 0 else "before the load began"
     lines = [f"{first.node} logged an error {when}", f"`{first.error.message}`"]
     if first.error.frame is not None:
         lines.append(f"in {first.error.frame}")
-    if (crash := describe_last_crash(log, first.node, first.at_ns)) is not None:
-        lines.append(f"earlier, {crash}")
-    lines += describe_faults_before(log, first.node, first.at_ns)
     if len(occurrences) > 1:
         nodes = ", ".join(sorted({logged.node for logged in occurrences}))
         lines.append(f"logged {len(occurrences):,} times in this run, by {nodes}")

@@ -21,9 +21,6 @@ from splitbrain.harness.analysis.corrupted_nodes import (
 )
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.fault_history import (
-    describe_faults_before,
-    describe_last_crash,
-    describe_lost_data,
     is_exit_justified_by_fault,
 )
 from splitbrain.harness.analysis.findings import Finding
@@ -75,28 +72,20 @@ def check_for_unexpected_node_exits(log: RunLog) -> list[Finding]:
 
 def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: bool) -> Finding:
     at_ns = node_exit.at_ns
-    crash_description = describe_last_crash(log, node, at_ns)
-    cannot_start = stayed_down and (crash_description is not None or node not in log.crashes)
-    if cannot_start:
+    crash = find_last_crash_fault(log, node, at_ns)
+    if stayed_down and (crash is not None or node not in log.crashes):
         result = "could not start again"
     elif stayed_down:
         result = "exited unexpectedly, and did not serve at the end of the run"
-    elif crash_description is not None:
-        result = "later exited unexpectedly"
     else:
         result = "exited unexpectedly"
     lines = [
-        f"{node} {result}" if crash_description is None else f"{crash_description}, and {result}",
+        f"{node} {result}",
         summarize_node_output(node_exit.fields, separator="\n") or "it wrote nothing",
         f"exit status {node_exit.fields.get('code')} at {at_ns / SECOND:.1f} s",
     ]
-    if cannot_start:
-        lines += describe_lost_data(log, node, at_ns)
-    if crash_description is None:
-        lines += describe_faults_before(log, node, at_ns)
-    crash = find_last_crash_fault(log, node, at_ns)
     if stayed_down and crash is not None and is_first_start_crash(crash):
-        lines += FIRST_START_FACTS
+        lines += ["it had been crashed during its first start", *FIRST_START_FACTS]
     if node in find_corrupted_nodes(log, at_ns):
         return make_finding_for_corrupted_node(node, lines, at_ns)
     signature = _exit_signature(node_exit)

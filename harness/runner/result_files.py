@@ -127,7 +127,7 @@ def _write_check_files(
     )
     folder.write_json("checks/invariants.json", raft)
     folder.write_json(PROPERTIES_FILE, {"promises": properties})
-    for line in _timeline_lines_for_violations(log, analysis):
+    for line in list_violation_timeline_lines(log, analysis):
         folder.append_json_line("cluster.jsonl", line)
     if analysis.disks is not None:
         folder.write_json("checks/disks.json", analysis.disks)
@@ -136,7 +136,7 @@ def _write_check_files(
         folder.write_json("checks/resources.json", analysis.resources)
 
 
-def _timeline_lines_for_violations(log: RunLog, analysis: RunAnalysis) -> Iterator[dict[str, Any]]:
+def list_violation_timeline_lines(log: RunLog, analysis: RunAnalysis) -> Iterator[dict[str, Any]]:
     """Yields the violations that have a known time as events for cluster.jsonl, so that the timeline can show them.
 
     This covers errors in the nodes' logs, differences between replicas, and broken Raft invariants.

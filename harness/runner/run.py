@@ -37,6 +37,7 @@ from splitbrain.harness.runner.revision_simulator import (
 )
 from splitbrain.harness.runner.run_metadata import RunMetadata, collect_run_metadata, fingerprint_tested_store
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.runner.suspect_fault import find_suspect_fault
 from splitbrain.harness.search import history_file
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
@@ -211,7 +212,8 @@ def _add_run_to_search(
     Returns the updated history, and a summary of how much has been tried. A failure to save the file is only printed,
     because it does not affect the outcome of this run.
     """
-    record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata))
+    suspect = find_suspect_fault(folder, log, analysis)
+    record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata), suspect)
     try:
         folder.write_json(history_file.RUN_RECORD_FILE, record)
         search_history = history_file.add_run_to_tried_fault_counts(log.plan, record)

@@ -10,7 +10,7 @@ import pytest
 
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.causes.explanation import explain_violation_causes
+from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
@@ -50,4 +50,4 @@ def test_correct_resharding_passes(tmp_path: Path) -> None:
 def test_resharding_without_the_keys_is_found_and_explained(tmp_path: Path) -> None:
     result = run_example(tmp_path, "move_keys=false")
     assert result.outcome == Outcome.VIOLATION, result.reasons
-    assert "The fault reshard had started" in " ".join(explain_violation_causes(read_run(Path(result.run))))
+    assert "the fault reshard started" in " ".join(tell_story(read_run(Path(result.run))).lines)

@@ -9,7 +9,8 @@ import msgspec
 from splitbrain.checker import rules
 from splitbrain.checker.fate.record import Anomaly, Event, Fate
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
-from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
+from splitbrain.harness.analysis.findings import Finding, find_primary_violation
+from splitbrain.harness.analysis.liveness import FIRST_START_RULE
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.counterexample import find_violating_operation, list_counterexample_operations
@@ -52,20 +53,27 @@ class Incident(msgspec.Struct, frozen=True):
         """Returns the node that responded to the update, or "" if none did."""
         return self.update.node if self.update else ""
 
+    @property
+    def intact_until_ns(self) -> int:
+        """Returns until when the witness is known to have had the value, or else the start."""
+        if self.last_good and self.last_good.node == self.witness:
+            return max(self.start_ns, self.last_good.start_ns)
+        return self.start_ns
+
 
 def find_incident(run: RunFiles) -> Incident | None:
     """Returns None if the run has no violation, or if nothing is known about its time."""
-    finding = next((found for found in sort_root_causes_first(run.findings) if found.is_store_failure), None)
+    finding = find_primary_violation(run.findings)
     if wrong := find_violating_operation(run):
         return _build_response_incident(run, finding, wrong)
-    if finding is None or finding.check == Check.HISTORY:
+    if finding is None or finding.check == Check.HISTORY or finding.rule == FIRST_START_RULE:
         return None
     if finding.check == Check.LIVENESS:
         return _build_liveness_incident(run, finding)
     if finding.at_ns is not None:
-        return _build_node_incident(run, finding, finding.node, finding.at_ns)
+        return build_node_incident(run, finding, finding.node, finding.at_ns)
     if broken := run.broken_invariant:
-        return _build_node_incident(run, finding, broken.node or finding.node, broken.at_ns)
+        return build_node_incident(run, finding, broken.node or finding.node, broken.at_ns)
     return None
 
 
@@ -89,10 +97,23 @@ def _build_response_incident(run: RunFiles, finding: Finding | None, wrong: Reco
     earlier = [operation for operation in core if operation.type == "ok" and operation.last_event_ns <= wrong.start_ns]
     returned = wrong.completion.value if wrong.completion else None
     updates = [operation for operation in earlier if not operation.is_read and operation.invocation.value != returned]
-    update = updates[-1] if updates else None
+    # A cycle of transactions leads back to its oldest update. Other counterexamples end with the missing update.
+    update = updates[0 if wrong.invocation.f == "txn" else -1] if updates else None
     last_good = next((operation for operation in earlier[-1:] if operation.is_read), None)
-    start_ns = (update or last_good or core[0]).start_ns
+    first = update or last_good
+    start_ns = first.start_ns if first else min(core[0].start_ns, _find_previous_success_ns(run, wrong))
     return Incident(symptom, start_ns, wrong.last_event_ns, wrong.node, finding, update, last_good, wrong)
+
+
+def _find_previous_success_ns(run: RunFiles, wrong: RecordedOperation) -> int:
+    """Returns when the same question last got a response that the checker did not object to, or 0."""
+    question = (wrong.invocation.workload, wrong.invocation.f, wrong.invocation.key)
+    for operation in reversed(run.operations):
+        invocation = operation.invocation
+        is_earlier_success = operation.type == "ok" and operation.last_event_ns < wrong.start_ns
+        if is_earlier_success and (invocation.workload, invocation.f, invocation.key) == question:
+            return operation.start_ns
+    return 0
 
 
 def _build_incident_from_fate(
@@ -110,11 +131,12 @@ def _build_incident_from_fate(
     return Incident(symptom, start_ns, wrong.last_event_ns, wrong.node, finding, update, last_good, wrong, fate)
 
 
-def _build_node_incident(run: RunFiles, finding: Finding, node: str, at_ns: int) -> Incident:
+def build_node_incident(run: RunFiles, finding: Finding, node: str, at_ns: int) -> Incident:
     error = "\n".join(finding.lines[:2]) if finding.check == Check.LOG else ""
     exits = [event for event in run.events_of_kind(EventKind.PROCESS_EXITED) if event.get("node") == node]
     if exits and finding.check in {Check.EXIT, Check.ASSERTION}:
         event = min(exits, key=lambda event: abs(event["t"] - at_ns))
+        at_ns = event["t"]
         error = "\n".join([event.get("first_error") or "", *event.get("last_lines", [])[-1:]])
     return Incident(Symptom.NODE_FAILURE, at_ns, at_ns, node, finding, error=error)
 

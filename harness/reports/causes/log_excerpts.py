@@ -8,6 +8,7 @@ nodes/log_times.py records when each line was written.
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
@@ -30,7 +31,8 @@ CONTEXT_BEFORE_VIOLATION_NS = 4 * SECOND
 CONTEXT_AFTER_VIOLATION_NS = SECOND
 # A line gets its time when the harness sees it, which may be this much later than it was written.
 LOG_DELAY_NS = 100 * MILLISECOND
-RESTART_CONTEXT_NS = SECOND
+LINES_BEFORE_RESTART = 3
+LINES_AFTER_RESTART = 30
 
 # The maximum number of log lines that a report shows. Each node gets an equal share, so that a noisy node cannot crowd
 # out the others.
@@ -57,7 +59,7 @@ ERROR_KEYWORDS = re.compile(
     r"|truncat|corrupt|disconnect|unreach|stale|down\b",
     re.IGNORECASE,
 )
-ROUTINE_KEYWORDS = re.compile(r"election|candidate|\bvote|heartbeat|connect|contact|\bpeer\b|\bEOF\b", re.IGNORECASE)
+ROUTINE_KEYWORDS = re.compile(r"election|candidate|vote|heartbeat|connect|contact|\bpeer\b|\bEOF\b", re.IGNORECASE)
 # Matches a log line that starts a new message: it contains a word and is not indented. An indented line, as in a stack
 # trace, only continues the previous message.
 MESSAGE_LINE = re.compile(r"\S.*[^\W\d]{2}")
@@ -92,10 +94,11 @@ def select_log_lines(
     templates = [_make_template(line.text) for line in lines]
     counts = Counter(templates)
     shared_weights = _weigh_shared_tokens(lines, incident, steps)
+    around_restarts = _find_lines_around_restarts(lines, suspect_nodes, steps)
     # For each node and template, the weight and the index of the best line. Of equal lines, the latest is the best.
     best: dict[str, dict[str | _WrittenValue, tuple[float, int]]] = {node: {} for node in run.nodes}
     for index, (line, template) in enumerate(zip(lines, templates, strict=True)):
-        factor = _weigh_time(line, incident, steps, is_suspect=line.node in suspect_nodes)
+        factor = _weigh_time(line, incident, steps) * (RESTART_FACTOR if index in around_restarts else 1)
         if not factor and index not in shared_weights:
             continue
         if mentioned := next((written for written in written_values if _mentions_value(line.text, written)), None):
@@ -110,11 +113,12 @@ def select_log_lines(
     ]
 
 
-def pick_quotes(excerpt: Sequence[LogLine], suspect_nodes: Collection[str]) -> list[LogLine]:
+def pick_quotes(excerpt: Sequence[LogLine], suspect_nodes: Collection[str], violation_ns: int) -> list[LogLine]:
     """Returns the few lines of the suspect nodes that are worth showing next to the story."""
     best_by_template: dict[str, LogLine] = {}
     for line in sorted(excerpt, key=lambda line: -line.weight):
-        if line.node in suspect_nodes and line.weight >= MIN_QUOTE_WEIGHT:
+        is_in_time = line.at_ns <= violation_ns + LOG_DELAY_NS or line.weight == WRITTEN_VALUE_WEIGHT
+        if is_in_time and line.node in suspect_nodes and line.weight >= MIN_QUOTE_WEIGHT:
             best_by_template.setdefault(_make_template(line.text), line)
     quotes = list(best_by_template.values())[:MAX_QUOTES]
     return [line for line in excerpt if line in quotes]
@@ -147,7 +151,7 @@ def _read_messages(run: RunFiles) -> list[LogLine]:
     offset_ns = run.log_clock_start_ns
     if offset_ns is None:
         return []
-    until_ns = offset_ns + run.end_ns + LOG_DELAY_NS
+    until_ns = offset_ns + run.end_ns  # Later lines belong to the shutdown.
     lines = [
         LogLine(clock_ns - offset_ns, node, file, text, 0.0)
         for node in run.nodes
@@ -161,19 +165,26 @@ def _make_template(text: str) -> str:
     return " ".join(TEMPLATE_WORD.findall(_flatten_json_log_line(text)[:MAX_LINE_LENGTH])[:TEMPLATE_WORDS])
 
 
-def _weigh_time(line: LogLine, incident: Incident, steps: Sequence[FaultStep], *, is_suspect: bool) -> float:
+def _weigh_time(line: LogLine, incident: Incident, steps: Sequence[FaultStep]) -> float:
     """Returns 0 for a line outside the story and its context. Times before 0 belong to the first start."""
     start_ns = min([incident.start_ns, *(step.start_ns for step in steps)])
     if not max(0, start_ns - CONTEXT_BEFORE_VIOLATION_NS) <= line.at_ns <= incident.end_ns + CONTEXT_AFTER_VIOLATION_NS:
         return 0.0
-    if not start_ns - LOG_DELAY_NS <= line.at_ns <= incident.end_ns + LOG_DELAY_NS:
-        return CONTEXT_FACTOR
-    is_near_restart = any(
-        step.overlaps(line.at_ns - RESTART_CONTEXT_NS, line.at_ns + LOG_DELAY_NS)
-        for step in steps
-        if step.takes_nodes_down and line.node in step.nodes
-    )
-    return RESTART_FACTOR if is_suspect and is_near_restart else 1.0
+    return 1.0 if start_ns - LOG_DELAY_NS <= line.at_ns <= incident.end_ns + LOG_DELAY_NS else CONTEXT_FACTOR
+
+
+def _find_lines_around_restarts(
+    lines: Sequence[LogLine], nodes: Collection[str], steps: Sequence[FaultStep]
+) -> set[int]:
+    """Returns the indexes of the nodes' last lines before a kill, and of their first lines after it."""
+    indexes: set[int] = set()
+    for node in nodes:
+        own = [index for index, line in enumerate(lines) if line.node == node]
+        for step in steps:
+            if step.takes_nodes_down and node in step.nodes:
+                position = bisect_left(own, step.start_ns, key=lambda index: lines[index].at_ns)
+                indexes.update(own[max(0, position - LINES_BEFORE_RESTART) : position + LINES_AFTER_RESTART])
+    return indexes
 
 
 def _weigh_text(line: LogLine) -> float:

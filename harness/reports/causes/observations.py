@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from splitbrain.checker.fate.record import Fate, LastResponse
+from splitbrain.checker.fate.record import Anomaly, Fate, LastResponse
 from splitbrain.harness.analysis.stale_read_roles import was_elected_during_operation
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_unreachable_required_peers
 from splitbrain.harness.reports.causes.incident import Incident, Symptom, get_watch_name
-from splitbrain.harness.reports.counterexample import find_dependency_cycle
+from splitbrain.harness.reports.counterexample import find_dependency_cycle, find_nonlinearizable_operation
 from splitbrain.harness.reports.leader_history import find_latest_election, list_claimed_leaderships
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
@@ -25,7 +25,7 @@ MAX_EXPLAINED_CYCLE_LENGTH = 3
 FAILURE_PHRASES = {
     Check.EXIT: "exited",
     Check.ASSERTION: "failed an assertion",
-    Check.LOG: "logged the error",
+    Check.LOG: "logged an error",
     Check.INVARIANT: "broke the invariant",
     Check.REPLICAS: "was first seen to differ",
 }
@@ -56,11 +56,13 @@ def list_observations(
         yield Observation(incident.start_ns, f"watch {get_watch_name(wrong)} was opened")
         yield Observation(incident.end_ns, f"the wrong response came from {wrong.node or 'an unnamed node'}")
     else:
+        # In a cycle of transactions, no single response is the wrong one.
+        label = "wrong response" if incident.fate or find_nonlinearizable_operation(run) else "last response involved"
         for operation in filter(None, (incident.update, last_good, wrong)):
-            text = _describe_response(run, operation, incident.start_ns) + _describe_circumstances(run, operation, told)
+            text = _describe_response(run, operation, incident) + _describe_circumstances(run, operation, told)
             if incident.fate and operation is last_good:
                 text = f"last seen at {operation.node or 'an unnamed node'}"
-            yield Observation(operation.last_event_ns, f"wrong response: {text}" if operation is wrong else text)
+            yield Observation(operation.last_event_ns, f"{label}: {text}" if operation is wrong else text)
         if incident.fate and (unknown := _observe_unknown_updates(incident.fate, incident.start_ns)):
             yield unknown
 
@@ -75,27 +77,39 @@ def summarize_end_state(run: RunFiles, incident: Incident) -> Iterator[str]:
 
 
 def _describe_last_responses(run: RunFiles, fate: Fate) -> Iterator[str]:
-    """Says what each node had after the last fault. Only a final read shows that."""
-    responses = {response.event.node: response for response in fate.last_responses if response.is_final}
+    """Says what each node had in its final read, or else in its last response since the violation."""
+    wrong_ns = fate.first_wrong.return_time or 0
+    responses = {
+        response.event.node: response
+        for response in fate.last_responses
+        if response.is_final or (response.has_update is not None and (response.event.return_time or 0) > wrong_ns)
+    }
     role = run.role_of(fate.first_wrong.node or "")
     nodes_by_state: dict[str, list[str]] = {}
-    for node in sorted(run.nodes, key=lambda node: node not in responses):
+    for node in sorted(run.nodes, key=lambda node: node not in responses or not responses[node].is_final):
         if node in responses or run.role_of(node) == role:
-            state = _describe_final_state(responses[node]) if node in responses else "was not observed"
+            state = _describe_final_state(responses[node], fate) if node in responses else "was not observed"
             nodes_by_state.setdefault(state, []).append(node)
     if nodes_by_state:
         yield f"At the end: {'; '.join(format_clause(nodes, state) for state, nodes in nodes_by_state.items())}."
 
 
-def _describe_final_state(response: LastResponse) -> str:
+def _describe_final_state(response: LastResponse, fate: Fate) -> str:
     if response.has_update is None:
         return f"returned {response.value}"
-    return "had the update" if response.has_update else "lacked the update"
+    if not response.is_final:
+        verb = "had" if response.has_update else "lacked"
+        return f"was not observed, but {verb} it at {format_time(response.event.return_time or 0)}"
+    if response.has_update:
+        return "had the update"
+    return "still lagged" if fate.anomaly is Anomaly.STALE else "lacked the update"
 
 
 def _observe_unknown_updates(fate: Fate, start_ns: int) -> Observation | None:
+    """Names those that may have replaced the value. An element that is added replaces nothing."""
     updates = [event for event in fate.unknown_updates if (event.return_time or event.invoke_time or 0) >= start_ns]
-    if not updates:
+    updates = [event for event in updates if not event.text.startswith(("append ", "add "))]
+    if not updates or fate.anomaly is Anomaly.STALE:
         return None
     names = [event.text for event in updates[:MAX_NAMED_UPDATES]]
     if len(updates) > MAX_NAMED_UPDATES:
@@ -117,20 +131,31 @@ def _observe_node_failure(incident: Incident, told: Sequence[FaultStep], all_ste
     return Observation(incident.end_ns, text)
 
 
-def _describe_response(run: RunFiles, operation: RecordedOperation, since_ns: int) -> str:
-    request = "a transaction" if operation.invocation.f == "txn" else format_request(operation, MAX_VALUE_LENGTH)
+def _describe_response(run: RunFiles, operation: RecordedOperation, incident: Incident) -> str:
+    request = _name_request(operation, incident.fate)
     if operation.type == "info":
         return f"{request} got no definite response" + (f" from {operation.node}" if operation.node else "")
     node = operation.node or "an unnamed node"
-    if role := _describe_role(run, operation, since_ns):
+    if role := _describe_role(run, operation, incident.start_ns):
         node += f" ({role})"
     if operation.type == "fail":
         return f"{node} refused {request}"
+    if operation.invocation.f == "txn" and operation is not incident.update:
+        return f"{node} completed {request}"
     if operation.is_read:
         return f"{node} returned {format_result(operation, MAX_VALUE_LENGTH)}"
-    if operation.has_result and operation.invocation.f != "txn" and operation.invocation.value is None:
+    if operation.has_result and operation.invocation.value is None:
         return f"{node} returned {format_result(operation, MAX_VALUE_LENGTH)} for {request}"
     return f"{node} acknowledged {request}"
+
+
+def _name_request(operation: RecordedOperation, fate: Fate | None) -> str:
+    if operation.invocation.f != "txn":
+        return format_request(operation, MAX_VALUE_LENGTH)
+    for event in (fate.update, fate.first_wrong) if fate else ():
+        if event and event.invoke_index == operation.invocation.i:
+            return f"a transaction with {event.text}"
+    return "a transaction"
 
 
 def _describe_circumstances(run: RunFiles, operation: RecordedOperation, steps: Sequence[FaultStep]) -> str:
@@ -159,6 +184,11 @@ def _describe_role(run: RunFiles, operation: RecordedOperation, since_ns: int) -
         return f"leader since {format_time(election.start_ns)}" if election.start_ns > since_ns else "leader"
     if _may_be_newly_elected(run, operation):
         return "elected at about that time"
+    if is_claiming and any(
+        own.node == node and own.term < election.term and election.start_ns < own.start_ns <= at_ns
+        for own in list_elections(run)
+    ):
+        return f"seen to lead after {election.node}, but in a lower term"
     if is_claiming:
         return f"deposed; {election.node} led by {format_time(election.start_ns)}"
     if any(claim.contains_time(operation.start_ns) for claim in claims):

@@ -10,14 +10,16 @@ A story states only what the run has recorded. It begins with the most suspect s
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import islice
 
 import msgspec
 
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
-from splitbrain.harness.reports.causes.incident import Incident, Symptom, find_incident
+from splitbrain.harness.reports.causes.incident import Incident, Symptom, build_node_incident, find_incident
 from splitbrain.harness.reports.causes.log_excerpts import LogLine, pick_quotes, select_log_lines
 from splitbrain.harness.reports.causes.observations import (
+    FAILURE_PHRASES,
     Observation,
     format_time,
     list_observations,
@@ -32,6 +34,7 @@ from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 MAX_TOLD_STEPS = 3
+MAX_OTHER_FAILURES = 2
 MAX_NAMED_FILES = 2
 
 
@@ -62,13 +65,14 @@ def tell_story(run: RunFiles) -> Story | None:
         *(f"{capitalize_sentence(line, run.nodes)}." for line in _write_opening(run, incident, suspects, all_steps)),
         *(f"{format_time(at_ns)}: {text}." for at_ns, text in observations),
         *summarize_end_state(run, incident),
+        *islice(_describe_other_failures(run, incident, all_steps, told), MAX_OTHER_FAILURES),
         *_list_caveats(run, told),
     ]
     nodes = _list_suspect_nodes(incident, told)
     start_ns = min([incident.start_ns, *(step.start_ns for step in told)])
     log_lines = select_log_lines(run, incident, nodes, told)
     steps = [suspect.step for suspect in suspects]
-    quotes = pick_quotes(log_lines, nodes)
+    quotes = pick_quotes(log_lines, nodes, incident.end_ns)
     return Story(incident, nodes, lines, steps, told, start_ns, incident.end_ns, log_lines, quotes)
 
 
@@ -109,7 +113,9 @@ def _write_opening(
         if incident.symptom is Symptom.NODE_FAILURE:
             opening = f"no recent fault had hit {incident.witness or 'a node'}"
         else:
-            opening = f"no fault hit the nodes involved from {format_time(incident.start_ns)} until the violation"
+            opening = (
+                f"no fault hit the nodes involved from {format_time(incident.intact_until_ns)} until the violation"
+            )
         if suspects:
             step = suspects[0].step
             opening += f"; earlier, at {format_time(step.start_ns)}, {_describe_step(incident, step)}"
@@ -156,6 +162,23 @@ def _describe_losses(incident: Incident, step: FaultStep) -> str:
     if len(losers) == len(step.nodes):
         return f"; {join_with_and(names)} lost unsynced data"
     return f"; {join_with_and(losers)} lost unsynced data in {join_with_and(names)}"
+
+
+def _describe_other_failures(
+    run: RunFiles, primary: Incident, all_steps: Sequence[FaultStep], told: Sequence[FaultStep]
+) -> Iterator[str]:
+    """Gives one line to each other failure of a node, if its most suspect step has not been named yet."""
+    named = list(told)
+    for finding in run.findings:
+        phrase = FAILURE_PHRASES.get(finding.check)
+        if not phrase or not finding.is_violation or finding.at_ns is None or finding == primary.finding:
+            continue
+        incident = build_node_incident(run, finding, finding.node, finding.at_ns)
+        for step, reason in rank_suspects(run, incident, all_steps)[:1]:
+            if reason is not Reason.EARLIER and step not in named and step.start_ns <= primary.end_ns:
+                named.append(step)
+                failure = f"{finding.node or 'a node'} {phrase} at {format_time(finding.at_ns)}"
+                yield f"Also, {failure}. Before that, {_describe_step(incident, step)}."
 
 
 def _list_caveats(run: RunFiles, told: Sequence[FaultStep]) -> list[str]:

@@ -2,7 +2,8 @@
 
 The writer is the node that acknowledged the update, and the witness is the node at which the violation showed. The
 holders of the value are these two, the node that last returned it, their leaders, and all backends. A backend, such as
-a database, serves only other nodes.
+a database, serves only other nodes. A node is the owner if it is both writer and witness, keeps data itself, and no
+other node led in between: then its own copy was wrong.
 
 The ranking is a guess from observations. Only an experiment (`experiment.py`) shows a cause.
 """
@@ -16,12 +17,17 @@ from pathlib import PurePath
 from typing import NamedTuple
 
 from splitbrain.checker.fate.record import Anomaly
+from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_backend_nodes, list_unreachable_required_peers
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
 from splitbrain.harness.reports.causes.incident import Incident, Symptom
 from splitbrain.harness.reports.leader_history import find_latest_election
-from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.reports.steps.step import Effect, FaultStep
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+
+RECENT_NS = 10 * SECOND
+RECORDING_DELAY_NS = 100 * MILLISECOND  # A resumed node may respond before the end of its pause is recorded.
 
 
 class Reason(IntEnum):
@@ -32,6 +38,8 @@ class Reason(IntEnum):
     WITNESS_ABSENT_BEFORE_READ = auto()
     WRITER_ABSENT_AT_UPDATE = auto()
     WITNESS_CLOCK_SKEWED = auto()
+    OWNER_LOST_DATA = auto()
+    OWNER_RESTARTED = auto()
     HOLDER_LOST_DATA = auto()
     PEER_LOST_DATA = auto()
     RAN_WITH_DAMAGE = auto()
@@ -40,6 +48,7 @@ class Reason(IntEnum):
     WITNESS_CRASHED = auto()
     WITNESS_RESTARTED = auto()
     CUSTOM_FAULT = auto()
+    WITNESS_SLOWED = auto()
     HOLDER_ABSENT = auto()
     STILL_DAMAGED = auto()
     HOLDER_DISTURBED = auto()
@@ -59,17 +68,28 @@ def rank_suspects(run: RunFiles, incident: Incident, steps: Sequence[FaultStep])
     if experiment and experiment.conclusion == Conclusion.NEEDS_NO_FAULT:
         return []
     sufficient_ids = experiment.sufficient_fault_ids if experiment else ()
-    steps = [step for step in steps if step.start_ns <= incident.end_ns]
+    steps = [step for step in steps if _is_before_violation(step, incident)]
     if incident.symptom is Symptom.NODE_FAILURE:
         suspects = list(_judge_node_failure(run, incident, steps))
     elif incident.symptom is Symptom.NO_PROGRESS:
         suspects = list(_judge_missing_progress(incident, steps))
     else:
-        suspects = _ValueJudge(run, incident).judge_steps(steps)
+        suspects = _ValueJudge(run, incident, steps).judge_steps()
     return sorted(suspects, key=lambda suspect: (suspect.step.fault_id not in sufficient_ids, suspect.reason))
 
 
-def is_absent(run: RunFiles, step: FaultStep, node: str) -> bool:
+def _is_before_violation(step: FaultStep, incident: Incident) -> bool:
+    """A response can reach its client after the node that sent it has been killed or paused."""
+    wrong = incident.first_wrong
+    stops_witness = incident.witness in step.nodes and (step.takes_nodes_down or step.effect is Effect.PAUSE)
+    if wrong and stops_witness and step.start_ns > wrong.start_ns:
+        return step.start_ns <= incident.end_ns and not step.spans(
+            incident.end_ns, incident.end_ns + RECORDING_DELAY_NS
+        )
+    return step.start_ns <= incident.end_ns
+
+
+def _is_absent(run: RunFiles, step: FaultStep, node: str) -> bool:
     """Returns whether the node was down, paused, or cut off from the peers that it needs during the step."""
     if step.effect is Effect.CUT_OFF:
         return bool(list_unreachable_required_peers(run, node, step.list_affected_peers(node)))
@@ -86,8 +106,8 @@ def _list_data_losers(step: FaultStep) -> set[str]:
 class _ValueJudge:
     """Judges the steps before a wrong response."""
 
-    def __init__(self, run: RunFiles, incident: Incident) -> None:
-        self._run, self._incident = run, incident
+    def __init__(self, run: RunFiles, incident: Incident, steps: Sequence[FaultStep]) -> None:
+        self._run, self._incident, self._steps = run, incident, steps
         update, last_good = incident.update, incident.last_good
         self._update_ns = (update.start_ns, update.last_event_ns) if update else None
         # A node may only pass requests on to its leader. If clients name no node, any may have responded.
@@ -100,26 +120,28 @@ class _ValueJudge:
             self._holders.add(last_good.node)
         roles = {run.role_of(node) for node in self._holders}
         self._peers = {node for node in run.nodes if run.role_of(node) in roles} - self._holders
+        self._owner = self._find_owner()
 
-    def judge_steps(self, steps: Sequence[FaultStep]) -> list[Suspect]:
+    def judge_steps(self) -> list[Suspect]:
         """Returns the suspects in the order that breaks ties."""
-        incident = self._incident
+        incident, steps = self._incident, self._steps
         if incident.symptom in {Symptom.STALE_READ, Symptom.WATCH}:
             ordered = list(reversed(steps))
         else:
             ordered = sorted(steps, key=self._has_value_survived)
-        suspects = []
+        suspects, earlier = [], []
         for step in ordered:
+            reason = None
             if step.overlaps(incident.start_ns, incident.end_ns):
-                if reason := min(self._list_reasons(step), default=None):
-                    suspects.append(Suspect(step, reason))
+                reason = min(self._list_reasons(step), default=None)
+            # A weak reason does not count if the witness returned the value afterwards.
+            if reason and (reason < Reason.HOLDER_ABSENT or step.overlaps(incident.intact_until_ns, incident.end_ns)):
+                suspects.append(Suspect(step, reason))
             elif step.effect is Effect.DAMAGE and self._holders.intersection(step.nodes):
                 suspects.append(Suspect(step, Reason.STILL_DAMAGED))
-        for step in reversed(steps):
-            is_over = not step.overlaps(incident.start_ns, incident.end_ns) and step.effect is not Effect.DAMAGE
-            if is_over and (step.effect is Effect.CUSTOM or self._removes_any(step, self._holders)):
-                suspects.append(Suspect(step, Reason.EARLIER))
-        return suspects
+            elif step.effect is Effect.CUSTOM or self._removes_any(step, self._holders):
+                earlier.append(Suspect(step, Reason.EARLIER))
+        return suspects + sorted(earlier, key=lambda suspect: -suspect.step.start_ns)
 
     def _list_reasons(self, step: FaultStep) -> Iterator[Reason]:
         if self._incident.symptom in {Symptom.STALE_READ, Symptom.WATCH}:
@@ -143,6 +165,8 @@ class _ValueJudge:
             yield Reason.WITNESS_CLOCK_SKEWED
         if self._cuts_witness_off_from_writer(step):
             yield Reason.WITNESS_MISSED_UPDATE
+        if step.effect in {Effect.BAD_LINKS, Effect.SLOWDOWN} and self._witnesses.issuperset(step.nodes):
+            yield Reason.WITNESS_SLOWED
 
     def _list_reasons_for_wrong_state(self, step: FaultStep) -> Iterator[Reason]:
         incident = self._incident
@@ -157,6 +181,8 @@ class _ValueJudge:
                 yield Reason.WITNESS_MISSED_UPDATE
         if step.start_ns < incident.start_ns or self._has_value_survived(step):
             return
+        if step.takes_nodes_down and self._owner in step.nodes:
+            yield Reason.OWNER_LOST_DATA if self._owner in _list_data_losers(step) else Reason.OWNER_RESTARTED
         if losers := _list_data_losers(step) & (self._holders | self._peers):
             yield Reason.HOLDER_LOST_DATA if losers & self._holders else Reason.PEER_LOST_DATA
         if step.takes_nodes_down and (self._witnesses | self._backends).intersection(step.nodes):
@@ -164,10 +190,26 @@ class _ValueJudge:
             if step.crash_point and incident.fate and incident.fate.anomaly is Anomaly.DIVERGED:
                 yield Reason.DIVERGED_NODE_CRASHED
 
+    def _find_owner(self) -> str | None:
+        run, incident, node = self._run, self._incident, self._incident.witness
+        if self._writers != {node} or any(node in role.nodes and not role.durable for role in run.roles):
+            return None
+        for election in list_elections(run, run.role_of(node)):
+            if election.node != node and incident.start_ns < election.start_ns < incident.end_ns:
+                return None
+        # Several equal nodes without a leader, such as web servers or the members of a quorum, rely on others' copies.
+        has_leader = find_latest_election(run, incident.start_ns, run.role_of(node)) is not None
+        is_alone = all(other == node or run.role_of(other) != run.role_of(node) for other in run.nodes)
+        return node if has_leader or is_alone else None
+
     def _has_value_survived(self, step: FaultStep) -> bool:
-        """Returns whether the witness, or a node of the step, still returned the value after the step had ended."""
-        last_good = self._incident.last_good
-        if last_good is None or step.end_ns is None or last_good.start_ns < step.end_ns:
+        """Returns whether the witness, or a node of the step, had the value after the step had ended."""
+        update, last_good = self._incident.update, self._incident.last_good
+        if step.end_ns is None:
+            return False
+        if update and update.type == "ok" and update.node in step.nodes and step.end_ns < update.last_event_ns:
+            return True
+        if last_good is None or last_good.start_ns < step.end_ns:
             return False
         return last_good.node in {*step.nodes, self._incident.witness}
 
@@ -176,19 +218,33 @@ class _ValueJudge:
         return step.effect is Effect.CUT_OFF and any((writer, witness) in step.links for writer in self._writers)
 
     def _removes_any(self, step: FaultStep, nodes: set[str]) -> bool:
-        return any(is_absent(self._run, step, node) for node in nodes)
+        return any(_is_absent(self._run, step, node) for node in nodes)
 
     def _add_leader(self, node: str, at_ns: int) -> set[str]:
         election = find_latest_election(self._run, at_ns, self._run.role_of(node))
-        return {node, election.node if election else ""} - {""}
+        nodes = {node} - {""}
+        if election is None:
+            return nodes
+        # If the last known leader was absent, the node has responded without it.
+        if node and any(
+            step.spans(at_ns, at_ns) and _is_absent(self._run, step, election.node) for step in self._steps
+        ):
+            return nodes
+        return nodes | {election.node}
 
 
 def _judge_node_failure(run: RunFiles, incident: Incident, steps: Sequence[FaultStep]) -> Iterator[Suspect]:
     """Yields the latest step first. The steps of the last fault that hit the node go before those of earlier faults."""
     nodes = {incident.witness} if incident.witness else set(run.nodes)
     own_steps = [step for step in steps if nodes.intersection(step.nodes)]
-    absences = [step for step in own_steps if any(is_absent(run, step, node) for node in nodes)]
-    recent_ids = {step.fault_id for step in (*absences[-1:], *own_steps[-1:])}
+    absences = [step for step in own_steps if any(_is_absent(run, step, node) for node in nodes)]
+    recent_ids = {
+        step.fault_id
+        for step in (*absences[-1:], *own_steps[-1:])
+        if step.overlaps(incident.end_ns - RECENT_NS, incident.end_ns)
+    }
+    if incident.finding and incident.finding.check == Check.REPLICAS:  # Replicas may have differed for a long time.
+        recent_ids.update(step.fault_id for step in absences)
     recent_ids.update(step.fault_id for step in steps if step.overlaps(incident.end_ns, incident.end_ns))
     recent_ids.update(step.fault_id for step in steps[-1:])
     for step in reversed(steps):
@@ -215,7 +271,7 @@ def _judge_recent_step(run: RunFiles, step: FaultStep, failed_nodes: set[str]) -
         return Reason.PEER_ABSENT if is_outage else None
     if step.takes_nodes_down:
         return Reason.WITNESS_CRASHED if step.crash_point else Reason.WITNESS_RESTARTED
-    if any(is_absent(run, step, node) for node in failed_nodes):
+    if any(_is_absent(run, step, node) for node in failed_nodes):
         return Reason.HOLDER_ABSENT
     return Reason.HOLDER_DISTURBED
 

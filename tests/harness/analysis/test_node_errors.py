@@ -72,7 +72,7 @@ def run(tmp_path):
     return ScriptedRun(tmp_path)
 
 
-def test_logged_error_names_the_node_the_time_the_fault_and_how_to_ignore_it(run):
+def test_logged_error_names_the_node_the_time_and_how_to_ignore_it(run):
     run.add_fault("pause", "n2", 3, 5)
     run.write_output("n2", 1, "serving\n")
     run.write_output("n2", 6.5, NIL)
@@ -82,7 +82,6 @@ def test_logged_error_names_the_node_the_time_the_fault_and_how_to_ignore_it(run
         "safety: log: n2 logged an error at 6.5 s",
         "`panic: runtime error: invalid memory address or nil pointer dereference`",
         "in main.apply",
-        "1.5 s after the end of pause-1 (pause n2)",
         "logged 2 times in this run, by n1, n2",
         "its log: nodes/n2/stderr.log",
         "if this error is harmless, add 'main.apply' to `log_ignore` in the adapter",
@@ -112,8 +111,7 @@ def test_process_is_excused_from_a_failed_sync_until_it_ends(run):
     "node, seconds, is_reported",
     [("n1", 2, True), ("n1", 4, False), ("n1", 6, False), ("n1", 9, True), ("n2", 4, True)],
 )
-def test_node_may_panic_while_its_clock_is_wrong_or_it_is_removed(run, monkeypatch, family, node, seconds, is_reported):
-    monkeypatch.setattr("splitbrain.harness.analysis.run_log.describe_fault", lambda fault, **_: fault.family)
+def test_node_may_panic_while_its_clock_is_wrong_or_it_is_removed(run, family, node, seconds, is_reported):
     run.add_fault(family, "n1", 3, 5)
     run.write_output(node, seconds, PANIC)
     assert bool(run.analyze_findings()) == is_reported
@@ -128,7 +126,7 @@ def test_node_may_panic_while_a_compound_fault_changes_a_clock(run, changes_cloc
     assert [finding.node for finding in run.analyze_findings()] == ([] if changes_clock else ["n1", "n2"])
 
 
-def test_failed_start_names_its_crash_point(run):
+def test_failed_start_gives_its_first_error_and_blames_no_fault(run):
     parameters = {"phase": "catch-up", "method": "kill before", "point": "create snap/*.snap"}
     run.log.schedule = (Fault("crash-1", "crash", "kill", ("one",), parameters, 0, 1),)
     run.log.fault_steps.append(FaultProgress("crash-1", "bitten", 0, {"nodes": ["n2"]}, {"point": parameters["point"]}))
@@ -138,37 +136,10 @@ def test_failed_start_names_its_crash_point(run):
         run.exit_node("n2", seconds, PANIC, crashed=False)
     (finding,) = run.analyze_findings()
     assert finding.lines == [
-        "n2 was killed before creating `snap/*.snap` while it was catching up, and could not start again",
+        "n2 could not start again",
         "its first error: panic: the log has a gap at 17",
         "exit status 2 at 2.0 s",
     ]
-
-
-LOSS = {"files": 2, "paths": ["wal.log", "snap.json"]}
-
-
-@pytest.mark.parametrize(
-    "family, evidence, is_killed_later, expected",
-    [
-        ("crash", {"point": "sync wal.log", "lost": LOSS}, False, ["snap.json and wal.log"]),
-        ("power", {"lost": {"n2": {**LOSS, "files": 12}}}, False, ["snap.json, wal.log and 10 other files"]),
-        ("power", {"lost": {"n1": LOSS, "n2": {"files": 0, "paths": []}}}, False, []),
-        ("power", {"lost": {"n2": LOSS}}, True, []),
-    ],
-)
-def test_failed_start_after_a_power_cut_names_the_damaged_files(run, family, evidence, is_killed_later, expected):
-    parameters = {"order": ["n2"], "phase": "serving", "method": "power cut before", "point": "sync wal.log"}
-    run.log.schedule = (Fault("cut-1", family, "power", ("one",), parameters, 0, 1),)
-    run.log.fault_steps.append(FaultProgress("cut-1", "bitten", 0, {"nodes": ["n2"]}, evidence))
-    if is_killed_later:
-        run.add_fault("kill", "n2", 1, 2)
-        run.log.fault_steps.append(FaultProgress("kill-1", "bitten", SECOND, {"nodes": ["n2"]}))
-    run.log.unresponsive_nodes = [("register", "n2")]
-    run.outputs["n2"].mark_start()
-    run.exit_node("n2", 3, PANIC, crashed=False)
-    (finding,) = run.analyze_findings()
-    lines = [line for line in finding.lines if "unsynced" in line]
-    assert lines == [f"the power cut lost unsynced data in {names}" for names in expected]
 
 
 @pytest.mark.parametrize("text, is_reported", [(PANIC, False), (NIL, True)])

@@ -10,7 +10,7 @@ import pytest
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.causes.explanation import explain_violation_causes
+from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
@@ -101,5 +101,5 @@ def test_run_whose_custom_fault_fails_does_not_pass(adapter: str, name: str, out
 def test_explanation_quotes_the_evidence_of_the_custom_fault(adapter: str) -> None:
     result = run_with_fault(adapter, "overwrite")
     assert result.outcome == Outcome.VIOLATION, result.reasons
-    explanation = " ".join(explain_violation_causes(read_run(Path(result.run))))
-    assert "The fault overwrite had started on n1" in explanation
+    explanation = " ".join(tell_story(read_run(Path(result.run))).lines)
+    assert "the fault overwrite started on n1" in explanation

@@ -9,11 +9,11 @@ from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, CrashCove
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.history import SearchHistory
-from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
+from splitbrain.harness.search.run_record import SuspectFault, summarize_faults_tried_in_run
 from splitbrain.harness.util.units import SECOND
 
 
-def record_sample_run(outcome, findings=(), *, completed=True, fault_ns=SECOND // 100, evidence=None):
+def record_sample_run(outcome, findings=(), *, completed=True, fault_ns=SECOND // 100, evidence=None, crash_count=1):
     """Records a run with a pause at 1 s and a crash at 20 s, each planned for a second and over after 10 ms."""
     point = {"order": ("n1",), "phase": "restart", "method": "kill before", "point": "sync log"}
     faults = (
@@ -33,17 +33,16 @@ def record_sample_run(outcome, findings=(), *, completed=True, fault_ns=SECOND /
             ),
             FaultProgress(fault.id, FaultPhase.HEAL_CONFIRMED, fault.at + fault_ns),
         ]
-    return summarize_faults_tried_in_run(log, RunAnalysis(outcome, list(findings), {}, [], None), "")
+    suspect = SuspectFault(faults[1], crash_count) if findings else None
+    return summarize_faults_tried_in_run(log, RunAnalysis(outcome, list(findings), {}, [], None), "", suspect)
 
 
-def test_fault_after_the_violation_is_not_blamed():
-    early = record_sample_run(Outcome.VIOLATION, [Finding(Outcome.VIOLATION, Check.LOG, node="n1", at_ns=3 * SECOND)])
-    assert ([attempt.kind for attempt in early.attempts if attempt.failed], early.failed_point) == (
-        ["pause:leader"],
-        None,
-    )
-    late = record_sample_run(Outcome.VIOLATION, [Finding(Outcome.VIOLATION, Check.EXIT, node="n1", at_ns=25 * SECOND)])
-    assert late.failed_point.point == "sync log"
+def test_crash_point_is_blamed_only_if_its_crash_came_before_the_violation():
+    findings = [Finding(Outcome.VIOLATION, Check.EXIT, node="n1", at_ns=25 * SECOND)]
+    assert record_sample_run(Outcome.VIOLATION, findings).failed_point.point == "sync log"
+    early = record_sample_run(Outcome.VIOLATION, findings, crash_count=0)
+    assert early.failed_point is None
+    assert not any(attempt.failed for attempt in early.crash_visits)
 
 
 def test_crash_point_is_marked_failed_for_an_exit_but_not_for_a_logged_error():
@@ -104,3 +103,4 @@ def test_aborted_script_counts_as_attempt_but_not_as_try():
     memory = SearchHistory()
     memory.add_run(record_sample_run(Outcome.PASS, evidence={"completed": False}))
     assert {(stats.attempts, stats.tries) for stats in memory.kinds.values()} == {(1, 0)}
+    assert memory.totals.faults == 2

@@ -63,6 +63,16 @@ def test_compound_fault_cancels_power_cuts_that_it_has_prepared(fake_nodes, mock
     mock_disks.cancel_power_cut.assert_any_call("n1")
 
 
+def test_compound_fault_reports_each_step_and_the_lost_files(fake_nodes, mock_disks, monkeypatch):
+    async def script_function(script):
+        script.cut_power("n2")
+
+    mock_disks.cut_power.return_value = {"paths": ["wal"]}
+    run_script_on_fake_nodes(fake_nodes, monkeypatch, script_function)
+    steps = [facts for phase, facts in fake_nodes.progress if phase == FaultPhase.STEP and "action" not in facts]
+    assert steps == [{"line": "cut the power of n2"}, {"lost": {"n2": {"paths": ["wal"]}}}, {"line": "started n2"}]
+
+
 def test_fail_syncs_repairs_other_nodes_if_it_fails_on_one(fake_nodes, mock_disks):
     mock_disks.add_sync_fault.side_effect = [None, HostError("the daemon is gone")]
     controls = real.RealControls(make_lifecycle(fake_nodes), fake_nodes.context)

@@ -26,7 +26,7 @@ from splitbrain.harness.reports.run_report import write_report
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
 from splitbrain.harness.search.history import FailedCrashPoint
-from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
+from splitbrain.harness.search.run_record import SuspectFault, summarize_faults_tried_in_run
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.browser_page import BrowserPage
@@ -81,7 +81,9 @@ def test_violation_is_blamed_on_the_crash_point_of_the_role_that_crashed():
         CrashAttempt(NodePhase.SERVING, "kill before", "sync log", (), role=role) for role in ("db", "cache")
     ]
     findings = [Finding(Outcome.VIOLATION, Check.EXIT, node="db", at_ns=3 * SECOND)]
-    record = summarize_faults_tried_in_run(log, RunAnalysis(Outcome.VIOLATION, findings, {}, [], None), "")
+    record = summarize_faults_tried_in_run(
+        log, RunAnalysis(Outcome.VIOLATION, findings, {}, [], None), "", SuspectFault(fault, 1)
+    )
     assert [record.failed_point] == COVERAGE.failed_points
     assert [attempt.role for attempt in record.crash_visits if attempt.failed] == ["db"]
 

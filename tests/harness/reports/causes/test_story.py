@@ -1,0 +1,219 @@
+"""Tests which steps and log lines the story of a violation names, and that it states only what the run recorded."""
+
+import pytest
+
+from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
+from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_MECHANISM
+from splitbrain.harness.outcome import Check
+from splitbrain.harness.reports.causes.experiment import Trial, conclude_experiment, write_experiment
+from splitbrain.harness.reports.causes.story import tell_story
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.util.units import SECOND
+from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
+from tests.support.harness.recorded_faults import crash, isolation, make_fault, node_fault, power_cut, step
+
+LOST_WRITE = [
+    (1.0, 1.01, "write", 1, 1, "n1"),
+    (2.0, 2.01, "write", 2, 2, "n1"),
+    (9.0, 9.01, "read", None, 1, "n2"),
+    (9.1, 9.11, "read", None, 1, "n1"),
+]
+LOST_AT_ITS_WRITER = [*LOST_WRITE[:2], LOST_WRITE[3]]
+
+
+@pytest.fixture
+def load(tmp_path):
+    def load_run(operations, *faults, **options):
+        run = read_run(write_black_box_run(tmp_path, operations, **options))
+        run.faults = list(faults)
+        return run
+
+    return load_run
+
+
+def kill(node, start):
+    return node_fault("kill", [node], start, start + 0.2)
+
+
+def add_exit(run, node, seconds, error):
+    run.metadata["findings"] = [{"outcome": "violation", "check": "exit", "node": node, "at_ns": seconds * SECOND}]
+    run.cluster_events.append({"t": seconds * SECOND, "node": node, "kind": "process-exited", "first_error": error})
+    return run
+
+
+def test_story_leads_with_the_suspect_and_then_follows_the_time(load):
+    run = load(LOST_WRITE, kill("n2", 2.2), power_cut(2.5, n1=["wal"], n3=[]), leaders=[(0, "n1"), (4, "n2")])
+    story = tell_story(run)
+    assert story.nodes == ["n1", "n2"]
+    assert story.lines[:4] == [
+        (
+            "At 2.500 s, 0.49 s after the acknowledgement, n1 and n3 lost power (down until 2.700 s);"
+            " n1 lost unsynced data in `wal`."
+        ),
+        "2.010 s: n1 (leader) acknowledged write 2.",
+        "2.200 s: n2 was killed (down until 2.400 s).",
+        "9.010 s: wrong response: n2 (leader since 4.000 s) returned 1.",
+    ]
+
+
+@pytest.mark.parametrize(
+    "suspect, other",
+    [
+        pytest.param(node_fault("disk", ["n1"], 1.5, 3), power_cut(4, n1=["wal"]), id="syncs failed"),
+        pytest.param(isolation("n1", 1.5, 3), kill("n2", 8), id="the writer was cut off"),
+        pytest.param(power_cut(5, n3=["wal"]), kill("n1", 2.1), id="a replica lost data"),
+        pytest.param(kill("n2", 1.9), kill("n1", 2.1), id="the witness missed the update"),
+        pytest.param(kill("n2", 5), power_cut(1.2, n1=["wal"]), id="the power cut came too early"),
+    ],
+)
+def test_step_is_chosen_by_its_effect(load, suspect, other):
+    assert tell_story(load(LOST_WRITE, other, suspect)).told_steps[0].fault_id == suspect.id
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        pytest.param(power_cut(3, n3=[]), id="lost nothing on another node"),
+        pytest.param(power_cut(9.05, n1=["wal"]), id="after the first wrong response"),
+        pytest.param(kill("n2", 9.005), id="while the response was on its way"),
+        pytest.param(make_fault("compound", {}, step(3, line="n1 leads")), id="only observed"),
+    ],
+)
+def test_step_that_cannot_matter_is_never_named(load, fault):
+    story = tell_story(load(LOST_WRITE, fault))
+    assert story.steps == []
+    assert story.lines[0].startswith("No fault")
+
+
+def test_restart_of_a_lasting_leader_goes_before_the_power_cut_of_a_replica(load):
+    run = load(LOST_AT_ITS_WRITER, power_cut(2.1, n3=["wal"]), kill("n1", 3), leaders=[(0, "n1")])
+    assert tell_story(run).steps[0].fault_id == "kill@3"
+
+
+def test_power_cut_that_the_value_survived_is_not_the_suspect(load):
+    operations = [*LOST_AT_ITS_WRITER, (5.0, 5.01, "read", None, 2, "n1"), (6.0, None, "write", 3, None, "n1")]
+    story = tell_story(load(operations, power_cut(3, n1=["wal"])))
+    assert story.told_steps == []
+    assert story.lines[0].startswith("No fault hit the nodes involved from 5.000 s")
+    assert story.lines[2:4] == ["5.010 s: last seen at n1.", "6.000 s: sent, with unknown outcome: write of 3."]
+
+
+def test_only_final_reads_say_what_a_node_has_at_the_end(load):
+    run = load(LOST_WRITE)
+    for response in run.invalid_verdict["fate"]["last_responses"]:
+        response["is_final"] = response["event"]["node"] == "n2"
+    assert tell_story(run).lines[-1] == (
+        "At the end: n2 lacked the update; n1 was not observed, but lacked it at 9.110 s; n3 was not observed."
+    )
+
+
+def test_experiment_overrules_the_ranking(load):
+    run = load(LOST_WRITE, power_cut(3, n1=["wal"]), kill("n1", 5))
+    write_experiment(run.folder, conclude_experiment(Trial(runs=5), [Trial("a kill", ("kill@5",), 5, 5)]))
+    assert tell_story(run).told_steps[0].fault_id == "kill@5"
+    write_experiment(run.folder, conclude_experiment(Trial(failed=1, runs=1), []))
+    assert tell_story(run).steps == []
+    assert tell_story(run).lines[0] == "2.010 s: n1 acknowledged write 2."
+
+
+@pytest.mark.parametrize(
+    "partition, is_stated",
+    [
+        (isolation("n1", 2, 4), True),
+        (isolation("n1", 3.105, 4), False),
+        (isolation("n1", 2, 3.105), False),
+        (isolation("n1", 2, 4, "flapping"), False),
+        (isolation("n1", 2, 4, "clients-cut"), False),
+    ],
+)
+def test_node_responded_while_cut_off_only_if_it_was_so_throughout(load, partition, is_stated):
+    text = " ".join(tell_story(load(STALE_READ_AT_N1, partition)).lines)
+    assert ("n1 returned 1 while cut off from n2 and n3" in text) == is_stated
+
+
+@pytest.mark.parametrize(
+    "later, role", [([], "deposed; n2 led by 2.500 s"), ([(3.15, "n1")], "elected at about that time")]
+)
+def test_node_that_may_just_have_been_reelected_is_not_called_deposed(load, later, role):
+    story = tell_story(load(STALE_READ_AT_N1, leaders=[(0, "n1"), (2.5, "n2"), *later]))
+    assert f"3.110 s: wrong response: n1 ({role}) returned 1." in story.lines
+
+
+def test_custom_fault_is_named_with_what_it_observed(load):
+    fault = node_fault("reshard", ["n3"], 4, 5, observed="a slot moved")
+    fault.phases[0].evidence["mechanism"] = CUSTOM_FAULT_MECHANISM
+    assert "the fault reshard started on n3 (a slot moved)" in tell_story(load(LOST_WRITE, fault)).lines[0]
+
+
+def test_compound_fault_with_clock_skew_adds_its_caveat(load):
+    fault = make_fault("compound", {}, step(2, line="stopped the monotonic clock of n1"), kind="stopped-clock")
+    assert "bounded clock drift" in tell_story(load(STALE_READ_AT_N1, fault)).lines[-1]
+
+
+def test_dependency_cycle_is_explained_by_its_edges(load):
+    write_skew = [
+        (1.0, 1.2, "txn", [["r", "a", None], ["append", "b", 1]], [["r", "a", []], ["append", "b", 1]], "n1"),
+        (1.1, 1.3, "txn", [["r", "b", None], ["append", "a", 2]], [["r", "b", []], ["append", "a", 2]], "n2"),
+        (2.0, 2.1, "txn", [["r", "a", None], ["r", "b", None]], [["r", "a", [2]], ["r", "b", [1]]], "n3"),
+    ]
+    lines = tell_story(load(write_skew, model="list-append", key="txn")).lines
+    assert lines[-1].startswith("These transactions have no order: T1 did not observe ")
+    assert "wrong response" not in " ".join(lines)
+
+
+def test_watch_is_told_from_its_opening_and_may_be_served_while_cut_off(load):
+    run = load(STALE_READ_AT_N1, kill("n1", 0.2), isolation("n1", 2, 4))
+    run.invalid_verdict["way"] = WATCH_ALGORITHM
+    for operation in run.operations[0], run.operations[2]:
+        operation.completion.value = {"stream": "w1"}
+    assert tell_story(run).lines == [
+        "At 2.000 s, n1 was cut off from n2 and n3.",
+        "1.000 s: watch w1 was opened.",
+        "3.110 s: the wrong response came from n1.",
+    ]
+
+
+def test_broken_user_invariant_is_told_from_the_previous_response(load):
+    operations = [*LOST_AT_ITS_WRITER, (5.0, 5.01, "read", None, 2, "n1")]
+    run = load(operations, kill("n1", 3), kill("n1", 6))
+    run.invalid_verdict.update(rule="broken-invariant", fate=None, core=[])
+    assert [told.fault_id for told in tell_story(run).told_steps] == ["kill@6"]
+
+
+def test_replica_that_differs_is_told_by_its_lost_files_however_old(load):
+    run = load(LOST_WRITE[:2], power_cut(3, n2=["db"]), kill("n2", 40), power_cut(45, n1=["db"]))
+    run.metadata["findings"] = [{"outcome": "violation", "check": Check.REPLICAS, "node": "n2", "at_ns": 50 * SECOND}]
+    assert [told.fault_id for told in tell_story(run).told_steps] == ["power@3", "kill@40"]
+
+
+def test_failed_start_names_the_lost_files_and_skips_no_start(load):
+    run = load(LOST_WRITE[:2], crash("n2", 3, lost=["snap"], kills=[("n2", 5)]), kill("n2", 8))
+    assert tell_story(add_exit(run, "n2", 6, "bad checksum")).lines == [
+        (
+            "At 3.000 s, n2 lost power before syncing `log` while it was restarting (down until 3.500 s);"
+            " `snap` lost unsynced data."
+        ),
+        "5.000 s: n2 was killed (down until 5.500 s).",
+        "6.000 s: n2 exited, after 2 starts since 3.000 s.",
+    ]
+
+
+def test_fatal_error_leads_to_the_earlier_step_and_log_line_about_its_file(load):
+    logs = {"n2": [(1, "saved 0042.snap"), (1, "saved 0041.snap")]}
+    run = load(LOST_WRITE[:2], power_cut(10, n2=["0042.snap"]), power_cut(20, n2=["wal"]), logs=logs)
+    story = tell_story(add_exit(run, "n2", 21, "cannot read 0042.snap"))
+    assert story.steps[0].fault_id == "power@10"
+    assert [line.text for line in story.quotes] == ["saved 0042.snap"]
+
+
+def test_rare_lines_are_quoted_in_the_order_of_the_log(load):
+    common = [(2 + number / 5, f"warning: request {number} took long") for number in range(36)]
+    rare = [(4.3, "opening the store"), (4.3, "error: dropped a torn record"), (4.3, "applied 7 records")]
+    logs = {"n1": [(-0.2, "first start"), *sorted([*common, *rare], key=lambda line: line[0])]}
+    story = tell_story(load(LOST_WRITE, kill("n1", 4), logs=logs))
+    assert [line.text for line in story.quotes] == [text for _, text in rare]
+
+
+def test_first_log_line_that_mentions_the_written_value_is_quoted(load):
+    logs = {"n1": [(3.15, 'applied {"x": 2}'), (3.2, 'applied {"x": 2} again')]}
+    assert [line.text for line in tell_story(load(STALE_READ_AT_N1, logs=logs)).quotes] == ['applied {"x": 2}']

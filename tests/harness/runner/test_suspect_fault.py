@@ -1,0 +1,39 @@
+"""Tests which fault the search is told to blame."""
+
+import json
+from unittest.mock import Mock
+
+import pytest
+
+from splitbrain.checker import Budget, History, check
+from splitbrain.checker.models.catalog import make_model
+from splitbrain.harness.analysis.analyze import RunAnalysis
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.runner.suspect_fault import find_suspect_fault
+from tests.support.harness.black_box_run import write_black_box_run
+from tests.support.harness.run_file_edits import read_jsonl
+
+LOST_TRANSACTION = [
+    (1.0, 1.1, "txn", [["append", "a", 1]], [["append", "a", 1]], "n1"),
+    (5.0, 5.1, "txn", [["append", "a", 2]], [["append", "a", 2]], "n1"),
+    (6.0, 6.1, "txn", [["r", "a", None]], [["r", "a", [2]]], "n1"),
+]
+
+
+@pytest.mark.parametrize("first_kill_seconds, expected", [(2.0, "kill-0"), (0.1, None), (9.0, None)])
+def test_only_a_fault_between_the_update_and_the_wrong_response_is_blamed(tmp_path, first_kill_seconds, expected):
+    kills = [("kill", "kill", {"nodes": ["n1"]}, start, start + 0.5) for start in (first_kill_seconds, 28.0)]
+    write_black_box_run(tmp_path, LOST_TRANSACTION, faults=kills, model="list-append", key="txn")
+    (tmp_path / "checks" / "mine.json").unlink()
+    (tmp_path / "run.json").write_text(json.dumps({"plan": {"nodes": 3}}))
+    history = History.from_events(read_jsonl(tmp_path / "history.jsonl"))
+    verdicts = {"mine": check(history, make_model("list-append"), Budget(seconds=60))}
+    findings = [Finding(Outcome.VIOLATION, Check.HISTORY, subject="mine")]
+    log = create_empty_run_log(Plan(), tuple(Fault(f"kill-{n}", "kill", "kill", ("n1",), {}, 0, 1) for n in (0, 1)))
+    analysis = RunAnalysis(Outcome.VIOLATION, findings, verdicts, [], Mock(first_election=None))
+    suspect = find_suspect_fault(Mock(path=tmp_path), log, analysis)
+    assert (suspect and suspect.fault.id) == expected
