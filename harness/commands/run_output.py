@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from rich.markup import escape
@@ -12,12 +12,10 @@ from rich.table import Column, Table
 from splitbrain.harness.analysis.findings import (
     EXIT_STATUS,
     Finding,
-    format_outcome_counts,
     sort_root_causes_first,
     worst_outcome,
 )
 from splitbrain.harness.analysis.role_faults import describe_roles_missed_by_faults
-from splitbrain.harness.commands.seed_series import group_runs_by_violation_type
 from splitbrain.harness.commands.terminal_output import (
     make_stdout_console,
     print_client_errors,
@@ -27,19 +25,20 @@ from splitbrain.harness.commands.terminal_output import (
 )
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.causes.explanation import explain_violation_causes
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
+from splitbrain.harness.reports.overview.picture_text import format_picture
+from splitbrain.harness.reports.overview.summary import Overview, build_overview
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
-from splitbrain.harness.reports.text.findings import describe_failure_signature, format_finding_for_terminal
-from splitbrain.harness.reports.text.rules import find_violated_rule
-from splitbrain.harness.run_dir import relative_to_cwd
+from splitbrain.harness.reports.text.findings import format_finding_for_terminal
 from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs, summarize_caveats
 from splitbrain.harness.sim.coverage.counters import Coverage, build_coverage_table_rows
 from splitbrain.harness.util.program_name import PROGRAM
-from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count, join_with_and
+from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count
 
 MAX_PRINTED_FINDINGS = 6
+PICTURE_INDENT = "    "
+MAX_PICTURE_WIDTH = 120
 
 
 def exit_status_for_runs(records: Sequence[RunResult]) -> int:
@@ -56,13 +55,44 @@ def exit_status_for_runs(records: Sequence[RunResult]) -> int:
 def print_run_result(
     record: RunResult, *, with_properties: bool = False, with_coverage: bool = True, with_limits: bool = True
 ) -> None:
-    """Prints a run's outcome, the reasons for it, its statistics, and the files and commands for investigating it."""
-    print_findings(record.outcome, record.findings)
-    if record.outcome == Outcome.VIOLATION:
-        if record.run and Path(record.run, "run.json").is_file():
-            print_lines_with_label("led to it", *explain_violation_causes(read_run(Path(record.run))))
-        if rule := find_violated_rule(record.findings):
-            print_lines_with_label("the rule", f"{rule.statement} ({rule.source})")
+    """Prints a run's outcome, the reasons for it, and the files and commands for investigating it."""
+    overview = None
+    if record.outcome == Outcome.VIOLATION and record.run and Path(record.run, "run.json").is_file():
+        overview = build_overview(read_run(Path(record.run)))
+    if overview:
+        print_overview(overview)
+    else:
+        print_findings(record.outcome, record.findings)
+        _print_statistics(record, with_coverage=with_coverage, with_limits=with_limits)
+    if with_properties:
+        for consensus_property in record.promises:
+            status = PROPERTY_STATUS_LABELS[consensus_property.holds]
+            print_lines_with_label(status, f"{consensus_property.name}: {consensus_property.evidence}")
+    print_next_steps(Path(record.run), overview.commands if overview else {"again": record.command})
+
+
+def print_overview(overview: Overview) -> None:
+    print_verdict(Outcome.VIOLATION, overview.headline, overview.details)
+    print_lines_with_label("cause", *overview.cause)
+    if rule := overview.rule:
+        print_lines_with_label("the rule", f"{rule.statement} ({rule.source})")
+    if overview.story and overview.story.nodes:
+        print_lines_with_label("look at", ", ".join(overview.story.nodes))
+    print_lines_with_label("before it", *overview.opening)
+    print_lines_with_label("story", *overview.events)
+    print_lines_with_label("log", *overview.log_lines)
+    print_lines_with_label("also", *overview.other_violations)
+    print_lines_with_label("caution", *overview.cautions)
+    if overview.picture:
+        console = make_stdout_console()
+        width = min(console.width, MAX_PICTURE_WIDTH) if console.is_terminal else MAX_PICTURE_WIDTH
+        print_plain()
+        for line in format_picture(overview.picture, width - len(PICTURE_INDENT)):
+            print_plain(PICTURE_INDENT + line)
+        print_plain()
+
+
+def _print_statistics(record: RunResult, *, with_coverage: bool, with_limits: bool) -> None:
     if record.outcome != Outcome.PASS:
         print_lines_with_label("caveats", *record.caveats)
     elif with_limits:
@@ -71,16 +101,11 @@ def print_run_result(
     if record.adapter_check_skipped:
         console.print(f"[yellow]caution[/]     {ADAPTER_CHECK_SKIPPED_WARNING}")
     for warning in record.adapter_warnings:
-        console.print(f"[yellow]caution[/]     the adapter may be wrong: {escape(warning)}")
+        console.print(f"[yellow]caution[/]     adapter check: {escape(warning)}")
     print_lines_with_label("operations", ", ".join(f"{count} {type_}" for type_, count in record.operations.items()))
     print_client_errors(record.client_errors, record.outcome)
     if record.coverage and with_coverage:
         print_lines_with_label("coverage", *format_fault_coverage_lines(record.coverage, record.crash_points))
-    if with_properties:
-        for consensus_property in record.promises:
-            status = PROPERTY_STATUS_LABELS[consensus_property.holds]
-            print_lines_with_label(status, f"{consensus_property.name}: {consensus_property.evidence}")
-    _print_pages_and_commands(record)
 
 
 def print_limits_of_passes(records: Sequence[RunResult]) -> None:
@@ -111,53 +136,17 @@ def print_findings(outcome: Outcome, findings: Sequence[Finding]) -> None:
     print_verdict(outcome, headline, details)
 
 
-def _print_pages_and_commands(record: RunResult) -> None:
-    page = Path(record.run, "report.html")
+def print_next_steps(folder: Path, commands: Mapping[str, str]) -> None:
+    """Prints the pages of a run, and commands with their labels."""
+    page = folder / "report.html"
     if page.is_file():
         print_lines_with_label("report", str(page))
     else:
-        print_lines_with_label("report", f"not written; try {shlex.join([PROGRAM, 'report', record.run])}")
-    if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
+        print_lines_with_label("report", f"not written; try {shlex.join([PROGRAM, 'report', str(folder)])}")
+    if (visualiser := folder / VISUALISER_FILE).is_file():
         print_lines_with_label("visualiser", str(visualiser))
-    print_lines_with_label("again", record.command)
-    # Suggest `splitbrain replay` for reproducing a violation that was found in the simulator or with random faults
-    # (`--faults chaos`). A replay injects exactly the same faults again. Repeating the original command may not: on
-    # real nodes, `--faults chaos` prefers faults that earlier runs have not tried.
-    if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
-        print_lines_with_label("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
-
-
-def print_results_of_runs(records: Sequence[RunResult]) -> None:
-    """Prints the results of several consecutive runs, and then their overall outcome.
-
-    Passing runs are omitted, except for the last run, whose output says which faults have been tried so far. A run that
-    only repeats the violations of earlier runs is shortened to two lines.
-    """
-    numbers_by_signature = group_runs_by_violation_type(records)
-    first_examples = {numbers[0] for numbers in numbers_by_signature.values()}
-    repeats = {number for numbers in numbers_by_signature.values() for number in numbers} - first_examples
-    for number, record in enumerate(records, 1):
-        is_last = number == len(records)
-        if record.outcome == Outcome.PASS and not is_last:
-            continue
-        print_plain(f"run {number}, seed {record.seed}")
-        if number in repeats and not is_last:
-            print_verdict(Outcome.VIOLATION, f"as in an earlier run; results in {record.run}")
-        else:
-            print_run_result(record, with_coverage=is_last, with_limits=False)
-        print_plain()
-    outcomes = [record.outcome for record in records]
-    details = []
-    for signature, numbers in numbers_by_signature.items():
-        noun = "run" if len(numbers) == 1 else "runs"
-        details.append(
-            f"{noun} {join_with_and([str(number) for number in numbers])}: {describe_failure_signature(signature)}"
-        )
-        details.append(f"    {relative_to_cwd(Path(records[numbers[0] - 1].run))}")
-    print_verdict(
-        worst_outcome(outcomes), f"{format_count(len(records), 'run')}: {format_outcome_counts(outcomes)}", details
-    )
-    print_limits_of_passes(records)
+    for label, command in commands.items():
+        print_lines_with_label(label, command)
 
 
 def print_simulator_coverage(coverage: Coverage, *, list_probes: bool) -> None:

@@ -9,6 +9,7 @@ from rich.markup import escape
 from rich.table import Column, Table
 
 from splitbrain.harness.analysis.role_faults import describe_roles_missed_by_faults
+from splitbrain.harness.commands.run_output import print_next_steps, print_overview
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
@@ -21,13 +22,14 @@ from splitbrain.harness.commands.terminal_output import (
     print_verdict,
 )
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.causes.explanation import explain_violation_causes
+from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.reports.counterexample import (
     CounterexampleRow,
     build_counterexample_table_rows,
     describe_faults_and_leader_at_violation,
 )
 from splitbrain.harness.reports.coverage.summary import summarize_faults_tried_so_far
+from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.text.outcome import explain_outcome, get_recorded_run_outcome
 from splitbrain.harness.reports.text.rules import find_violated_rule
@@ -38,8 +40,8 @@ from splitbrain.harness.util.program_name import PROGRAM
 
 HELP = """Print a summary of a run.
 
-The summary has the reason for the outcome, the rule that was broken, the relevant operations, and commands for
-investigating further.
+For a violation, the summary has the anomaly, what happened before it, the operations that prove it, and the next
+commands.
 
 Examples:
   splitbrain show
@@ -60,6 +62,7 @@ def print_saved_run_summary(
         raise UsageError(f"{folder / 'run.json'} is damaged: {error}") from error
     outcome = get_recorded_run_outcome(files)
     rule = find_violated_rule(files.findings) if outcome == Outcome.VIOLATION else None
+    overview = build_overview(files)
     if json:
         print_json(
             {
@@ -68,7 +71,9 @@ def print_saved_run_summary(
                 "reasons": files.metadata.get("reasons") or [],
                 "caveats": files.metadata.get("caveats", []),
                 "rule": rule,
-                "causes": explain_violation_causes(files),
+                "causes": overview.story.lines if overview and overview.story else [],
+                "experiment": read_experiment(folder),
+                "headline": overview.headline if overview else explain_outcome(files)[0],
                 "client_errors": files.client_errors,
                 "operations": build_counterexample_table_rows(files),
                 "surroundings": describe_faults_and_leader_at_violation(files),
@@ -76,20 +81,19 @@ def print_saved_run_summary(
             }
         )
         return
+    if overview:
+        print_overview(overview)
+        _print_counterexample(build_counterexample_table_rows(files))
+        print_next_steps(folder, overview.commands)
+        return
     headline, *details = explain_outcome(files)
     print_verdict(outcome, headline, details)
-    print_lines_with_label("led to it", *explain_violation_causes(files))
-    if rule:
-        print_lines_with_label("the rule", f"{rule.statement} ({rule.source})")
     print_client_errors(files.client_errors, outcome)
     print_lines_with_label("caveats", *files.metadata.get("caveats", []))
     if outcome == Outcome.PASS:
         print_lines_with_label("never hit", *describe_roles_missed_by_faults(files.metadata.get("faults_by_role", {})))
     if coverage := files.coverage:
         print_lines_with_label("coverage", *summarize_faults_tried_so_far(coverage))
-    _print_counterexample(build_counterexample_table_rows(files))
-    for fact in describe_faults_and_leader_at_violation(files):
-        print_plain(f"{fact.name.lower():<18}  {fact.description}")
     for label, command_line in _suggest_next_commands(files):
         print_plain(f"{label:<18}  {command_line}")
 
@@ -110,6 +114,7 @@ def _print_counterexample(rows: list[CounterexampleRow]) -> None:
     make_stdout_console().print(table)
     if len(rows) > MAX_PRINTED_OPERATIONS:
         print_plain(f"    and {len(rows) - MAX_PRINTED_OPERATIONS} earlier operations, in counterexample/explain.md")
+    print_plain()
 
 
 def _suggest_next_commands(files: RunFiles) -> list[tuple[str, str]]:

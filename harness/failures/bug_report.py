@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import platform
 import re
 from collections.abc import Iterator
@@ -10,18 +11,17 @@ from pathlib import Path
 from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.analysis.failure_signature import compute_finding_signature
-from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.findings import Finding, find_primary_violation
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay import render_html_report_if_missing
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
-from splitbrain.harness.failures.suspect_faults import select_primary_violation
 from splitbrain.harness.faults.catalog import describe_fault
+from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.text.findings import describe_failure_signature
-from splitbrain.harness.reports.text.outcome import explain_outcome
 from splitbrain.harness.reports.text.rules import find_violated_rule
 from splitbrain.harness.run_dir import create_unique_folder
 from splitbrain.harness.util.program_name import PROGRAM_NAME, VERSION
@@ -35,6 +35,8 @@ MAX_LISTED_FAULTS = 3
 # Matches the links from an HTML report to other files in its run's folder. A bug report does not include those files,
 # so these links are removed.
 RELATIVE_LINK_PATTERN = re.compile(r'<a [^>]*href="(?![a-z]+:|#)[^"]*"[^>]*>(.*?)</a>', re.DOTALL)
+# Matches a command in an HTML report that replays the run's folder, which a bug report does not include either.
+REPLAY_COMMAND_PATTERN = re.compile(rf'(?:(?<=<code>)|(?<=data-copy="))[^<>"]*{PROGRAM_NAME}(?:&#39;)? replay [^<>"]*')
 TEST_TEMPLATE = """# {title}
 # By hand: {command}
 
@@ -65,13 +67,15 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
         build_option = f" --build git:{revision}" if revision else f" --build {scenario.plan.build}"
         scenario = replace_scenario_fields(scenario, build=DEFAULT_BUILD)
     plan = scenario.plan
-    violation = select_primary_violation(run.findings)
+    violation = find_primary_violation(run.findings)
+    assert violation is not None
     if folder is None:
         folder = create_unique_folder(adapter_folder(plan) / _make_folder_name(plan.target_name, violation))
     folder.mkdir(parents=True, exist_ok=True)
 
     (folder / SCENARIO_FILE).write_bytes(encode_portable_scenario(scenario, folder))
     page = render_html_report_if_missing(failed_run).read_text(encoding="utf-8")
+    page = REPLAY_COMMAND_PATTERN.sub(lambda _: html.escape(_format_replay_command(scenario) + build_option), page)
     (folder / REPORT_FILE).write_text(RELATIVE_LINK_PATTERN.sub(r"\1", page), encoding="utf-8")
     title = _collapse_to_one_line(
         describe_failure_signature(f"{plan.target_name}: {compute_finding_signature(violation)}")
@@ -137,7 +141,11 @@ def _build_issue_sections(run: RunFiles, scenario: Scenario, instructions: str) 
     plan = scenario.plan
     if rule := find_violated_rule(run.findings):
         yield "Promised", escape_markdown(f"{rule.statement} ({rule.source})")
-    yield "Happened", escape_markdown(" ".join(explain_outcome(run)[:3]))
+    if overview := build_overview(run):
+        facts = [overview.headline, *overview.details]
+        yield "Happened", escape_markdown(" ".join(f"{fact.removesuffix('.')}." for fact in facts))
+        if overview.story:
+            yield "Before it", escape_markdown(" ".join(overview.story.lines))
     yield "When", escape_markdown(f"{_describe_setup(scenario)}. {_describe_failure_rate(scenario)}")
     if plan.skip_adapter_check:
         yield "Caution", ADAPTER_CHECK_SKIPPED_WARNING
@@ -158,6 +166,8 @@ def _describe_setup(scenario: Scenario) -> str:
         )
     else:
         faults = format_count(len(scenario.faults), "fault")
+    if scenario.round_ns and scenario.faults:
+        faults += ", repeated"
     nodes = format_count(plan.nodes, "node")
     if plan.roles:
         nodes += f" ({join_with_and(plan.node_ids)})"

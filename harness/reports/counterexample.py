@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.checker import rules
 from splitbrain.harness.reports.leader_history import find_latest_election_per_node_group
 from splitbrain.harness.reports.records import NodeInterval, RecordedFault, RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
@@ -56,6 +57,11 @@ class ContextFact(msgspec.Struct, frozen=True):
     name: str
     description: str = msgspec.field(name="says")
     tone: str = ""
+
+
+def is_user_invariant_violation(run: RunFiles) -> bool:
+    """Returns whether the run's counterexample shows a response that breaks an invariant of the user's workload."""
+    return (run.invalid_verdict or {}).get("rule") == rules.BROKEN_INVARIANT
 
 
 def find_first_nonlinearizable_index(run: RunFiles) -> int | None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import functools
 import os
-import shlex
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote
@@ -20,22 +19,20 @@ from markupsafe import Markup
 from splitbrain.harness.analysis.client_errors import select_client_errors_to_show
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.animation.chapters import Walkthrough, build_step_by_step_animation
-from splitbrain.harness.reports.causes.explanation import (
-    describe_node_that_gave_wrong_response,
-    explain_violation_causes,
-    is_user_invariant_violation,
-)
-from splitbrain.harness.reports.causes.log_excerpts import read_log_tail, select_violation_log_lines
+from splitbrain.harness.reports.causes.log_excerpts import read_log_tail
+from splitbrain.harness.reports.causes.story import Story
 from splitbrain.harness.reports.charts import build_charts, load_vega_bundle
 from splitbrain.harness.reports.counterexample import (
     build_counterexample_table_rows,
-    describe_faults_and_leader_at_violation,
+    is_user_invariant_violation,
 )
 from splitbrain.harness.reports.coverage.role_table import tabulate_fault_counts_by_node_role
 from splitbrain.harness.reports.message_diagram import build_sequence_diagram_steps, select_diagram_messages
+from splitbrain.harness.reports.overview.summary import Overview, build_overview
 from splitbrain.harness.reports.performance_summary import summarize_performance
 from splitbrain.harness.reports.porcupine_export import build_porcupine_visualization
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
+from splitbrain.harness.reports.steps.reader import list_fault_steps
 from splitbrain.harness.reports.templates import (
     compress_for_embedding_in_html,
     compress_json_for_page,
@@ -48,9 +45,9 @@ from splitbrain.harness.reports.text.outcome import (
     format_secondary_findings,
     get_recorded_run_outcome,
 )
+from splitbrain.harness.reports.text.sentences import capitalize_sentence
 from splitbrain.harness.reports.timeline import build_timeline_data
 from splitbrain.harness.util.files import format_path_as_valid_unicode, write_atomically
-from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count
 from splitbrain.harness.util.units import SECOND
 
@@ -66,7 +63,7 @@ REPORT_SCRIPTS = (
     "copy.js",
     "run_report.js",
 )
-CLUSTER_LABELS = {"local": "local nodes", "docker": "nodes in Docker", "sim": "simulated nodes"}
+CLUSTER_LABELS = {"local": "local {nodes}", "docker": "{nodes} in Docker", "sim": "simulated {nodes}"}
 OPERATION_COUNT_LABELS = {"ok": "ok", "fail": "failed", "info": "unknown"}
 KIBIBYTE = 1024
 
@@ -97,24 +94,32 @@ def render_report(folder: Path) -> str:
     """
     run = read_run(folder)
     outcome = get_recorded_run_outcome(run)
-    walkthrough = build_step_by_step_animation(run) if outcome == Outcome.VIOLATION else Walkthrough([])
+    overview = build_overview(run)
+    story = overview.story if overview else None
+    walkthrough = build_step_by_step_animation(run) if overview else Walkthrough([])
     coverage = run.coverage
     subject = Path(run.imported_from).name or f"{_read_build_name(run)}, seed {run.metadata.get('seed')}"
+    styles = ["coverage.css"] if coverage else []
+    if overview:
+        styles.append("overview.css")
     return render_html_page(
         "run_report.html",
         outcome,
-        styles=["coverage.css"] if coverage else [],
+        styles=styles,
         scripts=REPORT_SCRIPTS,
         title=f"{OUTCOME_LABELS[outcome]}: {subject} \N{MIDDLE DOT} Splitbrain",
         run=run,
+        overview=overview,
+        rule=walkthrough.violated_rule,
+        fault_steps=list_fault_steps(run),
         coverage=coverage,
         role_table=tabulate_fault_counts_by_node_role(run.roles, run.metadata.get("faults_by_role", {})),
         files=_list_file_links(folder),
-        **_build_banner_variables(run, outcome, walkthrough),
+        **_build_banner_variables(run, outcome, overview),
         **_build_explanation_variables(run, outcome),
-        **_build_diagram_variables(run, walkthrough),
+        **_build_diagram_variables(run, walkthrough, story),
         **_build_chart_variables(run),
-        **_build_check_variables(run),
+        **_build_check_variables(run, outcome),
     )
 
 
@@ -131,13 +136,14 @@ def write_counterexample(folder: Path) -> Path | None:
     target.mkdir(exist_ok=True)
     (target / "core.jsonl").write_bytes(b"".join(msgspec.json.encode(op) + b"\n" for op in verdict.get("core") or []))
     (target / "porcupine.json").write_bytes(msgspec.json.encode(build_porcupine_visualization(run)))
+    overview = build_overview(run)
+    story = overview.story if overview else None
     shared_variables: TemplateVariables = {
-        "command": _format_rerun_command(run),
+        "command": _format_rerun_command(run, overview),
         "counterexample": build_counterexample_table_rows(run),
         "is_invariant": is_user_invariant_violation(run),
-        "context_facts": describe_faults_and_leader_at_violation(run),
     }
-    causes = filter(None, [describe_node_that_gave_wrong_response(run), *explain_violation_causes(run)])
+    causes = story.lines if story else []
     markdown = render_markdown_document(
         "counterexample.markdown", run=run, verdict=verdict, causes=causes, **shared_variables
     )
@@ -155,17 +161,16 @@ def write_counterexample(folder: Path) -> Path | None:
     return target
 
 
-def _build_banner_variables(run: RunFiles, outcome: Outcome, walkthrough: Walkthrough) -> TemplateVariables:
+def _build_banner_variables(run: RunFiles, outcome: Outcome, overview: Overview | None) -> TemplateVariables:
+    headline = overview.headline.removeprefix("safety: ") if overview else explain_outcome(run)[0]
     return {
         "outcome_label": OUTCOME_LABELS[outcome],
-        "headline": explain_outcome(run)[0],
-        "causes": walkthrough.causes,
-        "rule": walkthrough.violated_rule,
+        "headline": capitalize_sentence(headline, run.nodes),
         "build": _read_build_name(run),
         "cluster_summary": _summarize_cluster(run),
         "duration_summary": _summarize_duration(run),
         "operations_summary": _summarize_operation_counts(run),
-        "command": _format_rerun_command(run),
+        "command": _format_rerun_command(run, overview),
         "visualiser_link": VISUALISER_FILE if (run.folder / VISUALISER_FILE).is_file() else None,
     }
 
@@ -177,16 +182,13 @@ def _build_explanation_variables(run: RunFiles, outcome: Outcome) -> TemplateVar
         "client_errors": select_client_errors_to_show(run.client_errors, outcome),
         "explanation": [],
         "reasons": [],
-        "context_facts": [],
         "counterexample": [],
         "is_invariant": is_user_invariant_violation(run),
     }
     if outcome == Outcome.VIOLATION:
-        counterexample = build_counterexample_table_rows(run)
-        variables["counterexample"] = counterexample
-        variables["explanation"] = _explain_violation_below_headline(run, has_table=bool(counterexample))
+        variables["counterexample"] = build_counterexample_table_rows(run)
+        variables["explanation"] = _list_proof_sentences(run)
         variables["reasons"] = format_secondary_findings(run)
-        variables["context_facts"] = describe_faults_and_leader_at_violation(run)
     elif outcome == Outcome.PASS:
         variables["explanation"] = [_explain_pass(run)]
     else:
@@ -194,7 +196,7 @@ def _build_explanation_variables(run: RunFiles, outcome: Outcome) -> TemplateVar
     return variables
 
 
-def _build_diagram_variables(run: RunFiles, walkthrough: Walkthrough) -> TemplateVariables:
+def _build_diagram_variables(run: RunFiles, walkthrough: Walkthrough, story: Story | None) -> TemplateVariables:
     messages = select_diagram_messages(run)
     has_log_timestamps = run.log_clock_start_ns is not None
     variables: TemplateVariables = {
@@ -205,12 +207,12 @@ def _build_diagram_variables(run: RunFiles, walkthrough: Walkthrough) -> Templat
         "log_tails": {},
     }
     if run.operations or run.faults or run.cluster_events:
-        variables["timeline_data"] = compress_json_for_page(build_timeline_data(run))
+        variables["timeline_data"] = compress_json_for_page(build_timeline_data(run, story=story))
     if messages:
         variables["message_steps"] = compress_json_for_page(build_sequence_diagram_steps(messages))
     if walkthrough.violation_step is not None and run.nodes:
         variables["violation_steps"] = compress_json_for_page(walkthrough.chapters[0].steps)
-        variables["has_no_relevant_log_lines"] = has_log_timestamps and not select_violation_log_lines(run)
+        variables["has_no_relevant_log_lines"] = has_log_timestamps and not (story and story.log_lines)
     if not has_log_timestamps:
         # Log lines without timestamps cannot be placed in the diagram, so the report shows the end of each log instead.
         variables["log_tails"] = {node: read_log_tail(run.folder / "nodes" / node) for node in run.nodes}
@@ -228,8 +230,10 @@ def _build_chart_variables(run: RunFiles) -> TemplateVariables:
     }
 
 
-def _build_check_variables(run: RunFiles) -> TemplateVariables:
-    checks, raft_properties = run.checks, run.raft_properties
+def _build_check_variables(run: RunFiles, outcome: Outcome) -> TemplateVariables:
+    checks = run.checks
+    # This summary is evidence for a pass. Otherwise it repeats the headline, or in runs of earlier releases denies it.
+    raft_properties = run.raft_properties if outcome == Outcome.PASS else []
     if not run.has_raft_events:
         # The checks of Raft's invariants use the events that nodes report, such as elections and commits. This store
         # reported none, so these checks passed without testing anything, and the report omits them.
@@ -248,15 +252,15 @@ def _compress_vega_bundle() -> Markup:
     return compress_for_embedding_in_html(load_vega_bundle().encode())
 
 
-def _format_rerun_command(run: RunFiles) -> str:
+def _format_rerun_command(run: RunFiles, overview: Overview | None) -> str:
     """Returns the command that repeats a run. This is normally the run's original command.
 
     The exception is a failed run on real nodes with `--faults chaos`. In that mode, Splitbrain prefers faults that it
     has not tried before, so the same command would now inject different faults. For such a run, the result is a
     `splitbrain replay` command, which injects the recorded faults.
     """
-    if run.coverage is not None and get_recorded_run_outcome(run) == Outcome.VIOLATION:
-        return shlex.join([PROGRAM, "replay", format_path_as_valid_unicode(os.path.relpath(run.folder))])
+    if run.coverage is not None and overview:
+        return overview.commands["replay"]
     return str(run.metadata.get("command") or "")
 
 
@@ -269,10 +273,9 @@ def _read_build_name(run: RunFiles) -> str:
 def _summarize_cluster(run: RunFiles) -> str:
     """Describes the size and the kind of a run's cluster, such as `5 local nodes`."""
     cluster = str(run.metadata.get("cluster", "?"))
-    label = CLUSTER_LABELS.get(cluster, cluster)
-    if "nodes" in run.stored_plan:
-        return f"{run.stored_plan['nodes']} {label}"
-    return label
+    count = run.stored_plan.get("nodes")
+    label = CLUSTER_LABELS.get(cluster, cluster).replace("{nodes}", "node" if count == 1 else "nodes")
+    return label if count is None else f"{count} {label}"
 
 
 def _summarize_operation_counts(run: RunFiles) -> str:
@@ -295,16 +298,9 @@ def _summarize_duration(run: RunFiles) -> str:
     return text
 
 
-def _explain_violation_below_headline(run: RunFiles, *, has_table: bool) -> list[str]:
-    """Returns the sentences that explain a violation, except those already in the report's headline or table."""
-    sentences = explain_outcome(run)
-    if has_table:
-        # The checker's explanation defines the transactions T1, T2 and so on in a sentence that starts with "Let:". The
-        # report's table already shows them, so that sentence is dropped.
-        return [sentence for sentence in sentences if "Let:" not in sentence][1:]
-    if run.invalid_verdict:
-        return sentences
-    return sentences[1:]
+def _list_proof_sentences(run: RunFiles) -> list[str]:
+    # A sentence with "Let:" defines the transactions T1, T2 and so on, which the report's table already shows.
+    return [sentence for sentence in explain_outcome(run) if "Let:" not in sentence]
 
 
 def _explain_pass(run: RunFiles) -> str:

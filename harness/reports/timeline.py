@@ -14,8 +14,10 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.reports.causes.incident import Symptom
+from splitbrain.harness.reports.causes.story import Story
 from splitbrain.harness.reports.counterexample import (
-    find_first_nonlinearizable_index,
     find_nonlinearizable_operation,
     list_counterexample_operations,
 )
@@ -29,6 +31,7 @@ from splitbrain.harness.reports.records import (
 )
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.text.faults import format_fault_targets
+from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.reports.text.operations import (
     format_operation,
     format_value_without_quotes,
@@ -42,7 +45,7 @@ HISTOGRAM_BUCKETS = 600
 # A time later than the end of any run, in microseconds. JavaScript can still represent this integer exactly.
 END_OF_TIME_US = 2**52
 MIN_INITIAL_VIEW_US = 60_000
-MAX_INITIAL_LOOKBACK_US = 3_000_000
+MIN_NODE_FAILURE_VIEW_US = 2_000_000
 
 
 class OperationColumns(msgspec.Struct):
@@ -133,21 +136,23 @@ class TimelineData(msgspec.Struct, rename="camel"):
 
 
 def build_timeline_data(
-    run: RunFiles, max_operations: int = MAX_EMBEDDED_OPERATIONS, *, core_only: bool = False
+    run: RunFiles, max_operations: int = MAX_EMBEDDED_OPERATIONS, *, story: Story | None = None, core_only: bool = False
 ) -> TimelineData:
     """Returns the data from which a report draws the run's timeline.
 
-    With `core_only`, the timeline has only the operations of the counterexample.
+    It opens on the time of `story`. With `core_only`, it has only the operations of the counterexample.
     """
     verdict = run.invalid_verdict
     violated_key = (verdict or {}).get("key")
     core = list_counterexample_operations(run)
+    impossible = find_nonlinearizable_operation(run)
+    if story and story.incident.fate:
+        incident = story.incident
+        violated_key, impossible = story.incident.fate.key, incident.first_wrong
+        core += filter(None, (incident.update, incident.last_good, impossible))
     core_indices = {operation.invocation.i for operation in core}
-    focus = find_nonlinearizable_operation(run) or next(reversed(core), None)
-    broken = run.broken_invariant
-    marker = None
-    if broken:
-        marker = TimelineInvariantMarker(broken.at_ns // MICROSECOND, broken.node, broken.message)
+    focus = impossible or next(reversed(core), None)
+    marker = _mark_node_failure(story)
     candidates = core if core_only else run.operations
     if focus:
         on_violated_key = _filter_by_key(candidates, violated_key)
@@ -156,7 +161,7 @@ def build_timeline_data(
         )
     else:
         operations, window = select_operations_near_time(
-            broken.at_ns if broken else 0, candidates, [], [], max_operations
+            story.end_ns if story else 0, candidates, [], [], max_operations
         )
     columns, keys, tooltips = _build_operation_columns(operations, core_indices)
     omitted_of_key = len(_filter_by_key(candidates, violated_key)) - len(_filter_by_key(operations, violated_key))
@@ -164,9 +169,9 @@ def build_timeline_data(
         end=run.end_ns // MICROSECOND,
         has_all_ops=len(operations) == len(candidates),
         complete_window=window,
-        initial_view=_choose_initial_view(run, focus, core),
+        initial_view=_choose_initial_view(run, story, core),
         broken_invariant=marker,
-        impossible_op=_index_or_minus_one(columns.index, find_first_nonlinearizable_index(run)),
+        impossible_op=_index_or_minus_one(columns.index, impossible.invocation.i if impossible else None),
         core_ops=[position for position, index in enumerate(columns.index) if index in core_indices],
         violation_key=_index_or_minus_one(keys, format_value_without_quotes(violated_key)) if verdict else -1,
         has_all_ops_of_key=bool(verdict) and omitted_of_key == 0,
@@ -298,27 +303,25 @@ def _list_completion_details(operation: RecordedOperation) -> list[str]:
     return lines
 
 
-def _choose_initial_view(
-    run: RunFiles, focus: RecordedOperation | None, core: list[RecordedOperation]
-) -> tuple[int, int]:
-    """Returns the time range that the timeline shows when the page opens.
+def _mark_node_failure(story: Story | None) -> TimelineInvariantMarker | None:
+    if story is None or story.incident.symptom is not Symptom.NODE_FAILURE:
+        return None
+    finding = story.incident.finding
+    message = format_finding_as_line(finding).removeprefix("safety: ") if finding else ""
+    return TimelineInvariantMarker(story.end_ns // MICROSECOND, story.incident.witness, message)
 
-    This is the time around the violation, or the whole run if there is none. If the counterexample spans a long time,
-    only its end is shown: the wrong response, and the last update that had completed before it.
-    """
-    if focus is None:
-        run_end_us = run.end_ns // MICROSECOND
-        if broken := run.broken_invariant:
-            return max(0, broken.at_ns // MICROSECOND - MAX_INITIAL_LOOKBACK_US), run_end_us
-        return 0, run_end_us
-    end_us = focus.last_event_ns // MICROSECOND
-    start_us = min(operation.start_ns for operation in core) // MICROSECOND
-    start_us = max(start_us, end_us - MAX_INITIAL_LOOKBACK_US)
-    updates = [operation for operation in core if not operation.is_read and operation.last_event_ns < focus.start_ns]
-    if updates:
-        start_us = min(start_us, max(update.start_ns for update in updates) // MICROSECOND)
-    duration_us = max(MIN_INITIAL_VIEW_US, end_us - start_us)
-    return max(0, start_us - duration_us // 6), end_us + duration_us // 4
+
+def _choose_initial_view(run: RunFiles, story: Story | None, core: list[RecordedOperation]) -> tuple[int, int]:
+    """Returns the time range on which the timeline opens: that of the story, the counterexample or the whole run."""
+    if story:
+        start_ns, end_ns = story.start_ns, story.end_ns
+    elif core:
+        start_ns, end_ns = core[0].start_ns, max(operation.last_event_ns for operation in core)
+    else:
+        return 0, run.end_ns // MICROSECOND
+    end_us = end_ns // MICROSECOND
+    duration_us = max(MIN_INITIAL_VIEW_US if core else MIN_NODE_FAILURE_VIEW_US, end_us - start_ns // MICROSECOND)
+    return max(0, end_us - duration_us - duration_us // 6), end_us + duration_us // 4
 
 
 def _to_timeline_fault(fault: RecordedFault) -> TimelineFault:
@@ -327,7 +330,8 @@ def _to_timeline_fault(fault: RecordedFault) -> TimelineFault:
         family=fault.family,
         description=fault.description,
         targets=format_fault_targets(fault),
-        start=fault.start_ns // MICROSECOND,
+        # A crash may kill and pause nodes in preparation, before it is installed.
+        start=min(fault.start_ns, fault.phase_time_ns(FaultPhase.STEP) or fault.start_ns) // MICROSECOND,
         end=_to_optional_microseconds(fault.end_ns),
         took_effect=fault.took_effect,
         recovered=fault.has_recovered,

@@ -300,7 +300,7 @@ MOVED_MODULES = {
         "reports.run_animation_steps": "reports.animation.steps",
         "reports.select_events_to_animate": "reports.animation.selection",
         "reports.sentence_splitting": "reports.text.sentences",
-        "reports.violation_causes": "reports.causes.explanation",
+        "reports.violation_causes": "reports.causes.story",
         "runner.import_external_history": "runner.external_history",
         "runner.simulate_git_revision": "runner.revision_simulator",
         "runner.write_results": "runner.result_files",

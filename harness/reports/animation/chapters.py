@@ -19,12 +19,13 @@ from splitbrain.harness.reports.animation.events import (
 )
 from splitbrain.harness.reports.animation.selection import ChapterQuery, build_animation_event_filters
 from splitbrain.harness.reports.animation.steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
-from splitbrain.harness.reports.causes.explanation import explain_violation_causes
+from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.text.rules import RuleDescription, find_violated_rule
 from splitbrain.harness.util.units import SECOND
 
 MAX_STEPS_PER_CHAPTER = 40
+STORY_EVENT_KINDS = frozenset({"client", "broken", "fault", "leads", "log"})
 # A run has too many log replication events to load them all, so they are loaded only for the periods that the animation
 # shows. Each period is extended this far into the past, so that the nodes' Raft logs are up to date in its first frame.
 REPLICATION_LOOKBACK_NS = SECOND
@@ -58,7 +59,8 @@ def build_step_by_step_animation(run: RunFiles) -> Walkthrough:
     """
     events, clock_offset_ns = read_non_replication_events(run)
     labels = read_raft_log_entry_descriptions(run.folder)
-    queries = build_animation_event_filters(run, _sort_by_time(events), labels)
+    story = tell_story(run)
+    queries = build_animation_event_filters(run, _sort_by_time(events), labels, story)
     events += [event for query in queries for event in query.extra_events]
     if broken := run.broken_invariant:
         events += find_messages_leading_to_last_event(run.folder, broken.node, clock_offset_ns)
@@ -75,7 +77,7 @@ def build_step_by_step_animation(run: RunFiles) -> Walkthrough:
         chapters=chapters,
         violated_rule=find_violated_rule(run.findings) if is_violation else None,
         violation_step=_find_violation_step_number(chapters[0]) if chapters else None,
-        causes=explain_violation_causes(run),
+        causes=story.lines if story else [],
     )
 
 
@@ -94,16 +96,18 @@ def _collect_matching_steps(
             continue
         for query, steps_by_text in zip(queries, steps_per_query, strict=True):
             if query.start_ns <= event.at_ns <= query.end_ns and query.includes_event(event, tracker):
-                # If several animation steps have the same text, keep only the last of them.
-                steps_by_text.pop(text, None)
-                steps_by_text[text] = tracker.capture_step(event, (text, arrows), query.focus_index)
+                # Of steps with the same text only the last is kept, unless each of them changes a node's lane.
+                identity = f"{event.at_ns} {text}" if event.kind in {"fault", "leads"} else text
+                steps_by_text.pop(identity, None)
+                steps_by_text[identity] = tracker.capture_step(event, (text, arrows), query.focus_index)
     return [list(steps_by_text.values()) for steps_by_text in steps_per_query]
 
 
 def _limit_chapter_steps(steps: list[VisualiserStep]) -> list[VisualiserStep]:
-    """Drops the earliest steps from a long chapter of the animation, but keeps client responses and the violation."""
-    optional_positions = [position for position, step in enumerate(steps) if step.kind not in {"client", "broken"}]
-    dropped_positions = set(optional_positions[: max(0, len(steps) - MAX_STEPS_PER_CHAPTER)])
+    """Drops the earliest steps from a long chapter of the animation, but keeps those that the story is made of."""
+    optional_positions = [position for position, step in enumerate(steps) if step.kind not in STORY_EVENT_KINDS]
+    room = max(MAX_STEPS_PER_CHAPTER // 2, MAX_STEPS_PER_CHAPTER - (len(steps) - len(optional_positions)))
+    dropped_positions = set(optional_positions[:-room])
     return [step for position, step in enumerate(steps) if position not in dropped_positions]
 
 

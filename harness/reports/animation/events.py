@@ -14,12 +14,11 @@ from pathlib import Path
 from typing import Any
 
 from splitbrain.harness.event_kinds import EventKind
-from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.reports.animation.steps import EntryLabels, VisualiserEvent, make_animation_event_from_text
 from splitbrain.harness.reports.jsonl_files import iter_jsonl_records, read_gzipped_jsonl
-from splitbrain.harness.reports.records import RecordedFault
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
-from splitbrain.harness.reports.text.faults import format_fault_targets
+from splitbrain.harness.reports.steps.reader import list_fault_steps
+from splitbrain.harness.reports.steps.step import Effect, FaultStep, format_clause
 
 ENTRY_LABELS_FILE = "log.jsonl.gz"
 REPLICATION_EVENT_PATTERN = re.compile(rb'"kind":"(appended|committed|durable)"')
@@ -66,8 +65,8 @@ def read_non_replication_events(run: RunFiles) -> tuple[list[VisualiserEvent], i
         # copied the most important events into cluster.jsonl, so those are used instead.
         complete_events = filter(_has_required_fields, run.cluster_events)
         events = [_to_visualiser_event(event, str(event.get("node"))) for event in complete_events]
-    for fault in run.faults:
-        events += _iter_fault_start_and_end(fault)
+    for number, step in enumerate(list_fault_steps(run)):
+        events += _iter_step_start_and_end(step, number)
     exits = [event for event in run.events_of_kind(EventKind.PROCESS_EXITED) if event.get("node")]
     events += [_to_visualiser_event(event, str(event["node"])) for event in exits]
     if not run.has_raft_events:
@@ -145,19 +144,21 @@ def _iter_black_box_events(run: RunFiles) -> Iterator[VisualiserEvent]:
             yield make_animation_event_from_text(event["t"], event["node"], f"seen-{kind}", text)
 
 
-def _iter_fault_start_and_end(fault: RecordedFault) -> Iterator[VisualiserEvent]:
-    description = f"{fault.display_name}, {format_fault_targets(fault)}"
+def _iter_step_start_and_end(step: FaultStep, number: int) -> Iterator[VisualiserEvent]:
     fields = {
-        "fault": fault.id,
-        "down": fault.nodes if fault.type.keeps_nodes_down else [],
-        "paused": fault.nodes if fault.type.pauses_nodes else [],
+        "fault": f"{step.fault_id}/{number}",
+        "down": step.nodes if step.takes_nodes_down else [],
+        "paused": step.nodes if step.effect is Effect.PAUSE else [],
     }
-    if (start_ns := fault.phase_time_ns(FaultPhase.INSTALLED)) is not None:
-        text = f"A fault begins: {description}."
-        yield make_animation_event_from_text(
-            start_ns, "", "fault", text, begins=True, cut=fault.blocked_links, **fields
-        )
-    if (end_ns := fault.phase_time_ns(FaultPhase.HEALED)) is not None:
-        yield make_animation_event_from_text(
-            end_ns, "", "fault", f"The fault ends: {description}.", begins=False, cut=[], **fields
-        )
+    cut = step.links if step.effect is Effect.CUT_OFF else ()
+    text = f"Fault {step.fault_id}: {step.text}."
+    yield make_animation_event_from_text(step.start_ns, "", "fault", text, begins=True, cut=cut, **fields)
+    if step.end_ns is None:
+        return
+    if step.takes_nodes_down:
+        text = f"{format_clause(step.nodes, 'was started again')}."
+    elif step.effect is Effect.PAUSE:
+        text = f"{format_clause(step.nodes, 'was resumed')}."
+    else:
+        text = f"This fault ends: {step.text}."
+    yield make_animation_event_from_text(step.end_ns, "", "fault", text, begins=False, cut=(), **fields)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.animation.chapters import Walkthrough, build_step_by_step_animation
+from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
 from splitbrain.harness.reports.templates import compress_json_for_page, render_html_page
-from splitbrain.harness.reports.text.outcome import explain_outcome, get_recorded_run_outcome
+from splitbrain.harness.reports.text.outcome import get_recorded_run_outcome
 from splitbrain.harness.util.files import write_atomically
 
 
@@ -20,7 +20,8 @@ def write_run_animation_page(folder: Path) -> Path:
     """
     run = read_run(folder)
     outcome = get_recorded_run_outcome(run)
-    headline = explain_outcome(run)[0] if outcome == Outcome.VIOLATION else ""
+    overview = build_overview(run)
+    headline = overview.headline if overview else ""
     page = render_run_animation_page(build_step_by_step_animation(run), "Step by step", folder.name, outcome, headline)
     return write_atomically(folder / VISUALISER_FILE, page)
 

@@ -21,10 +21,11 @@ from splitbrain.harness.reports.animation.steps import (
     VisualiserEvent,
     make_animation_event_from_text,
 )
-from splitbrain.harness.reports.causes.log_excerpts import CONTEXT_BEFORE_VIOLATION_NS, select_violation_log_lines
+from splitbrain.harness.reports.causes.incident import Incident
+from splitbrain.harness.reports.causes.log_excerpts import CONTEXT_BEFORE_VIOLATION_NS
+from splitbrain.harness.reports.causes.story import Story
 from splitbrain.harness.reports.counterexample import (
     find_dependency_cycle,
-    find_violating_operation,
     list_counterexample_operations,
 )
 from splitbrain.harness.reports.records import UPDATES, RecordedOperation
@@ -98,7 +99,7 @@ class _LogEntryFilter:
 
 
 def build_animation_event_filters(
-    run: RunFiles, events: Sequence[VisualiserEvent], labels: EntryLabels
+    run: RunFiles, events: Sequence[VisualiserEvent], labels: EntryLabels, story: Story | None
 ) -> list[ChapterQuery]:
     """Returns one event filter for each chapter of a run's animation, in the order of the chapters.
 
@@ -109,7 +110,7 @@ def build_animation_event_filters(
     snapshot_installs = [event for event in events if event.kind == EventKind.SNAPSHOT_INSTALLED]
     joint_configurations = [event for event in events if event.kind == EventKind.CONFIGURED and event.fields.get("old")]
     startup_end_ns = elections[0].at_ns + ELECTION_SETTLE_NS if elections else 0
-    queries = [_query_violation(run, startup_end_ns)]
+    queries = [_query_violation(run, story, startup_end_ns) if story else None]
     previous_term = 0
     for election in elections[:MAX_ELECTION_CHAPTERS]:
         queries.append(_query_election(election, previous_term, events))
@@ -121,31 +122,34 @@ def build_animation_event_filters(
     return [query for query in queries if query is not None]
 
 
-def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
+def _query_violation(run: RunFiles, story: Story, startup_end_ns: int) -> ChapterQuery:
     """Returns a filter that selects the events leading up to the violation, for the run's animation.
 
     Events from the cluster's startup (before `startup_end_ns`) are usually irrelevant. They are included only if the
     violation happened during the startup or shortly after it.
     """
     focus_index = 0
-    if violating := find_violating_operation(run):
-        description = "The steps that led to the impossible response."
-        first_invocation_ns = min(operation.start_ns for operation in list_counterexample_operations(run))
+    incident = story.incident
+    if violating := incident.first_wrong:
+        description = "The steps before the impossible response."
+        operations = _list_shown_operations(run, incident)
+        first_invocation_ns = min(operation.start_ns for operation in operations)
         start_ns = max(first_invocation_ns - CONTEXT_BEFORE_VIOLATION_NS, min(startup_end_ns, first_invocation_ns))
-        violation_events = [*_iter_core_response_events(run), *_iter_impossibility_proof_events(run, violating)]
-    elif broken := run.broken_invariant:
-        description = "The steps before a rule was broken."
-        start_ns = broken.at_ns - CONTEXT_BEFORE_VIOLATION_NS
-        if startup_end_ns + ELECTION_SETTLE_NS < broken.at_ns:
-            start_ns = max(start_ns, startup_end_ns)
-        text = f"Here a rule is broken: {broken.evidence}"
-        violation_events = [make_animation_event_from_text(broken.at_ns + 1, broken.node, "broken", text)]
-        if index_match := re.search(r"index (\d+)", broken.message):
-            focus_index = int(index_match[1])
+        cycle = [] if incident.fate else find_dependency_cycle(run)
+        violation_events = [*_iter_response_events(operations, cycle), *_iter_proof_events(violating, cycle)]
     else:
-        return None
+        description = "The steps before a rule was broken."
+        start_ns = story.end_ns - CONTEXT_BEFORE_VIOLATION_NS
+        if startup_end_ns + ELECTION_SETTLE_NS < story.end_ns:
+            start_ns = max(start_ns, startup_end_ns)
+        evidence = incident.finding.lines[0] if incident.finding else ""
+        text = f"Here a rule is broken: {evidence}"
+        violation_events = [make_animation_event_from_text(story.end_ns + 1, incident.witness, "broken", text)]
+        if index_match := re.search(r"index (\d+)", evidence):
+            focus_index = int(index_match[1])
+    start_ns = min(start_ns, story.start_ns)
     violation_ns = violation_events[-1].at_ns
-    log_events = list(_iter_log_line_events(run))
+    log_events = list(_iter_log_line_events(story))
     entry_filter = _LogEntryFilter(focus_index)
 
     def is_relevant_to_violation(event: VisualiserEvent, _tracker: ClusterStateTracker) -> bool:
@@ -168,17 +172,26 @@ def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
     )
 
 
-def _iter_log_line_events(run: RunFiles) -> Iterator[VisualiserEvent]:
-    for line in select_violation_log_lines(run):
+def _iter_log_line_events(story: Story) -> Iterator[VisualiserEvent]:
+    for line in story.log_lines:
         text, file = f"{line.node} logs: {line.text}", f"nodes/{line.node}/{line.file}"
         yield make_animation_event_from_text(line.at_ns, line.node, "log", text, log_line=line.text, file=file)
 
 
-def _iter_core_response_events(run: RunFiles) -> Iterator[VisualiserEvent]:
-    """Yields an animation event for each completed operation of the counterexample, with its request and response."""
-    cycle = enumerate(find_dependency_cycle(run), start=1)
-    transaction_labels = {transaction.invocation.i: f"T{number}: " for number, (transaction, _) in cycle}
-    for operation in list_counterexample_operations(run):
+def _list_shown_operations(run: RunFiles, incident: Incident) -> list[RecordedOperation]:
+    operations = [operation for operation in (incident.update, incident.last_good, incident.first_wrong) if operation]
+    core = list_counterexample_operations(run)
+    return [*core, *operations] if incident.first_wrong in core else operations
+
+
+def _iter_response_events(
+    operations: Iterable[RecordedOperation], cycle: Sequence[tuple[RecordedOperation, str]]
+) -> Iterator[VisualiserEvent]:
+    """Yields an animation event for each completed operation, with its request and response."""
+    transaction_labels = {
+        operation.invocation.i: f"T{number}: " for number, (operation, _) in enumerate(cycle, start=1)
+    }
+    for operation in operations:
         if operation.end_ns is not None:
             text = transaction_labels.get(operation.invocation.i, "") + _describe_request_and_response(operation)
             yield make_animation_event_from_text(operation.last_event_ns, operation.node, "client", text)
@@ -197,12 +210,13 @@ def _describe_request_and_response(operation: RecordedOperation) -> str:
     return f"A client asks {operation.node or 'a node'} to {request}. The response{delay} is: {result}."
 
 
-def _iter_impossibility_proof_events(run: RunFiles, violating: RecordedOperation) -> Iterator[VisualiserEvent]:
+def _iter_proof_events(
+    violating: RecordedOperation, cycle: Sequence[tuple[RecordedOperation, str]]
+) -> Iterator[VisualiserEvent]:
     """Yields animation events that explain why a response is impossible.
 
     Each dependency in a cycle gets one event, such as "T1 must come before T2". The last event states the conclusion.
     """
-    cycle = find_dependency_cycle(run)
     sentences = [
         f"T{number} must come before T{number % len(cycle) + 1}: {reason}."
         for number, (_, reason) in enumerate(cycle, start=1)

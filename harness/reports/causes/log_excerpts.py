@@ -255,10 +255,3 @@ def _flatten_json_log_line(text: str) -> str:
     except JSON_DECODE_ERRORS:
         return text
     return " ".join(parts)
-
-
-def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
-    from splitbrain.harness.reports.causes.story import tell_story
-
-    story = tell_story(run)
-    return story.log_lines if story else []

@@ -40,6 +40,12 @@
     if (scrollBox) scrollBox.scrollTop = row.offsetTop - scrollBox.clientHeight / 2;
   }
 
+  function scrollPictureToViolation() {
+    const heading = document.querySelector(".picture th.wrong");
+    const scrollBox = heading?.closest(".scroll");
+    if (scrollBox) scrollBox.scrollLeft = heading.offsetLeft + heading.offsetWidth * 1.5 - scrollBox.clientWidth;
+  }
+
   /* Keyboard users can only scroll an overflowing box if the box can take the focus. */
   function makeOverflowingBoxesFocusable() {
     for (const box of document.querySelectorAll(".scroll, .core, pre")) {
@@ -66,6 +72,7 @@
   /* The charts come last, because Vega takes a moment to load and must not delay the timeline. */
   async function startReport() {
     scrollTableToImpossibleOperation();
+    scrollPictureToViolation();
     await page.readEmbeddedText("timeline-data")
       .then(page.startTimeline)
       .catch((error) => showDrawingError(document.getElementById("timeline"), "The timeline", error));

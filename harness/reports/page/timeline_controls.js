@@ -17,7 +17,8 @@
     clearTimeout(view.urlTimer);
     view.urlTimer = setTimeout(() => {
       const key = view.keyFilter < 0 ? "" : view.data.keys[view.keyFilter];
-      const params = new URLSearchParams({ from: Math.round(view.from), to: Math.round(view.to), key });
+      const params = new URLSearchParams({ from: Math.round(view.from), to: Math.round(view.to) });
+      if (key !== undefined) params.set("key", key);
       if (view.selectedOp >= 0) params.set("event", view.operations.index[view.selectedOp]);
       history.replaceState(null, "", `${URL_PREFIX}${params}`);
     }, URL_UPDATE_DELAY_MS);
@@ -97,6 +98,7 @@
       selectOperation(view, coreOps[(position + direction + coreOps.length) % coreOps.length]);
       return;
     }
+    if (view.keyFilter === view.data.keys.length) setKeyFilter(view, -1);
     let op = view.selectedOp + direction;
     if (view.selectedOp < 0) {
       const origin = brokenInvariant ? brokenInvariant.at : view.to;
@@ -344,6 +346,7 @@
   function setUpKeyDropdown(view) {
     const dropdown = view.root.querySelector("select[data-do=key]");
     if (!dropdown) return;
+    if (view.data.brokenInvariant) dropdown.append(new Option("none, only the nodes", String(view.data.keys.length)));
     dropdown.append(new Option("all keys, one lane per client", "-1"));
     const keys = [...view.data.keys.entries()];
     keys.sort(([, a], [, b]) => a.localeCompare(b, undefined, { numeric: true }));

@@ -45,7 +45,8 @@ window.Splitbrain = {};
       selectionDetails: root.querySelector(".selection-details"),
       from: data.initialView[0],
       to: data.initialView[1],
-      keyFilter: data.violationKey, // This is an index into `data.keys`, or -1 to show all keys.
+      // An index into `data.keys`, or -1 for all keys, or the number of keys for none: a node's failure has no key.
+      keyFilter: data.brokenInvariant ? data.keys.length : data.violationKey,
       selectedOp: data.impossibleOp,
       rows: [],
       lanes: [],

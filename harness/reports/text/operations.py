@@ -66,7 +66,7 @@ def format_request(operation: RecordedOperation, max_value_length: int = LABEL_V
     if f == "transfer" and isinstance(value, dict) and value.keys() == {"from", "to", "amount"}:
         fields = {name: abbreviate_value(field, max_value_length).strip('"') for name, field in value.items()}
         return f"transfer {fields['amount']} from {fields['from']} to {fields['to']}"
-    if f == "txn" and (micro_operations := _parse_micro_operations(value)):
+    if f == "txn" and (micro_operations := parse_micro_operations(value)):
         return ", ".join(
             MICRO_OPERATION_FORMATS[kind].format(key=key, value=abbreviate_value(argument, max_value_length))
             for kind, key, argument in micro_operations
@@ -79,7 +79,7 @@ def format_request(operation: RecordedOperation, max_value_length: int = LABEL_V
 def format_result(operation: RecordedOperation, max_value_length: int = LABEL_VALUE_LENGTH) -> str:
     """Returns the value that an operation returned. For a transaction, these are the values that it read."""
     value = operation.completion.value if operation.completion else None
-    if operation.invocation.f == "txn" and (micro_operations := _parse_micro_operations(value)):
+    if operation.invocation.f == "txn" and (micro_operations := parse_micro_operations(value)):
         reads = [(key, result) for kind, key, result in micro_operations if kind == "r"]
         return ", ".join(f"{key}: {_format_read_value(result, max_value_length)}" for key, result in reads) or "ok"
     return _format_read_value(value, max_value_length)
@@ -92,7 +92,7 @@ def list_attempt_results(operation: RecordedOperation) -> list[tuple[str, str]]:
     return [(str(attempt.get("node")), str(attempt.get("error") or "ok")) for attempt in operation.completion.attempts]
 
 
-def _parse_micro_operations(value: Any) -> list[tuple[str, str, Any]]:
+def parse_micro_operations(value: Any) -> list[tuple[str, str, Any]]:
     """Returns the kind, key and value of each step of a transaction, or [] if the transaction has another format."""
     try:
         steps = msgspec.convert(value, list[tuple[Literal["r", "w", "append"], Any, Any]])

@@ -7,10 +7,7 @@ from collections.abc import Sequence
 
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.causes.explanation import (
-    describe_node_that_gave_wrong_response,
-    is_user_invariant_violation,
-)
+from splitbrain.harness.reports.counterexample import is_user_invariant_violation
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.text.findings import format_finding_as_headline, format_finding_as_line
 from splitbrain.harness.reports.text.sentences import capitalize_sentence, iter_split_points
@@ -55,12 +52,9 @@ def explain_outcome(run: RunFiles) -> list[str]:
         anomaly = _format_whole_lines(str(checker_explanation).split("\n"))
     else:
         anomaly = _split_into_sentences(str(checker_explanation))
-    responder = []
-    if responder_sentence := describe_node_that_gave_wrong_response(run):
-        responder.append(responder_sentence)
     if root_cause == anomaly:
-        return [anomaly[0], *responder, *anomaly[1:]]
-    return [*root_cause, *responder, *anomaly]
+        return anomaly
+    return [*root_cause, *anomaly]
 
 
 def format_root_cause(findings: Sequence[Finding]) -> str:

@@ -166,7 +166,7 @@ def test_programming_error_is_shown_even_if_a_later_attempt_succeeds(tmp_path, m
 def test_adapter_check_warnings_are_printed_with_the_outcome(run_with, monkeypatch, capsys):
     monkeypatch.setattr("splitbrain.harness.runner.run.check_adapter", lambda *_: {"warnings": ["read() returns None"]})
     print_run_result(run_with(lambda *_: None))
-    assert "caution     the adapter may be wrong: read() returns None" in capsys.readouterr().out
+    assert "caution     adapter check: read() returns None" in capsys.readouterr().out
 
 
 def test_errors_that_differ_only_in_ids_are_counted_together():

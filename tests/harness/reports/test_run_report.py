@@ -41,13 +41,13 @@ def page(violation_run: Path) -> str:
     return render_report(violation_run)
 
 
-def test_banner_shows_the_outcome_the_reason_and_the_rerun_command(page: str) -> None:
+def test_banner_has_the_anomaly_and_the_settings_come_later(page: str) -> None:
     banner = extract_banner(page)
     assert "Violation" in banner
-    assert "Read by process 18005 of key r77 returned 9001" in banner
-    assert 'data-copy="./splitbrain run --build bug:read-without-quorum --seed 7"' in banner
-    assert "bug:read-without-quorum" in banner
-    assert "5 local nodes" in banner
+    assert "stale" in banner.partition("<h1>")[2].lower()
+    settings = extract_section(page, "run")
+    assert 'data-copy="./splitbrain run --build bug:read-without-quorum --seed 7"' in settings
+    assert "5 local nodes" in settings
 
 
 def test_report_of_a_store_without_raft_events_mentions_no_terms(violation_run: Path, tmp_path: Path) -> None:
@@ -56,7 +56,6 @@ def test_report_of_a_store_without_raft_events_mentions_no_terms(violation_run: 
     write_jsonl(folder / "cluster.jsonl", elections)
     shutil.rmtree(folder / "nodes")
     page = render_report(folder)
-    assert "n5, elected at 4.600 s<" in page
     assert decode_embedded_json(page, "timeline-data")["hasTerms"] is False
     assert re.findall(r"\bterm\b|Raft", strip_scripts_and_styles(page)) == []
 
@@ -178,7 +177,7 @@ def test_liveness_violation_has_a_report_but_no_counterexample(tmp_path: Path) -
     update_json_file(folder / "run.json", outcome="violation", reasons=reasons, findings=[])
     assert write_counterexample(folder) is None
     page = strip_scripts_and_styles(render_report(folder))
-    assert "After all faults had healed, 3 of 40 keys could not be read." in page
+    assert "after all faults had healed, 3 of 40 keys could not be read" in extract_banner(page)
 
 
 def test_broken_invariant_appears_in_the_banner_and_the_diagram_but_is_not_repeated(tmp_path: Path) -> None:
@@ -187,13 +186,14 @@ def test_broken_invariant_appears_in_the_banner_and_the_diagram_but_is_not_repea
     assert violation_step["node"] == "n2"
     assert BROKEN_INVARIANT.partition(": ")[2] in violation_step["text"]
     banner = extract_banner(page)
-    assert '<p class="headline">n2 leads' in banner
-    assert "<b>The broken rule:</b> An elected leader has every entry that was committed in earlier terms." in banner
-    assert BROKEN_INVARIANT not in extract_section(page, "what")
+    assert "Leader-completeness: n2 leads" in banner
+    overview = extract_section(page, "overview")
+    assert "An elected leader has every entry that was committed in earlier terms." in overview
+    assert BROKEN_INVARIANT not in overview
 
 
-def test_banner_rounds_the_duration_and_shows_when_a_simulation_stopped(tmp_path: Path) -> None:
-    assert "14.12 s, ended at 8.50 s" in extract_banner(render_report(write_broken_invariant_run(tmp_path)))
+def test_report_rounds_the_duration_and_shows_when_a_simulation_stopped(tmp_path: Path) -> None:
+    assert "14.12 s, ended at 8.50 s" in render_report(write_broken_invariant_run(tmp_path))
 
 
 def test_invariant_check_has_no_operation_count_time_or_budget(tmp_path: Path) -> None:
@@ -238,7 +238,7 @@ def test_timestamped_log_lines_are_interleaved_with_responses_faults_and_leaders
         "n1 is the leader now.",
         "A client asks n1 to write 1 at x. The response is: done.",
         "n1 logs: listens",
-        "A fault begins: partition (isolate-leader), n1 | n2 n3.",
+        "Fault partition-0: n1 was cut off from n2 and n3.",
         "n2 logs: warn lost n1",
         "n2 is the leader now.",
         f"n1 logs: {hostile_line}",
@@ -247,10 +247,10 @@ def test_timestamped_log_lines_are_interleaved_with_responses_faults_and_leaders
         "This response is impossible: no order of the operations explains it.",
     ]
     assert [node["role"] for node in steps[-1]["nodes"]] == ["deposed", "leader", "follower"]
-    cause = "n1 was cut off from n2 and n3, and still answered."
-    assert cause in extract_banner(page)
+    cause = "n1 was cut off from n2 and n3"
+    assert cause in extract_section(page, "overview")
     write_counterexample(folder)
-    assert f"- {cause}" in (folder / "counterexample" / "explain.md").read_text()
+    assert cause in (folder / "counterexample" / "explain.md").read_text()
 
 
 def test_pass_claims_only_the_promised_consistency(tmp_path: Path) -> None:

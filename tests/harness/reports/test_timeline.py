@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
 from splitbrain.harness.reports.leader_history import list_claimed_leaderships
 from splitbrain.harness.reports.node_outages import list_pauses
@@ -40,10 +39,11 @@ def test_timeline_of_an_invalid_history_opens_at_the_impossible_operation(violat
 
 
 def test_timeline_of_a_broken_invariant_opens_shortly_before_it(tmp_path: Path) -> None:
-    data = build_timeline_data(read_run(write_broken_invariant_run(tmp_path)))
+    run = read_run(write_broken_invariant_run(tmp_path))
+    data = build_timeline_data(run, story=tell_story(run))
     assert data.broken_invariant == TimelineInvariantMarker(8_500_000, "n2", BROKEN_INVARIANT)
     assert data.impossible_op == -1
-    assert data.initial_view[0] == 5_500_000
+    assert 0 < data.initial_view[0] < 8_500_000 < data.initial_view[1]
 
 
 def test_timeline_of_a_pass_opens_on_the_whole_run(tmp_path: Path) -> None:
@@ -54,7 +54,8 @@ def test_timeline_of_a_pass_opens_on_the_whole_run(tmp_path: Path) -> None:
 
 
 def test_long_history_embeds_the_operations_around_a_broken_invariant(tmp_path: Path) -> None:
-    data = build_timeline_data(read_run(write_broken_invariant_run(tmp_path)), max_operations=50)
+    run = read_run(write_broken_invariant_run(tmp_path))
+    data = build_timeline_data(run, max_operations=50, story=tell_story(run))
     assert data.complete_window[0] < 8_500_000 < data.complete_window[1]
 
 
@@ -122,12 +123,3 @@ def test_claimed_leadership_lasts_until_the_node_steps_down_or_is_killed(violati
 def test_cluster_has_no_leader_between_a_leader_kill_and_the_next_election(violation_run: Path) -> None:
     leaders = build_timeline_data(read_run(violation_run)).current_leaders
     assert {leader.node: (leader.start, leader.end) for leader in leaders}["n5"] == (4_600_000, 8_004_000)
-
-
-def test_timeline_opens_on_the_missed_write_however_old_it_is(
-    violation_run: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("splitbrain.harness.reports.timeline.MAX_INITIAL_LOOKBACK_US", 1000)
-    data = build_timeline_data(read_run(violation_run))
-    first_write, missed_write, read = sorted(data.operations.start[index] for index in data.core_ops)
-    assert first_write < data.initial_view[0] < missed_write < read < data.initial_view[1]

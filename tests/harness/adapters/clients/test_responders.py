@@ -17,9 +17,9 @@ from splitbrain.harness.adapters.clients.responders import (
 )
 from splitbrain.harness.adapters.clients.threads import AdapterClient, ClientGroup
 from splitbrain.harness.cluster import Completion, OperationRequest
+from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.text.outcome import explain_outcome
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.run_file_edits import write_jsonl
 from tests.support.harness.sample_run_folder import write_run_folder
@@ -77,11 +77,9 @@ def test_peer_of_a_connection_that_python_did_not_see_is_the_responder() -> None
         assert find_nodes(Library(connection=connection)) == ("n1", "n2")
 
 
-@pytest.mark.parametrize(
-    "responder, sentence", [("n4", "The impossible response came from n4"), ("", "It is not known which node")]
-)
+@pytest.mark.parametrize("responder, sentence", [("n4", "n4"), ("", "an unnamed node")])
 def test_report_uses_the_correction(tmp_path: Path, responder: str, sentence: str) -> None:
     folder = write_run_folder(tmp_path, violation=True)
     op_id = find_nonlinearizable_operation(read_run(folder)).invocation.op
     write_jsonl(folder / RESPONDERS_FILE, [{"op": op_id, "node": responder}])
-    assert explain_outcome(read_run(folder))[1].startswith(sentence)
+    assert f"wrong response: {sentence}" in " ".join(tell_story(read_run(folder)).lines)

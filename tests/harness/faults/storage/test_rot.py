@@ -219,7 +219,7 @@ def test_only_a_store_without_checksums_is_caught(kind, mode, tmp_path, capsys, 
         assert read_fault_steps(run, FaultPhase.HEALED)[0]["evidence"]["reaction"] == "the node did not start"
     else:
         assert result.returncode == 1, result.stdout
-        assert "safety: append" in result.stdout
+        assert "safety: append" in (run / "run.json").read_text()
         assert step["evidence"]["damage"] in result.stdout
 
 

@@ -124,7 +124,7 @@ def test_report_omits_missing_coverage_and_loader_rejects_corrupt_coverage(tmp_p
 def test_pages_of_a_violation_in_a_search_offer_the_replay_command(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     folder = write_run_folder(tmp_path / "run", violation=True)
-    assert " replay run" not in render_report(folder)
+    assert " replay run" not in (write_counterexample(folder) / "explain.md").read_text()
     update_json_file(folder / "run.json", coverage=make_first_run_coverage()[0])
     counterexample_folder = write_counterexample(folder)
     for text in (

@@ -6,30 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.text.outcome import explain_outcome, format_secondary_findings
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.reports.text.sentences import split_outside_quotes_and_brackets
-from splitbrain.harness.util.units import SECOND
-from tests.support.harness.run_file_edits import update_json_file, write_jsonl
+from tests.support.harness.run_file_edits import update_json_file
 from tests.support.harness.sample_run_folder import write_run_folder
-
-
-def test_second_sentence_names_the_responding_node_and_its_role(violation_run: Path) -> None:
-    assert explain_outcome(read_run(violation_run))[1] == "The impossible response came from n3, a deposed leader."
-
-
-def test_node_polled_as_leader_just_after_its_response_is_not_called_a_follower(tmp_path: Path) -> None:
-    folder = write_run_folder(tmp_path, violation=True)
-    polled_ns = find_nonlinearizable_operation(read_run(folder)).start_ns + SECOND // 5
-    elections = [
-        {"t": 1, "node": "n5", "kind": "leader-elected", "term": 1},
-        {"t": polled_ns, "node": "n3", "kind": "leader-elected", "term": 2},
-    ]
-    write_jsonl(folder / "cluster.jsonl", elections)
-    sentence = "The impossible response came from n3, which was elected leader at about that time."
-    assert sentence in explain_outcome(read_run(folder))
 
 
 @pytest.mark.parametrize(
@@ -61,8 +43,7 @@ def test_root_cause_comes_before_the_anomaly_that_clients_observed(tmp_path: Pat
     run = read_run(folder)
     sentences = explain_outcome(run)
     assert sentences[0] == "n3 starts with a log up to index 1775, and had told that its disk has index 1826."
-    assert sentences[1].startswith("The impossible response came from ")
-    assert sentences[2].startswith("Read by process ")
+    assert sentences[1].startswith("Read by process ")
     assert format_secondary_findings(run) == [consequence, unmet_criterion]
     assert find_violated_rule(run.findings) == RULE_DESCRIPTIONS["promise-kept"]
 

@@ -1,0 +1,167 @@
+"""Collects the moments that the picture of a story can show, the most important first.
+
+A moment is one response, election or exit, or the start or end of a fault's step.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from enum import StrEnum
+
+import msgspec
+
+from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.outcome import Check
+from splitbrain.harness.reports.causes.incident import Incident, Symptom
+from splitbrain.harness.reports.causes.story import Story
+from splitbrain.harness.reports.counterexample import find_dependency_cycle, list_counterexample_operations
+from splitbrain.harness.reports.overview.responses import Response, describe_response
+from splitbrain.harness.reports.run_loader import RunFiles, list_elections
+from splitbrain.harness.reports.steps.step import Effect, FaultStep
+from splitbrain.harness.reports.text.operations import format_operation
+
+MAX_DETAIL_LENGTH = 200
+MAX_COUNTEREXAMPLE_MOMENTS = 4
+MILD_EFFECTS = frozenset({Effect.BAD_LINKS, Effect.SLOWDOWN})  # These get a column only if the story names them.
+UPDATE_CAPTIONS = {"ok": "acknowledged", "fail": "refused", "info": "unknown"}
+FAILURE_LABELS = {
+    Check.EXIT: "exited",
+    Check.ASSERTION: "assertion",
+    Check.LOG: "error in log",
+    Check.INVARIANT: "invariant",
+    Check.REPLICAS: "differs",
+}
+
+
+class MomentKind(StrEnum):
+    UPDATE = "update"
+    GOOD = "good"
+    WRONG = "wrong"
+    RESPONSE = "response"
+    FAULT = "fault"
+    RECOVERY = "recovery"
+    ELECTION = "election"
+
+
+class Moment(msgspec.Struct, frozen=True):
+    at_ns: int
+    nodes: tuple[str, ...]  # "" stands for an unknown node
+    kind: MomentKind
+    text: str
+    caption: str = ""  # its part in the story, such as "first wrong"
+    detail: str = ""
+    index: int | None = None  # of a response's invocation in the history
+
+
+def list_moments(
+    run: RunFiles, story: Story, responses: Sequence[Response], steps: Sequence[FaultStep]
+) -> list[Moment]:
+    severe_steps = [step for step in steps if step.start_ns >= story.start_ns and step.effect not in MILD_EFFECTS]
+    step_moments = [moment for step in severe_steps for moment in _iter_step_moments(step)]
+    elections = [
+        Moment(election.start_ns, (election.node,), MomentKind.ELECTION, "leads") for election in list_elections(run)
+    ]
+    told = [moment for step in story.told_steps for moment in _iter_step_moments(step) if moment.at_ns <= story.end_ns]
+    context = [moment for moment in (*step_moments, *elections) if story.start_ns <= moment.at_ns <= story.end_ns]
+    context.sort(key=lambda moment: (moment.kind is MomentKind.RECOVERY, -moment.at_ns))
+    ranked = [
+        *_iter_incident_moments(run, story.incident),
+        *(moment for moment in told if moment.kind is MomentKind.FAULT),
+        *_iter_evidence_moments(run, story.incident),
+        *told[:2],
+        *(moment for moment in context if story.incident.witness in moment.nodes),
+        *_iter_nearest_reads(story, responses),
+        *context,
+    ]
+    unique: dict[object, Moment] = {}
+    for moment in ranked:
+        identity = (moment.at_ns, moment.text) if moment.index is None else moment.index
+        first = unique.setdefault(identity, moment)
+        if not set(moment.nodes) <= set(first.nodes):
+            nodes, detail = (*first.nodes, *moment.nodes), f"{first.detail}\n{moment.detail}"
+            unique[identity] = msgspec.structs.replace(first, nodes=nodes, detail=detail)
+    return list(unique.values())
+
+
+def make_response_moment(response: Response, kind: MomentKind = MomentKind.RESPONSE, caption: str = "") -> Moment:
+    operation = response.operation
+    detail = f"event {operation.invocation.i}: {format_operation(operation, MAX_DETAIL_LENGTH)}"
+    # An operation without a definite response may have taken effect long before the client gave up.
+    at_ns = operation.start_ns if operation.type == "info" else operation.last_event_ns
+    return Moment(at_ns, (operation.node,), kind, response.text, caption, detail, operation.invocation.i)
+
+
+def _iter_incident_moments(run: RunFiles, incident: Incident) -> Iterator[Moment]:
+    fate = incident.fate
+    key = fate.key if fate else None
+    if incident.symptom is Symptom.NODE_FAILURE:
+        label = FAILURE_LABELS.get(incident.finding.check, "failed") if incident.finding else "failed"
+        yield Moment(incident.end_ns, (incident.witness,), MomentKind.WRONG, label, "violation")
+    elif incident.first_wrong and fate is None and (cycle := find_dependency_cycle(run)):
+        for number, (transaction, _) in enumerate(cycle, start=1):
+            response = Response(transaction, f"T{number}", is_read=False)
+            yield make_response_moment(response, MomentKind.WRONG, "in the cycle")
+        return
+    if wrong := incident.first_wrong:
+        caption = "first wrong" if fate and not fate.earlier_wrong else "wrong"
+        yield make_response_moment(describe_response(wrong, key, fate), MomentKind.WRONG, caption)
+    if update := incident.update:
+        response = describe_response(update, key, fate, as_update=True)
+        yield make_response_moment(response, MomentKind.UPDATE, UPDATE_CAPTIONS.get(update.type, ""))
+    if incident.last_good:
+        caption = "last good" if fate or not wrong else ""
+        yield make_response_moment(describe_response(incident.last_good, key, fate), MomentKind.GOOD, caption)
+
+
+def _iter_evidence_moments(run: RunFiles, incident: Incident) -> Iterator[Moment]:
+    if fate := incident.fate:
+        operations = {operation.invocation.i: operation for operation in run.operations}
+        for event, kind, caption in (
+            (fate.earlier_wrong, MomentKind.WRONG, "first wrong"),
+            (fate.seen_again, MomentKind.GOOD, "seen later"),
+        ):
+            if event and event.invoke_index in operations:
+                response = describe_response(operations[event.invoke_index], fate.key, fate)
+                yield make_response_moment(response, kind, caption)
+    elif incident.first_wrong:
+        for operation in list_counterexample_operations(run)[-MAX_COUNTEREXAMPLE_MOMENTS:]:
+            caption = "unknown" if operation.type == "info" else ""
+            yield make_response_moment(describe_response(operation, None, None), caption=caption)
+    elif incident.symptom is Symptom.NO_PROGRESS:
+        for exit_event in run.events_of_kind(EventKind.PROCESS_EXITED):
+            if exit_event["t"] >= incident.start_ns:
+                yield Moment(exit_event["t"], (str(exit_event["node"]),), MomentKind.FAULT, "exited")
+        nodes = (incident.witness,) if incident.witness else tuple(run.nodes)
+        yield Moment(incident.end_ns, nodes, MomentKind.RECOVERY, "run ends")
+
+
+def _iter_step_moments(step: FaultStep) -> Iterator[Moment]:
+    caption = "data lost" if step.has_lost_data else ""
+    detail = f"{step.fault_id}: {step.text}"
+    yield Moment(step.start_ns, step.nodes, MomentKind.FAULT, str(step.effect), caption, detail)
+    if step.end_ns is not None and step.end_ns > step.start_ns:
+        yield Moment(step.end_ns, step.nodes, MomentKind.RECOVERY, _label_recovery(step), detail=f"end of {detail}")
+
+
+def _label_recovery(step: FaultStep) -> str:
+    if step.takes_nodes_down:
+        return "started"
+    return "resumed" if step.effect is Effect.PAUSE else "fault ends"
+
+
+def _iter_nearest_reads(story: Story, responses: Sequence[Response]) -> Iterator[Moment]:
+    """Yields what the other nodes returned right after the wrong response, and between the update and that response."""
+    incident = story.incident
+    since_ns = incident.update.last_event_ns if incident.update else story.start_ns
+    reads = [response for response in responses if response.is_read and response.operation.start_ns >= since_ns]
+    last_text = {read.operation.node: read.text for read in reads}
+    before: dict[str, Response] = {}
+    after: dict[str, Response] = {}
+    for read in reads:
+        if read.operation.last_event_ns < story.end_ns:
+            before[read.operation.node] = read
+        elif read.operation.node != incident.witness:
+            after.setdefault(read.operation.node, read)
+    # Each node's last read is shown anyway.
+    changing = [read for node, read in after.items() if read.text != last_text[node]]
+    yield from map(make_response_moment, (*changing, *before.values()))

@@ -1,0 +1,136 @@
+"""Assembles the overview of a violation. `run`, `show` and the report all present this one record."""
+
+from __future__ import annotations
+
+import shlex
+from itertools import takewhile
+
+import msgspec
+
+from splitbrain.checker.fate.record import Fate
+from splitbrain.harness.analysis.findings import Finding, find_primary_violation, sort_root_causes_first
+from splitbrain.harness.outcome import Check
+from splitbrain.harness.reports.causes.experiment import read_experiment
+from splitbrain.harness.reports.causes.story import Story, tell_story
+from splitbrain.harness.reports.overview.picture import Picture, draw_picture
+from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.text.findings import (
+    describe_failure_signature,
+    format_finding_as_line,
+    format_finding_for_terminal,
+    split_explanation_into_short_lines,
+)
+from splitbrain.harness.reports.text.operations import ELLIPSIS
+from splitbrain.harness.reports.text.outcome import explain_outcome
+from splitbrain.harness.reports.text.rules import RuleDescription, find_violated_rule
+from splitbrain.harness.run_dir import relative_to_cwd
+from splitbrain.harness.util.files import format_path_as_valid_unicode
+from splitbrain.harness.util.program_name import PROGRAM
+
+MAX_LINE_LENGTH = 300
+MAX_PROOF_LINES = 3
+MAX_OTHER_VIOLATIONS = 3
+REPLAY_BUDGET = "2m"
+
+
+class Overview(msgspec.Struct, frozen=True):
+    headline: str
+    details: list[str]  # the evidence for the headline
+    rule: RuleDescription | None  # only for an invariant of the protocol, whose name alone says little
+    story: Story | None
+    opening: list[str]  # the story's lines about the most suspect step
+    events: list[str]  # its other lines, which begin with their times
+    log_lines: list[str]
+    picture: Picture | None
+    cause: list[str]  # what an experiment has shown
+    other_violations: list[str]
+    cautions: list[str]  # reasons why the store may not be to blame
+    commands: dict[str, str]  # by label; the first one is the next step
+
+
+def build_overview(run: RunFiles) -> Overview | None:
+    """Returns None if the run has no violation."""
+    primary = find_primary_violation(run.findings)
+    if primary is None:
+        return None
+    story = tell_story(run)
+    fate = story.incident.fate if story else None
+    headline, *details = map(_shorten_line, _describe_violation(run, primary, fate))
+    experiment = read_experiment(run.folder)
+    quotes = [quote for quote in story.quotes if quote.text.rstrip(ELLIPSIS) not in primary.evidence] if story else []
+    lines = story.lines if story else []
+    opening = list(takewhile(lambda line: not line[0].isdigit(), lines))
+    return Overview(
+        headline=headline,
+        details=details,
+        rule=find_violated_rule(run.findings) if primary.check == Check.INVARIANT else None,
+        story=story,
+        opening=opening,
+        events=lines[len(opening) :],
+        log_lines=[f"{quote.node}: {quote.text}" for quote in quotes],
+        picture=draw_picture(run, story) if story else None,
+        cause=experiment.lines if experiment else [],
+        other_violations=_list_other_violations(run, primary),
+        cautions=_list_cautions(run),
+        commands=_suggest_commands(run),
+    )
+
+
+def _describe_violation(run: RunFiles, finding: Finding, fate: Fate | None) -> list[str]:
+    if finding.check != Check.HISTORY or finding.is_broken_user_invariant:
+        return format_finding_for_terminal(finding)
+    if fate:
+        return [fate.headline, *filter(None, [fate.reason])]
+    proof = split_explanation_into_short_lines("\n".join(explain_outcome(run)))
+    return [_name_violation(finding), *proof[:MAX_PROOF_LINES]]
+
+
+def _name_violation(finding: Finding) -> str:
+    if finding.check != Check.HISTORY or finding.is_broken_user_invariant or not finding.rule:
+        return format_finding_for_terminal(finding)[0]
+    place = f"workload {finding.subject}"
+    if finding.node:
+        place += f", at {finding.node}"
+    return f"{describe_failure_signature(finding.rule)} ({place})"
+
+
+def _shorten_line(line: str) -> str:
+    if len(line) <= MAX_LINE_LENGTH:
+        return line
+    return f"{line[: MAX_LINE_LENGTH // 2]} {ELLIPSIS} {line[-MAX_LINE_LENGTH // 3 :]}"
+
+
+def _list_other_violations(run: RunFiles, primary: Finding) -> list[str]:
+    """Names each other kind of violation once."""
+    by_kind: dict[tuple[str, str], Finding] = {}
+    for finding in sort_root_causes_first(run.findings):
+        if finding.is_store_failure:
+            is_named_by_part = finding.check != Check.HISTORY or finding.is_broken_user_invariant
+            by_kind.setdefault((finding.rule or finding.check, finding.part if is_named_by_part else ""), finding)
+    names = [_shorten_line(_name_violation(finding)) for finding in by_kind.values() if finding != primary]
+    if len(names) > MAX_OTHER_VIOLATIONS:
+        names[MAX_OTHER_VIOLATIONS - 1 :] = [f"{len(names) - MAX_OTHER_VIOLATIONS + 1} more, in run.json"]
+    return names
+
+
+def _list_cautions(run: RunFiles) -> list[str]:
+    return [
+        *(
+            format_finding_as_line(finding).removeprefix("note: ")
+            for finding in run.findings
+            if finding.check == Check.CONTROL
+        ),
+        *(f"adapter check: {warning}" for warning in (run.metadata.get("trial") or {}).get("warnings", [])),
+        *(f"adapter bug: {error.message}" for error in run.client_errors if error.in_adapter),
+    ]
+
+
+def _suggest_commands(run: RunFiles) -> dict[str, str]:
+    """Suggests `replay` rather than the original command, with which a search would go on to other faults."""
+    if run.imported_from:
+        return {}
+    folder = format_path_as_valid_unicode(relative_to_cwd(run.folder))
+    replay = [PROGRAM, "replay", folder]
+    if run.metadata.get("cluster") != "sim":
+        replay += ["--budget", REPLAY_BUDGET]
+    return {"replay": shlex.join(replay), "shrink": shlex.join([PROGRAM, "shrink", folder])}
