@@ -64,15 +64,22 @@ class NodeRoles:
             if event["type"] == "ok" and not WORKLOADS[event["workload"]].is_read(event["f"], event["value"])
         ]
         killing_ids = {fault.id for fault in log.schedule if is_node_killing_fault(fault)}
+        # Crashes and compound faults report each kill and start, also those of nodes other than their target.
+        actions = [step for step in log.fault_steps if step.evidence.get("action") in {"killed", "started"}]
+        killing_ids -= {step.fault for step in actions}
         steps = [step for step in log.fault_steps if step.fault in killing_ids]
         kills = [step for step in steps if step.phase == FaultPhase.INSTALLED]
         heals = [step for step in steps if step.phase == FaultPhase.HEALED]
         targets = {kill.fault: kill.resolved.get("nodes", ()) for kill in kills}
         self._restarts = [(heal.at, node) for heal in heals for node in targets.get(heal.fault, ())]
+        self._resignations = log.resignations
         self._leadership_ends = [
             *log.resignations,
             *((kill.at, node) for kill in kills for node in targets[kill.fault]),
         ]
+        for step in actions:
+            times = self._restarts if step.evidence["action"] == "started" else self._leadership_ends
+            times.extend((step.at, node) for node in step.evidence["nodes"])
 
     def role_during(self, node: str, start_ns: int, end_ns: int) -> str:
         """Returns the role of a node during an operation, or UNKNOWN_ROLE."""
@@ -98,7 +105,8 @@ class NodeRoles:
             name != node and (term, at_ns) > (own_term, elected_ns) and at_ns <= reported_by_ns
             for at_ns, name, term in elections
         )
-        if has_successor:
+        has_resigned = any(name == node and start_ns < at_ns <= reported_by_ns for at_ns, name in self._resignations)
+        if has_successor or has_resigned:
             return DEPOSED_LEADER
         # A leader without a quorum stays new, however long ago it was elected.
         has_committed = bisect(self._update_times_ns, elected_ns) < bisect(self._update_times_ns, start_ns)

@@ -79,6 +79,21 @@ def test_leader_is_new_until_an_update_has_succeeded() -> None:
     assert compute_violation_signatures(analyze_run(log).findings) == ("stale-read/new-leader",)
 
 
+def test_leader_that_a_compound_fault_has_restarted_is_not_healthy() -> None:
+    fault = Fault("compound-1", "compound", "all-disks-fail", ("all",), {}, 0, 1)
+    log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3), (fault,))
+    log.history, log.elections = make_history("w1@1 w2@1 r1@1 R2@1 R2@2"), [(-SECOND, "n1", 1)]
+    log.fault_steps = [FaultProgress(fault.id, FaultPhase.STEP, 3 * SECOND, {}, {"action": "started", "nodes": ["n1"]})]
+    assert compute_violation_signatures(analyze_run(log).findings) == ("stale-read/restarted",)
+
+
+def test_leader_whose_resignation_is_reported_late_is_not_healthy() -> None:
+    log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
+    log.history = make_history("w1@1 w2@1 r1@1 R2@1 R2@2")
+    log.elections, log.resignations = [(-SECOND, "n1", 1)], [(round(3.6 * SECOND), "n1")]
+    assert compute_violation_signatures(analyze_run(log).findings) == ("stale-read/deposed-leader",)
+
+
 def test_corrected_responder_changes_the_message_but_not_the_signature() -> None:
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     history = make_history("w1@1 w2@1 r1@2 w3@1 r2@2 w4@1 r3@1 R4@1 R4@2")
