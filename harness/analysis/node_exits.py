@@ -26,7 +26,7 @@ from splitbrain.harness.analysis.fault_history import (
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import NodeExit, RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import NodeEvent
-from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS, is_first_start_crash
+from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS, describe_crashes, is_first_start_crash
 from splitbrain.harness.nodes.log_patterns import HOST_ERROR, NETWORK_ERROR
 from splitbrain.harness.nodes.output import CRASH_LINE, summarize_node_output
 from splitbrain.harness.outcome import Check, Outcome
@@ -85,7 +85,7 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
         f"exit status {node_exit.fields.get('code')} at {at_ns / SECOND:.1f} s",
     ]
     if stayed_down and crash is not None and is_first_start_crash(crash):
-        lines += ["it had been crashed during its first start", *FIRST_START_FACTS]
+        lines += [str(describe_crashes(node, crash.parameters)), *FIRST_START_FACTS]
     if node in find_corrupted_nodes(log, at_ns):
         return make_finding_for_corrupted_node(node, lines, at_ns)
     signature = _exit_signature(node_exit)

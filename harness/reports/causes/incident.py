@@ -138,6 +138,7 @@ def build_node_incident(run: RunFiles, finding: Finding, node: str, at_ns: int) 
         event = min(exits, key=lambda event: abs(event["t"] - at_ns))
         at_ns = event["t"]
         error = "\n".join([event.get("first_error") or "", *event.get("last_lines", [])[-1:]])
+    at_ns = max(0, at_ns)
     return Incident(Symptom.NODE_FAILURE, at_ns, at_ns, node, finding, error=error)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.crashes.records import (
@@ -74,7 +75,8 @@ def _add_crash_points(fault: RecordedFault, reported: Sequence[FaultStep]) -> li
     for crash, record in zip(crashes, records, strict=False):
         victim = fault.nodes[0]
         text = str(describe_crashes(victim, encode_crashes_as_fault_parameters([crash])))
-        step = FaultStep(fault.id, effect, (victim,), record.at_ns, record.at_ns, text, crash_point=crash.point)
+        at_ns = 0 if crash.phase is NodePhase.FIRST_START else record.at_ns  # It came before the run's clock started.
+        step = FaultStep(fault.id, effect, (victim,), at_ns, at_ns, text, crash_point=crash.point)
         if lost := record.evidence.get("lost"):
             step = replace(step, lost_files={victim: parse_losses(lost).damaged_paths})
         kills = [kill for kill in reported if victim in kill.nodes and kill.start_ns <= record.at_ns and kill in steps]

@@ -15,6 +15,8 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.crashes import phases as phases_module
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.causes.story import tell_story
+from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import render_report
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.util.progress import SilentProgress
@@ -196,7 +198,7 @@ def test_search_observes_one_first_start_and_crashes_the_next(adapter, tmp_path)
 MULTI_STEP_BUGS = {
     "unsafe": (
         {**RESTART, "method": "kill after", "point": "create meta.new", "again": [RENAME_META]},
-        "and again before renaming a file to `meta` while it was restarting",
+        "n1 was killed before renaming a file to `meta` while it was restarting",
         "fatal: the metadata is missing",
     ),
     "unsafe-backup": (
@@ -215,7 +217,7 @@ def test_bug_that_needs_several_steps_is_found_and_its_fix_passes(run_crash_faul
     result = run_crash_fault("safe" if is_fixed else bug, parameters)
     assert (result.outcome == Outcome.VIOLATION) != is_fixed, result.reasons
     if not is_fixed:
-        assert cause in result.reasons[0]
+        assert cause in tell_story(read_run(Path(result.run))).lines[0]
         assert error in result.reasons[0]
 
 
