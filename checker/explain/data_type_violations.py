@@ -219,6 +219,16 @@ def _diagnose_grow_only_set(
     attempted = {freeze(op.value) for op in prefix if op.f != "read"} | set(model.init)
     unexpected = [element for element in elements if element not in attempted]
     if unexpected:
+        for op in all_ops:
+            if (
+                op.f != "read"
+                and op.type == FAIL
+                and freeze(op.value) == unexpected[0]
+                and op.invoked < (impossible.returned or 0)
+            ):
+                add = text_formatting.describe_op_with_completion_time(op)
+                reason = f"it holds {text_formatting.format_value(op.value)} from {add}, which was reported as failed"
+                return Diagnosis(reason, [op, impossible], rule=rules.REFUSED)
         reason = f"it holds {text_formatting.format_value(unexpected[0])}, which no client had begun to add"
         return Diagnosis(reason, [impossible], rule=rules.INVENTED)
 

@@ -211,11 +211,11 @@ def _describe_overwrite(lifetimes: ValueLifetimes, impossible: Op, observed: Sta
     deadline = f"before the {impossible.f} began"
     if after_old is before_impossible is lifetimes.lifetime_of(overwrite.newer).first_producer:
         update = text_formatting.describe_op_with_completion_time(after_old)
-        if observed == (None,):
-            return f"{update} had given the key a value {deadline}"
         if after_old.f == "cas" and (freeze(after_old.value[0]),) != observed:
             # The cas names the value that it overwrote, and that is another one.
             return f"{update} had stored a newer value than {old} {deadline}"
+        if observed == (None,):
+            return f"{update} had given the key a value {deadline}"
         return f"{update} had overwritten {old} {deadline}"
 
     finished = text_formatting.describe_op_with_interval(before_impossible)

@@ -79,7 +79,7 @@ def find_worst_violation(
     ):
         worst = _isolate_case(model, operations, case, meter)
     else:
-        worst = _classify_violation(model, operations, meter, is_traced=is_traced and case is not None)
+        worst = _classify_violation(model, operations, meter, is_traced=is_traced)
         if case is not None and _can_explain(case, model, worst.rule):
             worst = _isolate_case(model, operations, case, meter)
         elif worst.rule == rules.STALE and is_traced:

@@ -200,7 +200,8 @@ class Classifier:
         doubtful: set[Miss] = set()
         for node, stale in stale_by_node.items():
             longest = sorted(stale, key=lambda case: -len(case.wrong))[:_MAX_COMPARED_CASES]
-            if node is not None and not any(map(_has_caught_up, stale)) and any(map(self._was_overtaken, longest)):
+            is_recurrent = node is not None and sum(len(case.wrong) for case in stale) > 1
+            if is_recurrent and not any(map(_has_caught_up, stale)) and any(map(self._was_overtaken, longest)):
                 doubtful.update(case.miss for case in stale)
         reason = "Other nodes kept it. This node never showed it, although it showed later updates."
         return [
@@ -209,10 +210,9 @@ class Classifier:
         ]
 
     def _was_overtaken(self, case: Case) -> bool:
-        first, last = case.wrong[0].op, case.wrong[-1].op
-        return first is not last and any(
+        last = case.wrong[-1].op
+        return any(
             (read.node, read.f) == (last.node, last.f)
-            and first.invoked <= read.invoked
             and get_end(read) < last.invoked
             and update.invoked > case.miss.since
             for read, update in self._sightings
@@ -222,7 +222,7 @@ class Classifier:
         """Classifies responses after which no response shows the update."""
         nodes = _collect_nodes(case.wrong)
         unasked = case.list_unasked_holders()
-        forks = case.list_forks()
+        forks = [fork for fork in case.list_forks() if fork.op.f != "append" or self._is_confirmed(case, fork.op)]
         is_final = self.is_final(case.wrong[-1])
         may_lag = nodes <= self._lagging_nodes
         if case.miss.disputed.issuperset(case.wrong):
@@ -247,6 +247,14 @@ class Classifier:
         if unasked:
             return case._replace(reason=f"The key was not read again at {' or '.join(unasked)}, which had it.")
         return case._replace(reason="The key was not read long enough to show whether the store still had it.")
+
+    def _is_confirmed(self, case: Case, append: Op) -> bool:
+        """Checks that more than some replica put an append onto an old value. Only reads tell what an append found."""
+        reads = (read for read in case.trace.responses if read.op.f != "append")
+        return any(
+            (read.op.node == append.node or self.is_final(read)) and case.trace.is_sighting(read, Miss(append, 0))
+            for read in reads
+        )
 
     def _is_persistent(self, case: Case, *, is_last: bool) -> bool:
         readers = [wrong.op.process for wrong in case.wrong]

@@ -54,6 +54,28 @@ class _Evidence(NamedTuple):
     version: _Version
 
 
+class _Timeline:
+    """The newest evidence at each moment: each entry starts and ends later than the one before."""
+
+    def __init__(self) -> None:
+        self._entries: list[_Evidence] = []
+
+    def add(self, evidence: _Evidence) -> None:
+        if not self._entries or evidence.start > self._entries[-1].start:
+            self._entries.append(evidence)
+
+    def has_replaced(self, old: _Version) -> bool:
+        return any(last.version is not old and last.start > old.known_at for last in self._entries[-1:])
+
+    def list_replacements(self, old: _Version, before: int) -> list[_Evidence]:
+        """Returns the first and the most recent evidence that `old` was replaced before a position."""
+        first = bisect_right(self._entries, old.known_at, key=lambda evidence: evidence.start)
+        stop = bisect_left(self._entries, before, key=lambda evidence: evidence.end)
+        indexes = range(first, stop)
+        entries = (self._entries[index] for index in (*indexes[:1], *indexes[-_MAX_CANDIDATES:]))
+        return [evidence for evidence in entries if evidence.version is not old]
+
+
 class RegisterTrace(Trace):
     """The trace of a register. `effects` gives the value that each operation found, and the value that it wrote."""
 
@@ -69,7 +91,8 @@ class RegisterTrace(Trace):
                 self._by_update[op.invoked] = _Version(op, op, found)
                 self._by_value.setdefault(written, []).append(self._by_update[op.invoked])
         self._find_proofs()
-        self._timeline: list[_Evidence] = []  # each entry starts and ends later than the one before
+        # These are apart, because a read of the old value during an update would otherwise hide that update.
+        self._written, self._read = _Timeline(), _Timeline()
         outdated = self._find_outdated_responses()
         self._credit_parents()
         self._group_into_misses(outdated)
@@ -113,24 +136,21 @@ class RegisterTrace(Trace):
         pending = [_Evidence(v.known_at, v.invoked, v.update, v) for v in self._by_update.values() if v.update]
         heapq.heapify(pending)
         outdated = []
-        newest_start = -1
         for response in self.responses:
             op = response.op
             while pending and pending[0].end < op.invoked:
                 evidence = heapq.heappop(pending)
-                if evidence.start > newest_start:
-                    newest_start = evidence.start
-                    self._timeline.append(evidence)
+                timeline = self._written if evidence.op is evidence.version.update else self._read
+                timeline.add(evidence)
             count = self._count_versions(response.value, get_end(op))
             if not count:
                 self.has_unexpected_value = True
                 continue
             version, *rivals = rankings[response.value][count]
-            current = self._timeline[-1].version if self._timeline else version
-            is_outdated = version is not current and version.known_at < newest_start
+            is_outdated = all(map(self._is_replaced, (version, *rivals)))
             if is_outdated:
                 outdated.append((response, version))
-            is_ambiguous = any(is_outdated or rival is current or rival.known_at >= newest_start for rival in rivals)
+            is_ambiguous = any(is_outdated or not self._is_replaced(rival) for rival in rivals)
             if is_ambiguous or version.update is None:
                 continue
             response.source = version.update
@@ -139,6 +159,9 @@ class RegisterTrace(Trace):
             if not is_outdated and op.invoked not in self._by_update:
                 heapq.heappush(pending, _Evidence(get_end(op), op.invoked, op, version))
         return outdated
+
+    def _is_replaced(self, version: _Version) -> bool:
+        return self._written.has_replaced(version) or self._read.has_replaced(version)
 
     def _credit_parents(self) -> None:
         """Counts a sighting of what cas(1, 2) wrote as a sighting of 1, which has evidently not been lost."""
@@ -152,13 +175,12 @@ class RegisterTrace(Trace):
     def _group_into_misses(self, outdated: list[tuple[Response, _Version]]) -> None:
         misses: dict[_Version, Miss] = {}
         for response, old in outdated:
-            first = bisect_right(self._timeline, old.known_at, key=lambda evidence: evidence.start)
-            stop = bisect_left(self._timeline, response.op.invoked, key=lambda evidence: evidence.end)
-            recent = self._timeline[max(first, stop - _MAX_CANDIDATES) : stop]
-            missed = _choose_missed([evidence for evidence in recent if evidence.version is not old], response, old)
+            before = response.op.invoked
+            candidates = self._written.list_replacements(old, before) + self._read.list_replacements(old, before)
+            missed = _choose_missed(candidates, response, old)
             version = missed.version
             if version not in misses:
-                since = next(self._timeline[i].end for i in range(first, stop) if self._timeline[i].version is not old)
+                since = min(evidence.end for evidence in candidates)
                 misses[version] = Miss(version.update, since, last_sighting=version.last_sighting)
             misses[version].wrong.append(response)
             if not version.is_after(old):

@@ -10,8 +10,6 @@ from msgspec.structs import replace
 from ..explain import rules
 from ..history import FAIL, History, Op
 from ..models.base import Model
-from ..models.counters import Counter
-from ..models.sets import GrowOnlySet
 from ..subhistories import split_into_independent_objects
 from ..transactions.consistency_models import model_forbids_anomaly
 from ..verdict import INVALID, Verdict
@@ -55,12 +53,11 @@ def add_fate(verdict: Verdict, history: History, model: Model, final_indexes: Co
     if not cases:
         return
     case = cases[0]
-    if case.anomaly is Anomaly.UNDECIDED and model.waits and isinstance(model, GrowOnlySet | Counter) and not finals:
+    is_last_read_final = model.waits and not finals and not case.list_unasked_holders()
+    if case.anomaly is Anomaly.UNDECIDED and is_last_read_final:
         case = case.decide(Anomaly.LOST, "The last read lacks it, and this model takes that read as final.")
     if case.anomaly not in LASTING:
         case = case._replace(wrong=case.wrong[_find_wrong(case, verdict.first_impossible) :])
-    if verdict.rule == _LOST_ELEMENTS and case.anomaly not in LASTING and not finals:
-        return  # Jepsen calls an element lost whenever the last read lacks it.
     verdict.fate = describe_case(case, classifier)
     if verdict.rule == _LOST_ELEMENTS and case.anomaly in LOSSES:
         return
@@ -87,6 +84,8 @@ def _change_rule(verdict: Verdict, rule: str) -> None:
     if verdict.rule in rules.NAMED:
         old, new = f", {rules.NAMED[verdict.rule]}: ", f", {rules.NAMED.get(rule, 'which is wrong')}: "
         verdict.reason = verdict.explanation = verdict.explanation.replace(old, new, 1)
+    elif verdict.rule == _LOST_ELEMENTS:
+        verdict.reason = verdict.explanation = verdict.explanation.replace(" lost: ", " missing at the end: ", 1)
     verdict.rule = rule
 
 

@@ -64,8 +64,7 @@ from tests.support.sampling import scaled_count, seeds
             [("add", 1, None), ("add", 2, None), ("read", None, []), ("read", None, [2])],
             (
                 "which shows a lost update: it lacks 1 and 1 more, although add 1 "
-                "(process 0, completed at 1.000 s) was acknowledged before the read began, "
-                "and no later read has it."
+                "(process 0, completed at 1.000 s) was acknowledged before the read began."
             ),
         ),
         (
@@ -182,7 +181,7 @@ def verify_reported_return(name: str, seed: int) -> tuple[int, int] | None:
     if verdict.first_impossible is None:
         return None
     reported = next(op for op in operations if op.invoke_index == verdict.first_impossible["invoke_index"])
-    worst = find_worst_violation(model, operations, (), BudgetMeter(Budget(seconds=None)))
+    worst = find_worst_violation(model, operations, (), BudgetMeter(Budget(seconds=None)), None, is_traced=False)
     assert reported.returned == _first_impossible_return(model, worst.operations), seed
     if verdict.rule == rules.LOST:
         (lost_element,) = [op.value for op in worst.operations if op.f == model.puts]

@@ -69,6 +69,7 @@ def find_fate(model: str, script: str) -> Fate:
         ("append", "1a1 1r[1,1]", "duplicated"),
         ("key-value", "1a1 1a2 1a3 1r[1,3] 1w7 1R7", "lost"),
         ("grow-only-set", "1i1 1i2 2r[2] 2R[1,2]", "stale"),
+        ("grow-only-set", "1i1! 1r[1]", "failed-update"),
         ("set-full", "1i1 1i2 1R[1,2] 2R[2]", "diverged"),
         ("set-full", "1i1 1i2? 1r[1,2] 1R[1]", "vanished"),
         ("set-full", "1i1 1i2? 1r[1,2] 1r[1] 1i3/b 1R[]/b", "lost"),
@@ -85,6 +86,13 @@ def test_other_keys_show_that_a_node_was_behind() -> None:
     meanwhile = " ".join(f"2w{value}/b" for value in range(25))
     assert find_fate("register", f"1w1 2w2 {meanwhile} 2r2 1r1 2w3 2r24/b").anomaly is Anomaly.STALE
     assert find_fate("register", f"1w1 2w2 {meanwhile} 2r2 1r1 2w3").anomaly is Anomaly.UNDECIDED
+
+
+def test_read_during_an_update_does_not_hide_its_loss() -> None:
+    events = parse_events("1w1 1w2 1r1 1R1")
+    events.insert(5, events.pop(3))
+    history = History.from_events({**event, "i": index} for index, event in enumerate(events))
+    assert check(history, make_model("register")).rule == rules.LOST
 
 
 def test_fate_tells_the_story_of_the_value() -> None:
@@ -137,7 +145,7 @@ def test_generated_history_never_gets_a_wrong_anomaly(model: str, defect: str) -
                 FaultyReplicas(seed, model, defect).run(final_reads=final_reads), make_model(model), BUDGET, workers=1
             )
             assert not any("failed with" in warning for warning in verdict.warnings)
-            if verdict.verdict != "invalid" or (model == "set-full" and not final_reads):
+            if verdict.verdict != "invalid":
                 continue
             allowed = set(true)
             if not (keeps_evidence and final_reads):

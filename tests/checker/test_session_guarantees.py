@@ -370,7 +370,7 @@ def test_list_staleness_is_measured_from_the_missing_element() -> None:
 def test_explanation_summarizes_staleness_and_guarantees() -> None:
     verdict = check(History(parse_script("1w1 1w2 2r1")), Register())
     summary = (
-        "Reads were up to 50 ms stale (at most 150), 1 update behind; "
+        "The stalest read was at least 50 ms and 1 update behind; on these keys, "
         "each client still read its own writes and never went"
     )
     assert summary in verdict.explanation

@@ -9,6 +9,7 @@ import pytest
 
 from splitbrain.checker import Budget, History, Verdict, check, make_model, rules
 from splitbrain.checker.explain import worst_violation
+from splitbrain.checker.fate import classifier
 
 SECOND = 1_000_000_000
 FUNCTIONS = {
@@ -82,16 +83,16 @@ def check_script(model: str, script: str) -> Verdict:
         (
             "cas-register",
             "0w1 0w2 1r1 2r2 0c2-3 0c2-4 1r4",
-            rules.REPLACED_TWICE,
+            rules.LOST,
             "a",
             "which shows a lost update: only 3 was possible",
         ),
         ("append", "0a1 0a2 1r1, 0a3? 3a4? 1r1,2,3 2r1,2,4", rules.DIVERGED, "a", "this read has 4 there"),
         # An unacknowledged update is not called lost, and an old value is only stale if a newer one may still appear.
-        ("append", "0a1? 1r1, 1a2 1r2, 1r2,", rules.DIVERGED, "a", "this read has 2 there"),
-        ("register", "0w1 0w2? 1r2 1r1 2r1", rules.STALE, "a", "a stale read"),
-        ("register", "0w1 0w2 2r2 1r1 1r1", rules.STALE, "a", "ms stale"),
-        ("register", "0w1 0w2 1r1", rules.STALE, "a", "ms stale"),
+        ("append", "0a1? 1r1, 1a2 1r2, 1r2,", rules.VANISHED, "a", "this read has 2 there"),
+        ("register", "0w1 0w2? 1r2 1r1 2r1", rules.VANISHED, "a", "returned 1"),
+        ("register", "0w1 0w2 2r2 1r1 1r1", rules.STALE_OR_LOST, "a", "a stale read or a lost update"),
+        ("register", "0w1 0w2 1r1", rules.STALE_OR_LOST, "a", "a stale read or a lost update"),
     ],
 )
 def test_worst_violation_is_reported(model: str, script: str, rule: str, key: str, excerpt: str) -> None:
@@ -105,7 +106,6 @@ def test_worst_violation_is_reported(model: str, script: str, rule: str, key: st
 
 def test_reads_that_lack_a_lost_update_do_not_count_as_stale() -> None:
     verdict = check_script("register", "0w1 0w2 1r1 2r2 0w3 1r2 2r2 1r2")
-    assert "ms stale" in verdict.explanation  # the first read
     assert verdict.promises["stale_reads"]["count"] == 1
     assert "stale" not in check_script("register", "0w1 0w2 1r1 2r1").explanation
 
@@ -116,7 +116,7 @@ def test_array_code_classifies_a_large_register_like_the_general_code(
 ) -> None:
     rng = Random(1)
     last = 0
-    tokens = ["0w1", "0w2", "1r1"]
+    tokens = ["0w1", "0w2", "1r1", "1r2"]
     for number in range(3, 150):
         last = number
         tokens += [f"0w{number}", f"{rng.randint(1, 3)}r{number}"]
@@ -129,6 +129,7 @@ def test_array_code_classifies_a_large_register_like_the_general_code(
     model = make_model("cas-register")
     history = parse_history(" ".join(tokens))
     unlimited = Budget(seconds=None)  # With a time limit, a busy machine would give a poorer explanation.
+    monkeypatch.setattr(classifier, "MAX_TRACED_OPS", 0)
     expected = check(history, model, unlimited)
     monkeypatch.setattr(worst_violation, "_MIN_OPS_FOR_ARRAYS", 1)
     monkeypatch.setattr(worst_violation, "_ReadAnalysis", None)

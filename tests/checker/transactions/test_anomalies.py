@@ -198,8 +198,12 @@ def test_value_retried_after_an_abort_may_be_read() -> None:
 @pytest.mark.parametrize(
     "history, rule, expected_text",
     [
-        (serial_history("ax1", "ax2", "rx1", "rx12"), "G-single-realtime", "G-single-realtime (1, a stale read)"),
-        (serial_history("ax1", "ax2", "rx1", "rx1"), "lost-write", 'appended 2 to key "x", which was acknowledged'),
+        (
+            serial_history("ax1", "ax2", "rx1", "rx12"),
+            "G-single-realtime",
+            "G-single-realtime (1, a read of an old state)",
+        ),
+        (serial_history("ax1", "ax2", "rx1", "rx1"), "lost-write", "the append of 2 on key x was acknowledged"),
         (
             serial_history("ax1", "ax2", "rx1", "rx12", "ax3", "ax4", "rx124", "rx124"),
             "lost-write",
@@ -214,7 +218,7 @@ def test_most_severe_anomaly_is_reported_first(history: History, rule: str, expe
     assert expected_text in verdict.explanation
     # The counterexample consists of the transactions of this anomaly.
     if "cycle" not in verdict.anomalies[rule]:
-        assert str(verdict.core[0]["process"]) in verdict.anomalies[rule]["examples"][0]
+        assert verdict.core[0]["process"] == verdict.fate.update.process
 
 
 def test_lost_register_write_is_reported_only_for_realtime_models() -> None:
