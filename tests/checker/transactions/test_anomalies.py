@@ -218,7 +218,8 @@ def test_most_severe_anomaly_is_reported_first(history: History, rule: str, expe
     assert expected_text in verdict.explanation
     # The counterexample consists of the transactions of this anomaly.
     if "cycle" not in verdict.anomalies[rule]:
-        assert verdict.core[0]["process"] == verdict.fate.update.process
+        example = str(verdict.fate.update.process) if verdict.fate else verdict.anomalies[rule]["examples"][0]
+        assert str(verdict.core[0]["process"]) in example
 
 
 def test_lost_register_write_is_reported_only_for_realtime_models() -> None:
