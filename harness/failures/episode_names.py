@@ -6,8 +6,10 @@ from collections.abc import Sequence
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.crash_point_coverage import SERVING_PHASES
 from splitbrain.harness.failures.fault_times import scheduled_start_time_ns
 from splitbrain.harness.faults.catalog import describe_fault
+from splitbrain.harness.faults.crashes.records import parse_crashes_from_fault_parameters
 from splitbrain.harness.faults.scheduling.rounds import split_round_from_id
 from splitbrain.harness.faults.storage.power import OPT_IN_LABELS
 from splitbrain.harness.reports.records import RecordedFault
@@ -20,7 +22,6 @@ PHRASES = {
     "power": "a power cut of {nodes}",
     "pause": "a pause of {nodes}",
     "partition": "a partition ({label})",
-    "crash": "a crash and restart of {nodes} ({label})",
 }
 
 
@@ -30,14 +31,26 @@ def name_faults(faults: Sequence[Fault], plan: Plan, recorded_faults: Sequence[R
     if all(isinstance(fault.at, int) for fault in faults):
         faults = sorted(faults, key=scheduled_start_time_ns)
     first, *others = (_name_fault(fault, plan, recorded_by_id.get(fault.id)) for fault in faults)
-    return f"{first} together with {join_with_and(others)}" if others else first
+    return f"{first} combined with {join_with_and(others)}" if others else first
 
 
 def _name_fault(fault: Fault, plan: Plan, recorded: RecordedFault | None) -> str:
     label = describe_fault(fault, has_leader=plan.has_leader)
+    if recorded and (point := _describe_simple_crash(fault)):
+        return f"a crash and restart of {_name_nodes(fault, plan, recorded.nodes)} ({point})"
     if recorded and fault.family in PHRASES and fault.kind not in OPT_IN_LABELS:
         return PHRASES[fault.family].format(label=label, nodes=_name_nodes(fault, plan, recorded.nodes))
     return f'the fault "{label}"' if fault.family in label else f'the {fault.family} fault "{label}"'
+
+
+def _describe_simple_crash(fault: Fault) -> str | None:
+    """Returns None unless one serving node dies once. To reach other phases, a crash takes further nodes down."""
+    if fault.family != "crash" or fault.kind not in {"kill", "power"}:
+        return None
+    crashes = parse_crashes_from_fault_parameters(fault.parameters)
+    if len(crashes) != 1 or crashes[0].phase not in SERVING_PHASES:
+        return None
+    return f"{crashes[0].method} `{crashes[0].point}`"
 
 
 def _name_nodes(fault: Fault, plan: Plan, nodes: Sequence[str]) -> str:

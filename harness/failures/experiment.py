@@ -2,7 +2,8 @@
 
 `harness/reports/causes/experiment.py` defines the terms, and draws the conclusion. This module chooses the runs. All
 of them have the same load and the same planned length. The control runs first, and then keeps pace with the trial that
-has run most often. Among the trials, the one that is most likely to fail runs next.
+has run most often. Among the trials, the one that is most likely to fail runs next. Once a few faults have
+caused the failure together, each of them is tried alone.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -62,6 +64,7 @@ ESTIMATED_OVERHEAD_SECONDS = 6.0  # to start and stop the cluster, and to check 
 MAX_LENGTH_FACTOR = 1.75
 MIN_RUNS_PER_TRIAL = 3
 MAX_RUNS_PER_TRIAL = 8
+MAX_FAULTS_TO_SPLIT = 4
 MAX_REASON_LENGTH = 160
 OTHER_VIOLATIONS_FOLDER = "experiment"
 
@@ -80,8 +83,11 @@ def run_experiment(failed_run: Path, results_folder: Path, budget_seconds: float
     # removes what a killed one has left.
     scratch_folder = results_folder.absolute() / f".{zlib.crc32(failed_run.name.encode()):x}"
     try:
+        run = read_run(failed_run)
+        if not run.operations:
+            return  # The cluster never came up. The run itself has then tried a start without faults.
         with open_series(min(budget_seconds, MAX_EXPERIMENT_SECONDS)) as series:
-            _Experimenter(read_run(failed_run), scratch_folder, series, progress).run_trials()
+            _Experimenter(run, scratch_folder, series, progress).run_trials()
     except (ClusterError, UsageError, ResultsWriteError, OSError) as error:
         progress.print_message(f"the experiment could not go on: {error}")
     except Exception:
@@ -94,7 +100,7 @@ def run_experiment(failed_run: Path, results_folder: Path, budget_seconds: float
 class _RunningTrial:
     scenario: Scenario
     record: Trial
-    prior_rate: float = 0.0  # the guess at its failure rate before the first run
+    prior_rate: float = 0.0  # the guess at its failure rate before the first run; with 0, it does not run yet
     runs_without_verdict: int = 0
     # This saves time. It ends if a run stops at another violation, which may have come before the expected one.
     stops_at_violation: bool = True
@@ -109,7 +115,9 @@ class _RunningTrial:
 
     @property
     def is_worth_another_run(self) -> bool:
-        return self.attempts < (MAX_RUNS_PER_TRIAL if self.record.failed else MIN_RUNS_PER_TRIAL)
+        if self.record.failed:
+            return self.attempts < MAX_RUNS_PER_TRIAL
+        return self.prior_rate > 0 and self.attempts < MIN_RUNS_PER_TRIAL
 
 
 def _list_suspect_combinations(episodes: Sequence[Episode]) -> list[list[Episode]]:
@@ -130,14 +138,21 @@ def _plan_trials(run: RunFiles) -> tuple[_RunningTrial, list[_RunningTrial]]:
     combinations = _list_suspect_combinations(rank_suspect_episodes(original, run))
     lengths = [build_repeating_scenario(original, episodes, seconds).plan.seconds for episodes in combinations]
     seconds = max((length for length in lengths if length <= MAX_LENGTH_FACTOR * lengths[0]), default=seconds)
-    trials: list[_RunningTrial] = []
-    for episodes, length in zip(combinations, lengths, strict=True):
-        faults = [fault for episode in episodes for fault in episode]
+    combinations = [episodes for episodes, length in zip(combinations, lengths, strict=True) if length <= seconds]
+    trials: dict[tuple[str, ...], _RunningTrial] = {}
+
+    def add_trial(episodes: Sequence[Episode], prior_rate: float) -> None:
+        faults = list(chain.from_iterable(episodes))
         record = Trial(name_faults(faults, original.plan, run.faults), tuple(fault.id for fault in faults))
-        if length <= seconds:
-            scenario = build_repeating_scenario(original, episodes, seconds)
-            trials.append(_RunningTrial(scenario, record, prior_rate=1 / (len(trials) + 2)))
-    return _RunningTrial(build_repeating_scenario(original, [], seconds), Trial()), trials
+        scenario = build_repeating_scenario(original, episodes, seconds)
+        trials.setdefault(record.fault_ids, _RunningTrial(scenario, record, prior_rate))
+
+    for rank, episodes in enumerate(combinations):
+        add_trial(episodes, 1 / (rank + 2))
+    for episodes in combinations:
+        for fault in chain.from_iterable(episodes):
+            add_trial([(fault,)], 0.0)
+    return _RunningTrial(build_repeating_scenario(original, [], seconds), Trial()), list(trials.values())
 
 
 def _is_repeat(expected: Finding, found: Finding) -> bool:
@@ -227,8 +242,16 @@ class _Experimenter:
             return control
         if self._conclude().conclusion != Conclusion.UNDECIDED:
             return None
+        self._prefer_parts_of_failed_trials()
         open_trials = [trial for trial in self._trials if trial.is_worth_another_run]
         return max(open_trials, key=lambda trial: trial.estimated_rate, default=None)
+
+    def _prefer_parts_of_failed_trials(self) -> None:
+        failed_ids = [set(trial.record.fault_ids) for trial in self._trials if trial.record.failed]
+        for trial in self._trials:
+            is_part = any(set(trial.record.fault_ids) < ids for ids in failed_ids if len(ids) <= MAX_FAULTS_TO_SPLIT)
+            if is_part and not trial.attempts:
+                trial.prior_rate = 1.0
 
     def _run_and_count(self, trial: _RunningTrial) -> RunResult:
         label = f"with {trial.record.faults}" if trial.record.faults else "without faults"

@@ -12,8 +12,10 @@ from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 from splitbrain.harness.failures import experiment
+from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import Conclusion, Trial, conclude_experiment, read_experiment
+from splitbrain.harness.reports.records import RecordedFault
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.simenv.environment_parameters import Conditions
@@ -104,6 +106,12 @@ def test_needed_faults_are_found_with_a_control_of_the_same_length(store, needed
     assert len({scenario.plan.seconds for scenario in store.scenarios}) == 1
 
 
+def test_episode_that_fails_is_reduced_to_the_fault_that_is_enough(store, monkeypatch):
+    monkeypatch.setattr(experiment, "rank_suspect_episodes", lambda *_: [(PAUSE, KILL)])
+    result = store.experiment(lambda faults: store.failure if "kill" in faults else PASS)
+    assert result.sufficient_fault_ids == ("kill-1",)
+
+
 def test_failure_that_never_comes_back_is_undecided(store):
     assert store.experiment(lambda _: PASS).conclusion == Conclusion.UNDECIDED
 
@@ -154,3 +162,23 @@ def test_error_in_an_experiment_is_not_raised(store, error):
 def test_external_cluster_gets_no_experiment():
     assert experiment.can_experiment_with(Plan())
     assert not experiment.can_experiment_with(Plan(cluster="external"))
+
+
+def test_cluster_that_never_came_up_gets_no_experiment(store):
+    (store.folder / "history.jsonl").unlink()
+    assert store.experiment(store.fail_with_any_fault) is None
+
+
+@pytest.mark.parametrize(
+    "family, target, nodes, parameters, phrase",
+    [
+        ("power", "all", ORDER["order"], {}, "a power cut of all nodes"),
+        ("kill", "leader", ["n2"], {}, "a kill and restart of the leader"),
+        ("crash", "one", ["n2"], {"point": "sync log", "phase": "follower"}, "a crash and restart of one node ("),
+        ("crash", "one", ["n2"], {"point": "sync log", "phase": "quorum"}, "the crash fault "),
+    ],
+)
+def test_fault_is_named_by_the_nodes_that_it_hits(family, target, nodes, parameters, phrase):
+    fault = Fault("f", family, "kill", (target,), {**ORDER, "method": "kill before", **parameters}, 1, 2)
+    recorded = RecordedFault("f", family, "kill", "", resolved={"nodes": nodes})
+    assert name_faults([fault], Plan(), [recorded]).startswith(phrase)
