@@ -172,15 +172,19 @@ def _adds_nothing(earlier: Finding, found: Finding) -> bool:
     return _may_be_repeat(earlier, found) or (earlier.rule != rules.STALE_OR_LOST and _is_repeat(earlier, found))
 
 
-def _has_tested_whole_load(result: RunResult, *, stops_at_violation: bool) -> bool:
-    """Returns whether it means anything that a run lacks the expected violation."""
-    if result.outcome != Outcome.VIOLATION:
-        return result.outcome == Outcome.PASS
-    incomplete_checks = {*NODE_FAILURE_CHECKS, Check.LIVENESS}
-    return not stops_at_violation and all(
-        finding.outcome in {Outcome.VIOLATION, Outcome.PASS} and finding.check not in incomplete_checks
-        for finding in result.findings
-    )
+def _has_same_failure(expected: Finding, result: RunResult, *, stops_at_violation: bool) -> bool | None:
+    """Returns None if the run has no verdict on that, for example because another violation has cut it short."""
+    if result.outcome == Outcome.PASS:
+        return False
+    if any(_is_repeat(expected, found) for found in result.findings if found.is_store_failure):
+        return True
+    if stops_at_violation or any(_is_repeat(expected, symptom) for symptom in result.symptoms):
+        return None
+    for found in result.findings:
+        has_ended_load = found.check in {*NODE_FAILURE_CHECKS, Check.LIVENESS}
+        if has_ended_load or not found.is_violation or _may_be_repeat(expected, found):
+            return None
+    return False
 
 
 class _Experimenter:
@@ -259,12 +263,8 @@ class _Experimenter:
             trial.scenario, out=str(self._scratch_folder), name="r", stop_at_violation=trial.stops_at_violation
         )
         result = run_scenario(scenario, _TrialProgress(self._series, self._progress, label), report=False)
-        violations = [finding for finding in result.findings if finding.is_store_failure]
-        has_failed = any(_is_repeat(self._violation, found) for found in violations)
-        is_unclear = any(_may_be_repeat(self._violation, found) for found in violations)
-        if has_failed or (
-            not is_unclear and _has_tested_whole_load(result, stops_at_violation=trial.stops_at_violation)
-        ):
+        has_failed = _has_same_failure(self._violation, result, stops_at_violation=trial.stops_at_violation)
+        if has_failed is not None:
             trial.record = replace(trial.record, failed=trial.record.failed + has_failed, runs=trial.record.runs + 1)
             self._progress.print_message(f"  {label}: the same failure in {trial.record.counts}")
         else:

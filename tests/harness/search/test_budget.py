@@ -99,7 +99,7 @@ def test_keep_going_explains_each_violation_once_and_lists_all_at_the_end(store_
     assert "seed 4: lost key" in printed
     assert "seed 3: bad index" not in printed
     assert "folder-3" in printed
-    assert re.search(r"replay .*folder-2$", printed, re.MULTILINE)
+    assert re.search(r"^report .*folder-2$", printed, re.MULTILINE)
     outcome, first, first_folder, second, second_folder = printed.splitlines()[-5:]
     assert (Path(first_folder.strip()).name, Path(second_folder.strip()).name) == ("folder-2", "folder-4")
     assert outcome == "violation  5 runs: 3 violation, 2 pass"
