@@ -14,6 +14,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from splitbrain.checker import rules
+from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations
 from splitbrain.harness.analysis.findings import Finding, find_primary_violation
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
@@ -27,12 +29,12 @@ from splitbrain.harness.failures.replay import (
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
 from splitbrain.harness.failures.same_failure import has_same_violation
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
-from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
+from splitbrain.harness.failures.suspect_faults import extract_suspect_pause, rank_suspect_episodes
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.scheduling.rounds import split_round_from_id
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.series import open_series
@@ -41,10 +43,13 @@ from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 
 # An attempt has time for this many rounds, within these limits. The limits are scaled up for slow stores.
-WANTED_ROUNDS = 4
+WANTED_ROUNDS = 6
 MIN_ATTEMPT_SECONDS = 15.0
 MAX_ATTEMPT_SECONDS = 30.0
-SUSPECT_COUNTS = (1, 3, 9)
+FEW_SUSPECTS = 3
+MANY_SUSPECTS = 9
+# The workload that shows these is a matter of chance, and another may show them better: a register overwrites a loss.
+ANOMALIES_OF_ANY_WORKLOAD = frozenset({rules.LOST, *rules.GENERAL}) - {rules.STALE}
 MAX_NAMED_FAULTS = 3
 MAX_ERRORS_IN_A_ROW = 3
 
@@ -64,30 +69,38 @@ class Recurrence(NamedTuple):
     seconds: float
 
 
-def plan_attempts(
-    scenario: Scenario, suspects: Sequence[Episode], findings: Sequence[Finding], series_number: int
-) -> Iterator[Scenario]:
-    """Yields one series of scenarios with more and more of the suspects. The first series has the number 0."""
-    if series_number and len(suspects) > 1:
-        next_suspect = suspects[1 + (series_number - 1) % (len(suspects) - 1)]
-        yield _build_attempt(scenario, [next_suspect], stretch=1)
-    for count in sorted({min(count, len(suspects)) for count in SUSPECT_COUNTS}):
-        attempt = _build_attempt(scenario, suspects[:count], stretch=1 + min(series_number, 1))
-        if count <= 1 and series_number % 2 == 0:
-            attempt = _keep_violated_workloads(attempt, findings)
-        yield attempt
+def plan_attempts(scenario: Scenario, run: RunFiles) -> Iterator[list[Scenario]]:
+    """Yields endless series of scenarios. The main suspect is usually right, so it gets two attempts in each."""
+    suspects = rank_suspect_episodes(scenario, run)
+    pause = extract_suspect_pause(suspects[0][0], run) if suspects else None
+    for number in itertools.count():
+        stretch = 2 if number else 1
+        series = [_build_attempt(scenario, [(pause,)], 1)] if pause else []
+        if number and len(suspects) > 1:
+            series.append(_build_attempt(scenario, [suspects[1 + (number - 1) % (len(suspects) - 1)]], 1))
+        main_attempt = _build_attempt(scenario, suspects[:1], stretch)
+        series.append(_keep_violated_workloads(main_attempt, run.findings))
+        if len(suspects) > 1:
+            series.append(_build_attempt(scenario, suspects[:FEW_SUSPECTS], stretch))
+        series.append(main_attempt)
+        if len(suspects) > FEW_SUSPECTS:
+            series.append(_build_attempt(scenario, suspects[: MANY_SUSPECTS * (number + 1)], stretch))
+        yield series
 
 
 def _build_attempt(scenario: Scenario, episodes: Sequence[Episode], stretch: int) -> Scenario:
     scale = max(1.0, scenario.plan.time_scale)
-    wanted_seconds = WANTED_ROUNDS * build_repeating_scenario(scenario, episodes, 0).round_ns / SECOND + 2 * scale
+    wanted_seconds = WANTED_ROUNDS * build_repeating_scenario(scenario, episodes, 0).round_ns / SECOND + scale
     seconds = min(max(wanted_seconds, scale * MIN_ATTEMPT_SECONDS), scale * MAX_ATTEMPT_SECONDS)
     return build_repeating_scenario(scenario, episodes, stretch * seconds)
 
 
 def _keep_violated_workloads(scenario: Scenario, findings: Sequence[Finding]) -> Scenario:
     """Gives the whole rate to the workloads that have shown a violation."""
-    violated = {finding.subject for finding in findings if finding.is_violation and finding.check == Check.HISTORY}
+    anomalies = [finding for finding in findings if finding.is_violation and finding.check == Check.HISTORY]
+    if any(common_name_for_related_violations(finding.rule) in ANOMALIES_OF_ANY_WORKLOAD for finding in anomalies):
+        return scenario
+    violated = {finding.subject for finding in anomalies}
     workloads = tuple(name for name in scenario.plan.workloads if name in violated)
     return replace_scenario_fields(scenario, workloads=workloads or scenario.plan.workloads)
 
@@ -144,11 +157,8 @@ def _choose_scenarios(
     violation = find_primary_violation(run.findings)
     if violation is None:
         return None, itertools.repeat(recorded)
-    suspects = rank_suspect_episodes(recorded, run)
     last_resort = [recorded] if recorded.plan.seconds < budget_seconds / 2 else []
-    return violation, itertools.chain.from_iterable(
-        (*plan_attempts(recorded, suspects, run.findings, number), *last_resort) for number in itertools.count()
-    )
+    return violation, itertools.chain.from_iterable(series + last_resort for series in plan_attempts(recorded, run))
 
 
 def _describe_faults(scenario: Scenario) -> str:

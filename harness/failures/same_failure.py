@@ -12,6 +12,7 @@ from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.stale_read_roles import EXPLAINED_ROLES
 from splitbrain.harness.failures.sim_to_real import node_error_signature
 
+UNDECIDED_ANOMALIES = frozenset({rules.STALE_OR_LOST, rules.REPLACED_TWICE})
 OLD_VALUE_ANOMALIES = frozenset({rules.STALE, rules.LOST, rules.DIVERGED})
 
 
@@ -30,7 +31,7 @@ def is_same_violation(expected: Finding, actual: Finding) -> bool:
         return node_error_signature(actual) == error_signature
     if (actual.outcome, actual.check) != (expected.outcome, expected.check):
         return False
-    if _name_anomaly(expected) == rules.STALE_OR_LOST and _name_anomaly(actual) in OLD_VALUE_ANOMALIES:
+    if _name_anomaly(expected) in UNDECIDED_ANOMALIES and _name_anomaly(actual) in OLD_VALUE_ANOMALIES:
         return True  # The later run has decided what the first one left open.
     if _name_anomaly(actual) != _name_anomaly(expected):
         return False

@@ -16,14 +16,17 @@ from splitbrain.harness.failures.scripted_faults import (
     is_scripted_fault,
 )
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.scheduling.rounds import EPISODE_PARAMETER, FORMER_LEADER_PARAMETER, split_round_from_id
-from splitbrain.harness.faults.targets import find_role_targeted_by_fault
+from splitbrain.harness.faults.targets import ROLE_PARAMETER, find_role_targeted_by_fault
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
 from splitbrain.harness.reports.causes.incident import find_incident
 from splitbrain.harness.reports.causes.suspects import rank_suspects
+from splitbrain.harness.reports.leader_history import find_latest_election
 from splitbrain.harness.reports.records import RecordedFault
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
+from splitbrain.harness.reports.steps.step import Effect
 
 
 def rank_suspect_episodes(scenario: Scenario, run: RunFiles) -> list[Episode]:
@@ -41,6 +44,22 @@ def rank_suspect_episodes(scenario: Scenario, run: RunFiles) -> list[Episode]:
         suspects = [fault for fault in suspects if fault not in episode]
         episodes.append(_record_former_leaders(episode, scenario.plan, run))
     return episodes
+
+
+def extract_suspect_pause(suspect: Fault, run: RunFiles) -> Fault | None:
+    """Returns the most suspect step as a fault of its own, if it is a pause within the multi-step fault `suspect`.
+
+    A pause needs none of the steps that prepare a crash, so several times as many rounds of it fit into a run.
+    """
+    incident = find_incident(run)
+    ranked = rank_suspects(run, incident, list_fault_steps(run)) if incident and is_scripted_fault(suspect) else []
+    step = ranked[0].step if ranked else None
+    if step is None or step.effect is not Effect.PAUSE or step.end_ns is None:
+        return None
+    election = find_latest_election(run, step.start_ns, run.role_of(step.nodes[0]))
+    targets = ("leader",) if election and election.node in step.nodes else step.nodes
+    parameters = {name: value for name, value in suspect.parameters.items() if name in {"order", ROLE_PARAMETER}}
+    return Fault(suspect.id, PAUSE.name, PAUSE.name, targets, parameters, step.start_ns, step.end_ns)
 
 
 def _keep_one_round(suspects: Sequence[Fault]) -> list[Fault]:

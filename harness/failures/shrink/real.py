@@ -10,6 +10,7 @@ counts are also the experiment on the failure's cause.
 
 from __future__ import annotations
 
+import itertools
 import shutil
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -200,9 +201,9 @@ class _RealShrinker:
         """Brings the failure back, and then removes as much as possible."""
         if not self._accept_first_attempt():
             return
+        self._reduce_to_few_episodes()
         if self.best.faults:
             self._accept_first_candidate([real_passes.keep_faults(self.best, [])])
-        self._reduce_to_few_episodes()
         passes: list[Callable[[Scenario], Iterable[Scenario]]] = [
             lambda best: real_passes.remove_episodes(best, self._rank_episodes()),
             lambda best: real_passes.remove_single_faults(best, self._rank_episodes()),
@@ -264,12 +265,10 @@ class _RealShrinker:
         return rank_suspect_episodes(self.best, self._best_run)
 
     def _accept_first_attempt(self) -> bool:
-        suspects = self._rank_episodes()
-        for number in range(MAX_ATTEMPT_SERIES):
-            attempts = plan_attempts(self.best, suspects, self._best_run.findings, number)
-            is_back = self._accept_first_candidate(attempts, required_failures=1)
+        series = itertools.islice(plan_attempts(self.best, self._best_run), MAX_ATTEMPT_SERIES)
+        for attempt in itertools.chain.from_iterable(series):
             self._tried_digests.clear()  # One run without the failure rules out nothing.
-            if is_back:
+            if self._accept_first_candidate([attempt], required_failures=1):
                 return True
         return False
 
