@@ -126,7 +126,7 @@ def replay_until_failure_recurs(
     def is_same(result: RunResult) -> bool:
         if violation is None:
             return has_expected_failure(recorded.failure, result)
-        return has_same_violation(violation, result.findings)
+        return has_same_violation(violation, result)
 
     def run_attempt(scenario: Scenario) -> RunResult:
         faults = "the recorded schedule" if scenario is recorded else _describe_faults(scenario)

@@ -278,7 +278,7 @@ def has_expected_failure(expected: Failure | None, result: RunResult) -> bool:
     """
     error_signatures = filter(None, map(node_error_signature, result.findings))
     failures = [
-        *convert_violations_to_failure_records(result.findings),
+        *convert_violations_to_failure_records([*result.findings, *result.symptoms]),
         *(Failure(Check.LOG, signature) for signature in error_signatures),
     ]
     return is_failure_reproduced(expected, failures)

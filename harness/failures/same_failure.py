@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
@@ -11,13 +9,15 @@ from splitbrain.harness.analysis.failure_signature import compute_finding_signat
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.stale_read_roles import EXPLAINED_ROLES
 from splitbrain.harness.failures.sim_to_real import node_error_signature
+from splitbrain.harness.runner.run_result import RunResult
 
 UNDECIDED_ANOMALIES = frozenset({rules.STALE_OR_LOST, rules.REPLACED_TWICE})
 OLD_VALUE_ANOMALIES = frozenset({rules.STALE, rules.LOST, rules.DIVERGED})
 
 
-def has_same_violation(expected: Finding, findings: Iterable[Finding]) -> bool:
-    return any(is_same_violation(expected, finding) for finding in findings)
+def has_same_violation(expected: Finding, result: RunResult) -> bool:
+    """Also counts a violation that a worse one of the new run explains, such as a divergence next to a loss."""
+    return any(is_same_violation(expected, finding) for finding in (*result.findings, *result.symptoms))
 
 
 def is_same_violation(expected: Finding, actual: Finding) -> bool:

@@ -29,6 +29,7 @@ from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.records import (
     Crash,
     encode_crashes_as_fault_parameters,
+    is_first_start_crash,
     parse_crashes_from_fault_parameters,
 )
 from splitbrain.harness.faults.scheduling.triggers import drop_references_to_removed_faults
@@ -63,7 +64,10 @@ def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Coll
     plan = scenario.plan
     baseline_end_ns = scenario.periods[0] or find_baseline_end_ns(plan)
     faults_end_ns = scenario.periods[1] or plan.faults_end_ns
-    reached_faults = [fault for fault in scenario.faults if fault.id in reached_fault_ids]
+    # A crash during the first start is not recorded as reached if the cluster never came up.
+    reached_faults = [
+        fault for fault in scenario.faults if fault.id in reached_fault_ids or is_first_start_crash(fault)
+    ]
     faults = drop_references_to_removed_faults(reached_faults, faults_end_ns)
     last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
     faults_end_ns = max(faults_end_ns, last_start_ns + extra_run_time_for_slow_faults_ns(faults))

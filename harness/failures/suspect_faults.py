@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.findings import find_primary_violation
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
@@ -16,6 +15,7 @@ from splitbrain.harness.failures.scripted_faults import (
     is_scripted_fault,
 )
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.crashes.records import is_first_start_crash
 from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.scheduling.rounds import EPISODE_PARAMETER, FORMER_LEADER_PARAMETER, split_round_from_id
 from splitbrain.harness.faults.targets import ROLE_PARAMETER, find_role_targeted_by_fault
@@ -97,6 +97,9 @@ def _record_former_leaders(episode: Sequence[Fault], plan: Plan, run: RunFiles) 
 
 def _rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
     """Returns the faults that began before the violation. Those without a suspect step come last, the latest first."""
+    if not run.faults:
+        # A cluster that did not survive its first start has recorded no fault.
+        return list(filter(is_first_start_crash, scenario.faults))
     incident = find_incident(run)
     violation_ns = incident.end_ns if incident else run.end_ns
     recorded_by_id = {recorded.id: recorded for recorded in run.faults}
@@ -129,6 +132,3 @@ def _apply_recorded_times(fault: Fault, recorded: RecordedFault, violation_ns: i
     if any(target == "actor" or target.startswith("$") for target in targets):
         targets = tuple(recorded.nodes)  # The event or the fault that they refer to may be left out.
     return replace(fault, at=start_ns, until=max(end_ns, start_ns + 1), targets=targets)
-
-
-select_primary_violation = find_primary_violation

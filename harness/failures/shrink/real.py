@@ -330,7 +330,7 @@ class _RealShrinker:
         """
         for attempt in range(1, MAX_ATTEMPTS_PER_RUN + 1):
             result = self._run_within_budget(scenario, status, budget_share)
-            is_same = has_same_violation(self._violation, result.findings)
+            is_same = has_same_violation(self._violation, result)
             if not scenario.faults and (is_same or result.outcome == Outcome.PASS):
                 self._control = Trial(failed=self._control.failed + is_same, runs=self._control.runs + 1)
             if is_same:

@@ -14,6 +14,8 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures import recurrence
 from splitbrain.harness.failures.episodes import build_repeating_scenario
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
+from splitbrain.harness.failures.same_failure import has_same_violation
 from splitbrain.harness.failures.scenario_validation import find_scenario_problems
 from splitbrain.harness.failures.shrink.real_passes import remove_nodes_and_clients
 from splitbrain.harness.failures.suspect_faults import extract_suspect_pause, rank_suspect_episodes
@@ -126,8 +128,20 @@ def test_run_with_rounds_has_each_episode_only_once(episodes, tmp_path):
     assert list(map(list_ids, rank_suspect_episodes(scenario, run))) == [["kill-2", "pause-1"]]
 
 
-def test_crash_during_the_first_start_is_not_repeated():
-    crash = Fault("crash-0", "crash", "kill", ("one",), {"order": ["n1"], "phase": "first-start"}, 0, 1)
+def test_crash_during_the_first_start_is_replayed_once_even_if_the_load_never_began(tmp_path):
+    crash = Fault(
+        "crash-0",
+        "crash",
+        "kill",
+        ("one",),
+        {"order": ["n1"], "phase": "first-start", "point": "sync wal", "method": "kill before"},
+        0,
+        1,
+    )
+    folder = write_run(tmp_path / "run", [crash, *FAULTS])
+    (folder / "faults.jsonl").unlink()
+    recorded = load_run_or_scenario_to_replay(tmp_path, str(folder)).scenario
+    assert rank_suspect_episodes(recorded, read_run(folder)) == [(crash,)]
     scenario = unroll_rounds(build_repeating_scenario(SCENARIO, [(crash,), FAULTS[:1]], 10))
     assert list_ids(scenario.faults) == ["crash-0", "kill-1", "kill-1.round2"]
 
@@ -152,6 +166,20 @@ def test_former_leader_stays_among_fewer_nodes(episodes):
 def test_invalid_rounds_are_rejected(round_ns, at):
     scenario = replace(SCENARIO, faults=(replace(FAULTS[0], at=at),), round_ns=round_ns)
     assert [problem.path for problem in find_scenario_problems(scenario)] == ["round_ns"]
+
+
+@pytest.mark.parametrize(
+    "expected, rule, symptom, is_same",
+    [
+        ("stale-or-lost", "lost-update", "no-order", True),
+        ("updates-diverged", "lost-update", "updates-diverged", True),
+        ("lost-update", "stale-read", "stale-or-lost", False),
+    ],
+)
+def test_failure_may_come_back_with_more_evidence_but_not_with_less(expected, rule, symptom, is_same):
+    first, found, explained = (Finding(Outcome.VIOLATION, Check.HISTORY, name) for name in (expected, rule, symptom))
+    result = replace(make_run_result(PLAN, Outcome.VIOLATION, []), findings=[found], symptoms=[explained])
+    assert has_same_violation(first, result) == is_same
 
 
 def test_replay_adds_suspects_until_the_failure_is_back(replay):

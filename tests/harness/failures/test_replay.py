@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -22,10 +23,11 @@ from splitbrain.harness.commands.replay import _format_recurrence
 from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, generate_scenario
-from splitbrain.harness.failures.replay import _compute_replay_statistics, replay_in_simulator
+from splitbrain.harness.failures.replay import compute_replay_statistics, has_expected_failure, replay_in_simulator
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.run_timeline import format_run_timeline
 from splitbrain.harness.failures.sim_to_real import (
+    TranslatedSchedule,
     convert_sim_faults_to_real_faults,
     is_failure_reproduced,
 )
@@ -353,14 +355,22 @@ def test_statistics_count_same_other_passed_and_broken_runs_separately(original_
     passed = make_result(Outcome.PASS, "linearizable")
     idle = make_result(Outcome.INCONCLUSIVE, "too few operations")
     broken = make_result(Outcome.INFRASTRUCTURE, "no port was free")
-    statistics = _compute_replay_statistics("local", expected, [same, same, another, passed, idle, broken], (), ())
+    statistics = compute_replay_statistics(
+        "local",
+        expected,
+        [same, same, another, passed, idle, broken],
+        TranslatedSchedule((), (), ()),
+        partial(has_expected_failure, expected),
+    )
     assert (statistics.times, statistics.same, statistics.another) == (5, 2, 1)
     assert (statistics.passed, statistics.could_not_run) == (2, 1)
     assert statistics.rate.value == 2 / 5
     message = _format_recurrence(statistics)
     assert "the same in 2 of 5 runs on local" in message
     assert "another failure in 1, none in 2 (1 of them inconclusive: too few operations); 1 could not run" in message
-    without_results = _compute_replay_statistics("local", expected, [broken, broken], (), ())
+    without_results = compute_replay_statistics(
+        "local", expected, [broken, broken], TranslatedSchedule((), (), ()), partial(has_expected_failure, expected)
+    )
     assert without_results.rate.low is None
     assert "2 could not run" in _format_recurrence(without_results)
 
