@@ -29,7 +29,7 @@ from splitbrain.harness.failures.replay import (
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
 from splitbrain.harness.failures.same_failure import has_same_violation
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
-from splitbrain.harness.failures.suspect_faults import extract_suspect_pause, rank_suspect_episodes
+from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.scheduling.rounds import split_round_from_id
@@ -72,10 +72,9 @@ class Recurrence(NamedTuple):
 def plan_attempts(scenario: Scenario, run: RunFiles) -> Iterator[list[Scenario]]:
     """Yields endless series of scenarios. The main suspect is usually right, so it gets two attempts in each."""
     suspects = rank_suspect_episodes(scenario, run)
-    pause = extract_suspect_pause(suspects[0][0], run) if suspects else None
     for number in itertools.count():
         stretch = 2 if number else 1
-        series = [_build_attempt(scenario, [(pause,)], 1)] if pause else []
+        series = []
         if number and len(suspects) > 1:
             series.append(_build_attempt(scenario, [suspects[1 + (number - 1) % (len(suspects) - 1)]], 1))
         main_attempt = _build_attempt(scenario, suspects[:1], stretch)

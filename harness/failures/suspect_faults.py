@@ -16,17 +16,15 @@ from splitbrain.harness.failures.scripted_faults import (
 )
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.crashes.records import is_first_start_crash
-from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.scheduling.rounds import EPISODE_PARAMETER, FORMER_LEADER_PARAMETER, split_round_from_id
-from splitbrain.harness.faults.targets import ROLE_PARAMETER, find_role_targeted_by_fault
+from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
-from splitbrain.harness.reports.causes.incident import find_incident
-from splitbrain.harness.reports.causes.suspects import rank_suspects
-from splitbrain.harness.reports.leader_history import find_latest_election
+from splitbrain.harness.reports.causes.incident import Incident, Symptom, find_incident
+from splitbrain.harness.reports.causes.suspects import Reason, rank_suspects
 from splitbrain.harness.reports.records import RecordedFault
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
-from splitbrain.harness.reports.steps.step import Effect
+from splitbrain.harness.reports.steps.step import FaultStep
 
 
 def rank_suspect_episodes(scenario: Scenario, run: RunFiles) -> list[Episode]:
@@ -44,22 +42,6 @@ def rank_suspect_episodes(scenario: Scenario, run: RunFiles) -> list[Episode]:
         suspects = [fault for fault in suspects if fault not in episode]
         episodes.append(_record_former_leaders(episode, scenario.plan, run))
     return episodes
-
-
-def extract_suspect_pause(suspect: Fault, run: RunFiles) -> Fault | None:
-    """Returns the most suspect step as a fault of its own, if it is a pause within the multi-step fault `suspect`.
-
-    A pause needs none of the steps that prepare a crash, so several times as many rounds of it fit into a run.
-    """
-    incident = find_incident(run)
-    ranked = rank_suspects(run, incident, list_fault_steps(run)) if incident and is_scripted_fault(suspect) else []
-    step = ranked[0].step if ranked else None
-    if step is None or step.effect is not Effect.PAUSE or step.end_ns is None:
-        return None
-    election = find_latest_election(run, step.start_ns, run.role_of(step.nodes[0]))
-    targets = ("leader",) if election and election.node in step.nodes else step.nodes
-    parameters = {name: value for name, value in suspect.parameters.items() if name in {"order", ROLE_PARAMETER}}
-    return Fault(suspect.id, PAUSE.name, PAUSE.name, targets, parameters, step.start_ns, step.end_ns)
 
 
 def _keep_one_round(suspects: Sequence[Fault]) -> list[Fault]:
@@ -109,11 +91,23 @@ def _rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
         if fault.id in recorded_by_id and _find_start_ns(recorded_by_id[fault.id]) <= violation_ns
     }
     latest_first = [fault.id for fault in sorted(faults.values(), key=scheduled_start_time_ns, reverse=True)]
-    suspects = rank_suspects(run, incident, list_fault_steps(run)) if incident else []
-    suspect_ids = [suspect.step.fault_id for suspect in suspects]
+    suspect_ids = [step.fault_id for step in _rank_steps(run, incident)] if incident else []
     # Even if the last fault did no damage, it may have exposed it, for example by an election.
     ranked_ids = dict.fromkeys([*suspect_ids[:1], *latest_first[:1], *suspect_ids, *latest_first])
     return [faults[fault_id] for fault_id in ranked_ids if fault_id in faults]
+
+
+def _rank_steps(run: RunFiles, incident: Incident) -> list[FaultStep]:
+    steps = list_fault_steps(run)
+    suspects = rank_suspects(run, incident, steps)
+    ranked = [suspect.step for suspect in suspects]
+    if not ranked or incident.symptom is not Symptom.STALE_READ:
+        return ranked
+    # A stale read is a race, which rarely depends on earlier damage. Another fault with a step like the main suspect,
+    # such as another pause, is a better second chance.
+    similar = [step for step in steps if step.effect is ranked[0].effect]
+    recent = [suspect.step for suspect in suspects if suspect.reason is not Reason.EARLIER]
+    return [ranked[0], *recent, *similar, *ranked]
 
 
 def _find_start_ns(recorded: RecordedFault) -> int:

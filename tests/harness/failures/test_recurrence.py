@@ -18,7 +18,7 @@ from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scena
 from splitbrain.harness.failures.same_failure import has_same_violation
 from splitbrain.harness.failures.scenario_validation import find_scenario_problems
 from splitbrain.harness.failures.shrink.real_passes import remove_nodes_and_clients
-from splitbrain.harness.failures.suspect_faults import extract_suspect_pause, rank_suspect_episodes
+from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.rounds import LeaderExchange
 from splitbrain.harness.faults.targets import resolve_targets
@@ -97,20 +97,6 @@ def list_ids(faults):
 
 def test_episode_that_hit_the_failed_node_ranks_before_a_later_one(episodes):
     assert list(map(list_ids, episodes)) == [["kill-2", "pause-1"], ["pause-2"], ["kill-1"]]
-
-
-def test_suspect_pause_within_a_crash_becomes_a_fault_of_its_own(tmp_path):
-    crash = make_fault("crash-1", 10, 22, "n1")
-    folder = write_run(tmp_path / "run", [crash])
-    with (folder / "faults.jsonl").open("a") as file:
-        for action, seconds in (("paused", 19), ("resumed", 21)):
-            evidence = {"action": action, "nodes": ["n5"]}
-            print(
-                json.dumps({"fault": crash.id, "phase": "step", "t": seconds * SECOND, "evidence": evidence}), file=file
-            )
-    (folder / "cluster.jsonl").write_text(json.dumps({"t": 0, "kind": "leader-elected", "node": "n5", "term": 1}))
-    pause = extract_suspect_pause(crash, read_run(folder))
-    assert (pause.family, pause.targets, pause.until - pause.at) == ("pause", ("leader",), 2 * SECOND)
 
 
 def test_rounds_keep_order_and_overlap_but_not_long_gaps(episodes):
