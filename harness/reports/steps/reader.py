@@ -39,7 +39,8 @@ def list_fault_steps(run: RunFiles) -> list[FaultStep]:
             continue
         if fault.family == COMPOUND.name:
             roles = (role.nodes for role in run.roles if set(role.nodes) & set(fault.nodes))
-            own_steps = read_script_steps(fault, next(roles, all_nodes)) or own_steps
+            scripted = read_script_steps(fault, next(roles, all_nodes))
+            own_steps = [_take_reported_times(step, own_steps) for step in scripted] or own_steps
         else:
             own_steps = own_steps or read_simple_steps(fault)
         steps += _add_lost_files(fault, own_steps)
@@ -64,6 +65,15 @@ def _read_reported_steps(fault: RecordedFault) -> list[FaultStep]:
             text = format_clause(nodes, f"was {action}")
             steps.append(FaultStep(fault.id, effect, tuple(nodes), record.at_ns, end_ns, text))
     return steps
+
+
+def _take_reported_times(step: FaultStep, reported: Sequence[FaultStep]) -> FaultStep:
+    """A script writes its line only after the nodes have exited, or even restarted. The reported kill is exact."""
+    kills = [kill for kill in reported if kill.takes_nodes_down and set(kill.nodes) <= set(step.nodes)]
+    if not step.takes_nodes_down or not kills:
+        return step
+    kill = min(kills, key=lambda kill: abs(kill.start_ns - step.start_ns))
+    return replace(step, start_ns=kill.start_ns, end_ns=kill.end_ns)
 
 
 def _add_crash_points(fault: RecordedFault, reported: Sequence[FaultStep]) -> list[FaultStep]:

@@ -85,8 +85,9 @@ def test_step_that_cannot_matter_is_never_named(load, fault):
     assert story.lines[0].startswith("No fault")
 
 
-def test_restart_of_a_lasting_leader_goes_before_the_power_cut_of_a_replica(load):
-    run = load(LOST_AT_ITS_WRITER, power_cut(2.1, n3=["wal"]), kill("n1", 3), leaders=[(0, "n1")])
+@pytest.mark.parametrize("other", [power_cut(2.1, n3=["wal"]), isolation("n1", 1.5, 2.5)])
+def test_restart_of_a_lasting_leader_goes_before_what_happened_to_its_replicas(load, other):
+    run = load(LOST_AT_ITS_WRITER, other, kill("n1", 3), leaders=[(0, "n1")])
     assert tell_story(run).steps[0].fault_id == "kill@3"
 
 

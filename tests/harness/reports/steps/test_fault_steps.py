@@ -59,6 +59,13 @@ def test_unfinished_script_has_its_steps_and_each_power_cut_its_own_losses():
     assert [found.lost_files for found in steps] == [{"n1": []}, {"n1": ["wal"]}]
 
 
+def test_power_cut_of_a_script_has_the_times_of_its_kill_and_start():
+    kill, start = step(1, action="killed", nodes=NODES), step(2, action="started", nodes=NODES)
+    fault = make_fault("compound", {}, kill, start, step(2.1, line="cut the power of all nodes and started them"))
+    (found,) = list_fault_steps(make_run(fault))
+    assert (found.effect, found.start_ns, found.end_ns) == (Effect.POWER_CUT, SECOND, 2 * SECOND)
+
+
 def test_crash_is_told_apart_from_the_kills_around_it():
     steps = list_fault_steps(make_run(crash("n2", 3, lost=["snap"], kills=[("n2", 1), ("n1", 5)])))
     assert [(found.text, found.lost_files) for found in steps] == [
