@@ -28,7 +28,7 @@ class TileState(StrEnum):
     Reports sort faults by this state: first failed, then survived, then untried.
     """
 
-    FAILED = "failed"  # This fault was the last one to be injected before a violation.
+    FAILED = "failed"  # This fault was the suspect in a violation.
     SURVIVED = "survived"
     UNTRIED = "untried"
 

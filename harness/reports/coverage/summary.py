@@ -47,7 +47,7 @@ def summarize_faults_tried_so_far(coverage: CoverageMap) -> list[str]:
         tried_count = known_count - len(coverage.untried_file_damage)
         lines.append(f"damage to kinds of file: {tried_count:,} of {known_count:,} tried")
     for label, names in (
-        ("last fault before a violation", list_faults_preceding_violations(coverage)),
+        ("suspect in a violation", list_faults_preceding_violations(coverage)),
         ("never tried", _list_untried_names(coverage)),
         ("ruled out", coverage.ruled_out),
         ("only if added to --faults", coverage.on_request),
@@ -66,7 +66,7 @@ def format_fault_coverage_headline(coverage: CoverageMap) -> str:
 
 
 def list_faults_preceding_violations(coverage: CoverageMap) -> list[str]:
-    """Lists the faults that may have exposed a bug, because each was the last one injected before a violation."""
+    """Lists the faults that may have exposed a bug, because each was the suspect in a violation."""
     points = [
         f"{tile.name} ({phase.role}, {phase.name})" if phase.role else f"{tile.name} ({phase.name})"
         for phase in coverage.phases

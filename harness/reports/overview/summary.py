@@ -120,7 +120,7 @@ def _list_cautions(run: RunFiles) -> list[str]:
             for finding in run.findings
             if finding.check == Check.CONTROL
         ),
-        *(f"adapter check: {warning}" for warning in (run.metadata.get("trial") or {}).get("warnings", [])),
+        *(prefix + warning for warning in adapter_check.get("warnings", [])),
         *(f"adapter bug: {error.message}" for error in run.client_errors if error.in_adapter),
     ]
 

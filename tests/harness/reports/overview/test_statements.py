@@ -18,21 +18,21 @@ THOROUGH_RUNS = (
     "--build bug:ack-before-fsync --faults power --nodes 3 --time 12 --rate 100 --stop-at-violation",
     "--build bug:read-without-quorum --faults crash,compound --nodes 3 --time 20 --rate 60",
 )
-STORED_RUNS = [ROOT / "results" / "sample"]
 
 
-@pytest.mark.parametrize("folder", STORED_RUNS, ids=lambda folder: folder.name)
-def test_report_of_a_stored_run_is_true(folder: Path) -> None:
+def test_report_of_the_stored_sample_is_true() -> None:
+    folder = ROOT / "results" / "sample"
     page = render_report(folder)
     assert '<table class="picture"' in page
     assert find_false_statements(page, folder) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [
         "--cluster sim --build bug:vote-for-stale-log --rate 100 --seed 1",
-        *(pytest.param(options, marks=[pytest.mark.thorough, pytest.mark.slow]) for options in THOROUGH_RUNS),
+        *(pytest.param(options, marks=pytest.mark.thorough) for options in THOROUGH_RUNS),
     ],
 )
 def test_report_of_a_planted_bug_is_true(tmp_path: Path, options: str) -> None:
