@@ -182,6 +182,8 @@ def _sample_missed_updates(base: Finding, classifier: Classifier, roles: NodeRol
             op = wrong.op
             if op.return_time is None or not (base.promise == LINEARIZABLE or classifier.is_final(wrong)):
                 continue
+            if wrong in case.miss.disputed:  # It conflicts with another response, and either may be the wrong one.
+                continue
             rule = RULE_BY_ANOMALY[case.anomaly]
             finding = replace(base, rule=rule, node=op.node or "", at_ns=op.return_time, key=str(case.key))
             finding = _add_role(finding, op.invoke_time, op.return_index, roles)

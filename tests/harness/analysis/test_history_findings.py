@@ -94,6 +94,14 @@ def test_leader_whose_resignation_is_reported_late_is_not_healthy() -> None:
     assert compute_violation_signatures(analyze_run(log).findings) == ("stale-read/deposed-leader",)
 
 
+def test_leader_is_not_blamed_for_disagreeing_with_a_lagging_follower_on_concurrent_writes() -> None:
+    log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
+    history = make_history("w1@1/b w2@1/b r1@2/b r2@1/b w1@1 w2@1 r1@2 r2@1 w3@1 R3@1 R3@2")
+    history[9], history[10] = {**history[10], "i": 9, "t": history[9]["t"]}, {**history[9], "i": 10}
+    log.history, log.elections = history, [(-SECOND, "n1", 1)]
+    assert compute_violation_signatures(analyze_run(log).findings) == ("stale-read/follower",)
+
+
 def test_corrected_responder_changes_the_message_but_not_the_signature() -> None:
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     history = make_history("w1@1 w2@1 r1@2 w3@1 r2@2 w4@1 r3@1 R4@1 R4@2")
@@ -168,7 +176,7 @@ def test_transactions_that_replace_the_same_version_are_a_missed_update() -> Non
 
 
 def test_workload_that_fails_first_is_reported_first() -> None:
-    early, late = make_history("w1@1 w2@1 r1@2 r1@3 R2@1 R2@2", "append"), make_history("w1@1 w2@1 r1@2 R2@1 R2@2")
+    early, late = make_history("w1@1 w2@1 r1@2 r1@3 R12@1 R12@2", "append"), make_history("w1@1 w2@1 r1@2 R2@1 R2@2")
     events = [*early, *({**event, "t": event["t"] + 60 * SECOND, "process": event["process"] + 50} for event in late)]
     log = create_empty_run_log(Plan(workloads=("register", "append"), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.completed = [{**event, "i": index} for index, event in enumerate(events)], True
