@@ -114,6 +114,8 @@ def _list_other_violations(run: RunFiles, primary: Finding) -> list[str]:
 
 
 def _list_cautions(run: RunFiles) -> list[str]:
+    adapter_check = run.metadata.get("trial") or {}
+    prefix = "" if adapter_check.get("skipped") else "adapter check: "
     return [
         *(
             format_finding_as_line(finding).removeprefix("note: ")
