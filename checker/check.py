@@ -41,7 +41,7 @@ from .scheduling.scheduler import KeyScheduler, Progress
 from .subhistories import find_keyless_operation_name, split_into_independent_objects
 from .untested_history import downgrade_if_untested
 from .unused_fields import find_unused_fields
-from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, worst_verdict
+from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, warn_about_errors, worst_verdict
 from .watches import anomalies as watch_anomalies
 from .witness import find_linearization_error
 
@@ -151,8 +151,7 @@ class _InterpretationVerdict(msgspec.Struct):
 
     def explain(self, meter: BudgetMeter, final_indexes: Collection[int]) -> None:
         if self.key_checks is None:
-            with explanation.warn_about_errors(self.verdict):
-                add_fate(self.verdict, self.interpretation.history, self.model, final_indexes)
+            add_fate(self.verdict, self.interpretation.history, self.model, final_indexes, meter.budget.seconds)
         elif not self.verdict.explanation:
             _add_explanation(self.verdict, self.model, self.key_checks, meter, final_indexes)
 
@@ -508,8 +507,8 @@ def _add_explanation(
     if invalid_objects:
         stopwatch = BudgetMeter(Budget())
         objects = {key_check.key: key_check.operations for key_check in key_checks}
-        with explanation.warn_about_errors(verdict, next(iter(invalid_objects))):
-            classifier = Classifier(model, objects, invalid_objects, final_indexes)
+        with warn_about_errors(verdict, next(iter(invalid_objects))):
+            classifier = Classifier(model, objects, invalid_objects, final_indexes, meter.budget.seconds)
             explanation.add_explanation_to_verdict(verdict, model, invalid_objects, classifier, meter)
         verdict.explanation_seconds = round(stopwatch.elapsed_seconds(), 6)
 

@@ -7,7 +7,8 @@ GaveUp`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import contextlib
+from collections.abc import Hashable, Iterable, Iterator
 from typing import Any
 
 import msgspec
@@ -140,6 +141,20 @@ class Verdict(msgspec.Struct, kw_only=True):
         Raises `ImportError` if networkx is not installed.
         """
         return precedence_graph.build_counterexample_graph(self.core)
+
+
+@contextlib.contextmanager
+def warn_about_errors(verdict: Verdict, invalid_key: Hashable = None) -> Iterator[None]:
+    """Turns exceptions into warnings: a bug in an explanation must not discard the proof that a history is invalid."""
+    try:
+        yield
+    except Exception as error:  # noqa: BLE001 - any bug in this package or in a user-defined model
+        description = f"{type(error).__name__}: {error}"
+        if verdict.key is None:
+            verdict.key = invalid_key
+        verdict.warnings = [*verdict.warnings, f"the violation is proved, but explaining it failed with {description}"]
+        verdict.explanation = verdict.explanation or f"It is not linearizable; no explanation: {description}."
+        verdict.reason = verdict.explanation
 
 
 def worst_verdict(verdicts: Iterable[str]) -> str:

@@ -17,7 +17,7 @@ These steps may take several times as long as the check itself. If one of them r
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -115,20 +115,6 @@ class InvalidObject(NamedTuple):
 
     operations: Sequence[Op]
     evidence: Sequence[Op] = ()
-
-
-@contextlib.contextmanager
-def warn_about_errors(verdict: Verdict, invalid_key: Hashable = None) -> Iterator[None]:
-    """Turns exceptions into warnings: a bug in an explanation must not discard the proof that a history is invalid."""
-    try:
-        yield
-    except Exception as error:  # noqa: BLE001 - any bug in this package or in a user-defined model
-        description = f"{type(error).__name__}: {error}"
-        if verdict.key is None:
-            verdict.key = invalid_key
-        verdict.warnings = [*verdict.warnings, f"the violation is proved, but explaining it failed with {description}"]
-        verdict.explanation = verdict.explanation or f"It is not linearizable; no explanation: {description}."
-        verdict.reason = verdict.explanation
 
 
 def add_explanation_to_verdict(

@@ -26,6 +26,8 @@ from .trace import Miss, Response, Trace, get_end
 
 MAX_TRACED_OPS = 200_000
 """Tracing needs an object for each operation. Keys that do not fit into this total are not traced."""
+_OPS_PER_BUDGET_SECOND = 4_000
+"""Tracing cannot stop halfway, so a short time limit lowers that total. This takes about a fifth of the limit."""
 _LAG_FACTOR = 2
 """A miss may be mere lag until it has lasted this many times as long as the longest lag that was proved."""
 _MIN_ROLLBACK_READS = 4
@@ -85,7 +87,9 @@ class Classifier:
         objects: Mapping[Hashable, Sequence[Op]],
         suspects: Iterable[Hashable],
         final_indexes: Collection[int],
+        budget_seconds: float | None = None,
     ) -> None:
+        self._max_ops = compute_op_limit(budget_seconds)
         self._model = model
         self._objects = objects
         self._final_indexes = final_indexes
@@ -107,7 +111,7 @@ class Classifier:
 
     def _trace_keys(self, keys: Iterable[Hashable]) -> dict[Hashable, Trace]:
         traces = {}
-        room = MAX_TRACED_OPS
+        room = self._max_ops
         for key in keys:
             operations = self._objects[key]
             if len(operations) <= room and (trace := trace_key(self._model, operations)) is not None:
@@ -305,6 +309,12 @@ class Classifier:
         return is_silent and len(meanwhile) >= _MIN_UPDATES_BEHIND and self._has_survivor(case)
 
 
+def compute_op_limit(budget_seconds: float | None) -> int:
+    if budget_seconds is None:
+        return MAX_TRACED_OPS
+    return int(min(MAX_TRACED_OPS, budget_seconds * _OPS_PER_BUDGET_SECOND))
+
+
 def has_enough_readers(readers: Collection[int | str], all_readers: Iterable[int | str]) -> bool:
     """Checks whether two clients missed an update, or the only one did twice. One of several may use a lagging node."""
     return len(readers) > 1 and (len(set(readers)) > 1 or set(readers) == set(all_readers))
@@ -318,7 +328,8 @@ def _has_caught_up(case: Case) -> bool:
     """Checks whether the next response of the node that missed the update shows it."""
     last, responses = case.wrong[-1].op, case.trace.responses
     start = bisect_right(responses, last.invoked, key=lambda response: response.op.invoked)
-    following = next((response for response in responses[start:] if response.op.node == last.node), None)
+    later = (responses[index] for index in range(start, len(responses)))
+    following = next((response for response in later if response.op.node == last.node), None)
     return following is not None and case.trace.is_sighting(following, case.miss)
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from ..explain.text_formatting import format_event_time, format_key, format_value, shorten_with_ellipsis
 from ..history import FAIL, INFO, Op
 from ..models.base import format_frozen_value
@@ -79,7 +81,10 @@ def list_fate_lines(fate: Fate) -> list[str]:
         ("earlier wrong response", fate.earlier_wrong),
         ("update", fate.update),
         ("last good response", fate.last_good),
-        *(("outcome unknown", event) for event in fate.unknown_updates),
+        *(
+            ("sent, outcome unknown", replace(event, return_time=None, return_index=None))
+            for event in fate.unknown_updates
+        ),
         ("first wrong response", fate.first_wrong),
         ("seen again", fate.seen_again),
     ]

@@ -12,8 +12,8 @@ from ..history import FAIL, History, Op
 from ..models.base import Model
 from ..subhistories import split_into_independent_objects
 from ..transactions.consistency_models import model_forbids_anomaly
-from ..verdict import INVALID, Verdict
-from .classifier import LASTING, LOSSES, MAX_TRACED_OPS, Case, Classifier
+from ..verdict import INVALID, Verdict, warn_about_errors
+from .classifier import LASTING, LOSSES, Case, Classifier, compute_op_limit
 from .data_types import TRANSACTION_MODELS, split_transactions
 from .description import describe_case, describe_operations
 from .record import Anomaly, Fate
@@ -28,10 +28,15 @@ RULE_BY_ANOMALY = {
 }
 _LOST_ELEMENTS = "lost"  # the rule of set-full, which is Jepsen's name
 _SYMPTOMS = {*RULE_BY_ANOMALY.values(), *rules.SYMPTOMS, _LOST_ELEMENTS, "read-your-writes", "monotonic-reads"}
-_MAX_TRANSACTIONS = MAX_TRACED_OPS // 2
 
 
-def add_fate(verdict: Verdict, history: History, model: Model, final_indexes: Collection[int] = ()) -> None:
+def add_fate(
+    verdict: Verdict,
+    history: History,
+    model: Model,
+    final_indexes: Collection[int] = (),
+    budget_seconds: float | None = None,
+) -> None:
     """Explains an invalid verdict by the whole history, of which the check may have seen only a part.
 
     The store may be allowed to return stale reads, so only the response that the verdict objects to is explained.
@@ -39,16 +44,22 @@ def add_fate(verdict: Verdict, history: History, model: Model, final_indexes: Co
     if verdict.verdict != INVALID or verdict.rule == rules.ABSURD:
         return
     finals = {*final_indexes, *history.final_indexes}
-    if type(model) in TRANSACTION_MODELS:
-        if len(history) <= _MAX_TRANSACTIONS:
+    with warn_about_errors(verdict):
+        if type(model) not in TRANSACTION_MODELS:
+            _add_key_fate(verdict, history, model, finals, budget_seconds)
+        elif len(history) <= compute_op_limit(budget_seconds) // 2:
             by_key = split_transactions(history)
-            _add_transaction_fate(verdict, history, Classifier(model, by_key, by_key, finals))
-        return
+            _add_transaction_fate(verdict, history, Classifier(model, by_key, by_key, finals, budget_seconds))
+
+
+def _add_key_fate(
+    verdict: Verdict, history: History, model: Model, finals: set[int], budget_seconds: float | None
+) -> None:
     if verdict.rule not in _SYMPTOMS or verdict.first_impossible is None:
         verdict.fate = verdict.fate or describe_counterexample(verdict)
         return
     objects = split_into_independent_objects(history, model)
-    classifier = Classifier(model, objects, [key for key in objects if key == verdict.key], finals)
+    classifier = Classifier(model, objects, [key for key in objects if key == verdict.key], finals, budget_seconds)
     cases = [case for case in classifier.cases if _find_wrong(case, verdict.first_impossible) is not None]
     if not cases:
         return
