@@ -1,6 +1,7 @@
 """Tests which failures of a campaign get an experiment, with how much time, and where its result is shown."""
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.findings import Finding
@@ -72,3 +73,19 @@ def test_undecided_anomaly_shares_the_group_and_experiment_of_a_loss_only(budget
     assert [group.signatures for group in report.groups] == groups
     assert len(budgets) == len(groups)
     assert 3 in budgets
+
+
+def test_campaign_that_was_killed_in_an_experiment_continues_it_with_the_remaining_time(budgets, tmp_path, monkeypatch):
+    def die(folder, *_):
+        write_experiment(folder, replace(conclude_experiment(Trial(runs=1), []), wall_seconds=50))
+        raise SystemExit
+
+    runner = FakeRunner(lambda _: LOSS)
+    campaign = Campaign("night", (Matrix(seeds="1..1"),), time="200s")
+    monkeypatch.setattr("time.monotonic", lambda: 30.0 * len(runner.runs))
+    with monkeypatch.context() as patch:
+        patch.setattr(experiments, "run_experiment", die)
+        with pytest.raises(SystemExit):
+            run_fake_campaign(tmp_path, runner, campaign)
+    assert run_fake_campaign(tmp_path, runner, campaign).ended
+    assert (runner.seeds, budgets) == ([1], {1: 120})
