@@ -18,6 +18,7 @@ import tomllib
 from collections.abc import Callable
 from pathlib import Path
 
+from splitbrain.harness.adapters.preparation.protocol_libraries import list_protocol_libraries
 from splitbrain.harness.bootstrap import extract_error_line, find_package_installers
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.util.errors import UsageError
@@ -46,13 +47,14 @@ def parse_dependencies(source: str, file_name: str) -> list[str]:
 
 
 def install_adapter_libraries(file: Path, print_message: LogMessage) -> str:
-    """Installs the libraries that an adapter's file lists, unless they are cached, and returns their folder.
+    """Installs the libraries that an adapter's file lists and those of its protocol client, unless they are cached.
 
-    Returns "" if the file lists none.
+    Returns their folder, or "" if there are none.
 
     Raises `UsageError` if the installation fails.
     """
-    return install_libraries(parse_dependencies(file.read_text(encoding="utf-8"), file.name), file.name, print_message)
+    listed = parse_dependencies(file.read_text(encoding="utf-8"), file.name)
+    return install_libraries([*listed, *list_protocol_libraries(file)], file.name, print_message)
 
 
 def install_libraries(dependencies: list[str], needed_by: str, print_message: LogMessage) -> str:

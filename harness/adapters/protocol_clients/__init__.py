@@ -1,0 +1,1 @@
+"""Clients for standard protocols. An adapter inherits one, and only has to start the nodes."""

@@ -1,0 +1,81 @@
+"""The base class of protocol clients: adapters that speak a standard protocol, and leave `command` to a subclass.
+
+A probe is a function that tries one optional feature on a healthy server. It tells whether the server has the feature,
+never whether the feature works correctly: that is for the run to find out.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from typing import Any
+
+from splitbrain.harness.adapters.api import AllNodes, Node, System
+
+PROBE_ATTEMPTS = 3
+PROBE_RETRY_SECONDS = 0.3
+SETUP_REQUEST_SECONDS = 5.0
+
+Probe = Callable[[Any, str], object]
+"""Takes a connection and an unused key, which it may extend to get more keys."""
+
+
+class Unsupported(Exception):
+    """Raised by a probe if the server lacks a feature. The message is the evidence, such as the server's error."""
+
+
+class ProtocolClient(System):
+    """What the classes of `splitbrain.protocols` share. docs/protocols.md is the guide."""
+
+    protocol_workloads: Sequence[Sequence[str]] = ()
+    """Groups of alternative workloads. By default, a run has the first of each group that the server supports."""
+
+    @property
+    def is_external(self) -> bool:
+        """Whether the user runs the cluster, which may then hold other data."""
+        return self.settings.get("cluster") == "external"
+
+    @property
+    def run_prefix(self) -> str:
+        """The prefix outside which nothing may be read or changed. The keys of operations already have it."""
+        return f"sb{self.settings['run']}" if self.is_external else ""
+
+    def describe_assumptions(self) -> dict[str, str]:
+        """Returns each guarantee that the run assumes, by the name of the attribute that changes it."""
+        return {"consistency_model": f"the store's consistency model is {self.consistency_model}"}
+
+    def list_probes(self) -> Mapping[str, Probe]:
+        """Returns the probes, each by the kind of request or the adapter method that depends on it."""
+        return {}
+
+    def probe_server(self, node: Node, nodes: AllNodes) -> dict[str, str]:
+        """Returns the evidence for each feature that the server lacks. A feature stays on if its probe fails."""
+        deadline = time.monotonic() + node.seconds / 2
+        unsupported = {}
+        for index, (name, probe) in enumerate(self.list_probes().items()):
+            for attempt in range(PROBE_ATTEMPTS):
+                if time.monotonic() > deadline:
+                    raise TimeoutError(f"the server is too slow to be probed for {name}")
+                try:
+                    with self._connect_for_setup(node, nodes) as client:
+                        probe(client, f"{self.run_prefix}probe{index}x{attempt}")
+                except Unsupported as error:
+                    unsupported[name] = str(error)
+                except Exception as error:  # noqa: BLE001 - Any other error may be a bug of the store.
+                    print(f"the probe for {name} failed: {error!r}", flush=True)
+                    time.sleep(PROBE_RETRY_SECONDS)
+                    continue
+                break
+        return unsupported
+
+    @contextmanager
+    def _connect_for_setup(self, node: Node, nodes: AllNodes) -> Iterator[Any]:
+        seconds = max(SETUP_REQUEST_SECONDS, self.client_timeout_seconds)
+        client = self.connect(replace(node, seconds=seconds), nodes)
+        try:
+            yield client
+        finally:
+            with suppress(Exception):
+                self.disconnect(client)

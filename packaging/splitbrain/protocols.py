@@ -1,0 +1,22 @@
+"""Clients for standard protocols, as base classes of adapters: see docs/protocols.md.
+
+Each is imported on first use, because it needs its protocol's library.
+"""
+
+import importlib
+from typing import TYPE_CHECKING
+
+from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
+
+__all__: list[str] = []
+
+if TYPE_CHECKING:
+    pass
+else:
+
+    def __getattr__(name: str) -> type:
+        for entry in PROTOCOLS.values():
+            if entry.class_name == name:
+                module = importlib.import_module(f"splitbrain.harness.adapters.protocol_clients.{entry.module}")
+                return getattr(module, name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}; it has {', '.join(__all__)}")
