@@ -46,6 +46,7 @@ from splitbrain.harness.adapters.clients.operation_values import (
     bind_arguments_to_adapter_method,
     convert_result_to_json,
 )
+from splitbrain.harness.adapters.clients.ordered_calls import ORDERED_OPERATIONS, OrderedOperation, ReplyError
 from splitbrain.harness.adapters.clients.responders import (
     UNKNOWN_NODE,
     has_contacted_several_nodes,
@@ -60,6 +61,7 @@ from splitbrain.harness.adapters.clients.results import (
 )
 from splitbrain.harness.adapters.clients.watch_streams import WatchContractError, WatcherGroup, WatchRequest
 from splitbrain.harness.adapters.declarations.aliases import get_member_by_any_alias
+from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 from splitbrain.harness.adapters.source_lines import (
     find_adapter_line_of_thread,
     locate_error,
@@ -100,6 +102,7 @@ MAX_ERROR_LENGTH = 200
 ADDRESS_CACHE_SIZE = 256
 READ_OPERATIONS = frozenset(
     {"read", "elements", "read_pair", "members", "total", "messages", "contains", "balances", WATCH_METHOD}
+    | {"ordered_get", "ordered_scan"}
 )
 RECEIVE = "receive"
 OPERATIONS_WITH_RESULT = READ_OPERATIONS | {RECEIVE}
@@ -488,11 +491,23 @@ class AdapterClient:
             return self._mark_programming_error(attempt, error, "connect"), redirect
         start_operation_trace(self._connection_addresses.get(node_name, ""))
         try:
-            result = group.await_result(_call_operation_method(group.system, request, connection), timeout_seconds)
+            result = self._call_adapter(request, connection, timeout_seconds)
+        except ReplyError as error:
+            group.on_contract_violation(f"{_describe_method(group.system, request)} {error}")
+            return OperationAttempt(node_name, STATUS_REJECTED, "unreadable", body={}), None
         except Exception as error:  # noqa: BLE001 - Every exception of the adapter becomes a failed attempt.
             attempt, redirect = self._attempt_from_error(request, node_name, error)
             return self._record_serving_node(attempt), redirect
         return self._record_serving_node(self._attempt_from_result(request, node_name, result, timeout_seconds)), None
+
+    def _call_adapter(self, request: OperationRequest, connection: Any, timeout_seconds: float) -> Any:
+        group = self._group
+        if request.f not in ORDERED_OPERATIONS or request.passes_values:
+            return group.await_result(_call_operation_method(group.system, request, connection), timeout_seconds)
+        method = getattr(group.system, _method_name(request))
+        guarantees = OrderedGuarantees.of_adapter(group.system)
+        operation = OrderedOperation(ORDERED_OPERATIONS[request.f], request.key, request.value, guarantees)
+        return operation.run(lambda call: group.await_result(method(connection, call), timeout_seconds))
 
     def _make_watch_attempt(self, request: OperationRequest, node: Node) -> OperationAttempt:
         """Makes one attempt at a `watch` operation, which fetches the events received since the previous one.
