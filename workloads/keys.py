@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from splitbrain.workloads.generator import GENERATOR_VERSION, Op
+from splitbrain.workloads.request_kinds import GeneratorSettings
 
 
 class KeyedGenerator:
@@ -19,6 +20,7 @@ class KeyedGenerator:
     """
 
     generator_version = GENERATOR_VERSION  # lower for a scenario of an earlier release
+    disabled_requests: frozenset[str] = frozenset()
 
     def __init__(self, seed: int, workload: str, prefix: str, active: int, uses: int) -> None:
         self._workload = workload
@@ -30,6 +32,20 @@ class KeyedGenerator:
         # 3 keys and `uses=60`, they last for 20, 40 and 60 operations.
         self._remaining_uses = {self._new_key(): uses * (index + 1) // active for index in range(active)}
         self._last_value = 0
+        self._usual_active_keys = active
+        self._resting_keys: dict[str, int] = {}  # the remaining uses of keys that a lower `key_scale` has set aside
+
+    def apply_settings(self, settings: GeneratorSettings) -> None:
+        self.disabled_requests = settings.disabled_requests
+        if self._usual_active_keys <= 1:
+            return  # A single key is the point of such a workload.
+        count = max(1, round(self._usual_active_keys * settings.key_scale))
+        while len(self._remaining_uses) > count:
+            key, uses = self._remaining_uses.popitem()
+            self._resting_keys[key] = uses
+        while len(self._remaining_uses) < count:
+            key, uses = self._resting_keys.popitem() if self._resting_keys else (self._new_key(), self._uses)
+            self._remaining_uses[key] = uses
 
     def _new_key(self) -> str:
         key = f"{self._prefix}{self._key_count}"

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from random import Random
 
 from msgspec.structs import replace
 
 from splitbrain.workloads.generator import GENERATOR_VERSION, Generator, Op
 from splitbrain.workloads.keys import KeyedGenerator
+from splitbrain.workloads.request_kinds import GeneratorSettings
 from splitbrain.workloads.workload import Workload
+
+# How often a generator is asked again after it has produced a request of a disabled kind.
+MAX_DRAWS = 20
 
 
 class WorkloadMix:
@@ -18,7 +22,13 @@ class WorkloadMix:
     The workloads must not share any keys.
     """
 
-    def __init__(self, workloads: Sequence[Workload], seed: int, generator_version: int = GENERATOR_VERSION) -> None:
+    def __init__(
+        self,
+        workloads: Sequence[Workload],
+        seed: int,
+        generator_version: int = GENERATOR_VERSION,
+        disabled_requests: Collection[str] = (),
+    ) -> None:
         self._rng = Random(f"{seed}/workload/mix")  # noqa: S311 - not used for cryptography
         self._workloads = {workload.name: workload for workload in workloads}
         self._generators: dict[str, Generator] = {workload.name: workload.generator(seed) for workload in workloads}
@@ -28,10 +38,32 @@ class WorkloadMix:
         # The keys used so far, which are read at the end of the run: workload name -> key -> first operation on that
         # key.
         self._first_ops: dict[str, dict[str, Op]] = {name: {} for name in self._generators}
+        self._names = list(self._generators)
+        self._settings = dict.fromkeys(self._generators, GeneratorSettings())
+        for name, workload in self._workloads.items():
+            self._apply_settings(name, GeneratorSettings(workload.select_skipped_kinds(disabled_requests)))
+
+    def _apply_settings(self, name: str, settings: GeneratorSettings) -> None:
+        generator = self._generators[name]
+        if settings != self._settings[name] and hasattr(generator, "apply_settings"):
+            generator.apply_settings(settings)
+        self._settings[name] = settings
+
+    def _draw_enabled_op(self, name: str, now: int, free: int) -> Op | None:
+        disabled, classify = self._settings[name].disabled_requests, self._workloads[name].classify
+        for _ in range(MAX_DRAWS):
+            op = self._generators[name].next_op(now, free)
+            if op is None or (op.f not in disabled and disabled.isdisjoint(classify(op.f, op.value))):
+                return op
+            self.observe_dropped(replace(op, workload=name))
+        return None
 
     def next_op(self, now: int, free: int) -> Op | None:
-        name = self._rng.choice(list(self._generators))
-        op = self._generators[name].next_op(now, free)
+        name = self._rng.choice(self._names)
+        if self._settings[name].disabled_requests:
+            op = self._draw_enabled_op(name, now, free)
+        else:
+            op = self._generators[name].next_op(now, free)
         if op is None:
             return None
         for key in op.list_keys():

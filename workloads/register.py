@@ -19,7 +19,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from splitbrain.workloads.adapter_checks import ANY_SUCCESS, REFUSAL
-from splitbrain.workloads.generator import UNWRITTEN_VALUE, Op
+from splitbrain.workloads.generator import UNWRITTEN_VALUE, Op, is_cas_on_missing_key
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
@@ -29,6 +29,7 @@ USES_PER_KEY = 200
 READ_PROBABILITY = 0.45
 # The fraction of operations that are writes. Operations that are neither reads nor writes are compare-and-sets.
 WRITE_PROBABILITY = 0.30
+CAS_ON_MISSING_KEY = "cas:missing-key"
 
 
 class RegisterGenerator(KeyedGenerator):
@@ -62,17 +63,21 @@ class RegisterGenerator(KeyedGenerator):
         roll = self._draw.random()
         if roll < READ_PROBABILITY:
             return Op(self._workload, "read", key)
-        if roll < READ_PROBABILITY + self._delete_probability:
+        if roll < READ_PROBABILITY + self._delete_probability and "delete" not in self.disabled_requests:
             self._updated_keys.discard(key)
             return Op(self._workload, "delete", key)
         value = self._new_value()
         is_write = roll < READ_PROBABILITY + self._delete_probability + self._write_probability
         is_missing = key not in self._updated_keys and key not in self._last_observed
         self._updated_keys.add(key)
+        has_cas = self._has_cas and "cas" not in self.disabled_requests
+        may_cas_missing_key = (
+            has_cas and self.generator_version >= 2 and CAS_ON_MISSING_KEY not in self.disabled_requests
+        )
         # The very first update is always such a cas, so that even a run with few keys has one.
-        if self._has_cas and is_missing and (value == 1 or not is_write) and self.generator_version >= 2:
+        if may_cas_missing_key and is_missing and (value == 1 or not is_write):
             return Op(self._workload, "cas", key, [UNWRITTEN_VALUE, value])
-        if is_write or not self._has_cas or key not in self._last_observed:
+        if is_write or not has_cas or key not in self._last_observed:
             return Op(self._workload, "write", key, value)
         return Op(self._workload, "cas", key, [self._last_observed[key], value])
 
@@ -96,6 +101,11 @@ REGISTER = Workload(
     kinds=("read", "write", "cas"),
     generator=RegisterGenerator,
     update="write",
+    request_kinds={
+        "cas": "compare-and-set",
+        CAS_ON_MISSING_KEY: "compare-and-set on a key that does not exist, which must fail",
+    },
+    classify=lambda f, argument: (CAS_ON_MISSING_KEY,) if is_cas_on_missing_key(f, argument) else (),
 )
 
 LIN_KV = replace(
@@ -111,6 +121,7 @@ READ_WRITE = replace(
     model="register",
     description="like register, for stores without compare-and-set",
     kinds=("read", "write"),
+    request_kinds={},
     generator=lambda seed: RegisterGenerator(seed, "read-write", "w", cas=False),
 )
 
@@ -144,6 +155,7 @@ KV = replace(
     model="key-value",
     description="read, write, delete and compare-and-set on many keys; finds deleted values that come back",
     kinds=("read", "write", "delete", "cas"),
+    request_kinds={**REGISTER.request_kinds, "delete": "delete a key"},
     generator=lambda seed: RegisterGenerator(seed, "kv", "k", active=20, uses=100, writes=0.25, deletes=0.12),
     adapter_scripts=((("write", 1, ANY_SUCCESS), ("delete", None, ANY_SUCCESS), ("read", None, None)),),
 )

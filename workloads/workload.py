@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 from typing import Any, cast
 
@@ -18,6 +18,7 @@ from splitbrain.workloads.healed_cluster import HealedCluster
 from splitbrain.workloads.invariant_checker import INVARIANTS_HOLD, MODEL_NAME, UserInvariants
 from splitbrain.workloads.invariant_generator import InvariantGenerator
 from splitbrain.workloads.invariants import InvariantWorkload, Read
+from splitbrain.workloads.request_kinds import select_request_kinds
 
 # A required field needs a default, since it or a field before it may be given under an earlier keyword.
 _REQUIRED: Any = msgspec.UNSET
@@ -94,6 +95,12 @@ class Workload(EarlierKeywords, frozen=True):
     """Calls of adapter methods with their expected results, for the adapter check."""
     adapter_checks: tuple[AdapterCheck, ...] = ()
     """Further steps of the adapter check."""
+    request_kinds: Mapping[str, str] = {}
+    """The kinds of request that the workload can do without, with their descriptions. Chaos turns off any of them."""
+    classify: Callable[[str, Any], Iterable[str]] = lambda _f, _argument: ()
+    """Returns the kinds of a request besides the operation's name, given that name and the argument."""
+    optional_operations: frozenset[str] = frozenset()
+    """The operations that are turned off if the adapter lacks their methods. All others are required."""
 
     def __post_init__(self) -> None:
         self._merge_earlier_keywords(_DEFAULTS)
@@ -129,6 +136,19 @@ class Workload(EarlierKeywords, frozen=True):
     def is_read(self, f: str, value: Any) -> bool:
         """Checks whether an operation of this workload leaves the state unchanged."""
         return f in self.reads or is_read(f, value)
+
+    def list_request_kinds(self) -> list[str]:
+        return list(dict.fromkeys((*self.kinds, *self.request_kinds)))
+
+    def can_skip(self, kind: str) -> bool:
+        """Returns whether a run can do without a kind of request. A final phase may send any undeclared operation."""
+        if kind in {self.update, self.final}:
+            return False
+        return kind in self.request_kinds or kind in self.optional_operations or self.final_phase is FinalPhase
+
+    def select_skipped_kinds(self, names: Collection[str]) -> frozenset[str]:
+        """Returns the kinds of request that this workload does not send if `names` are turned off."""
+        return frozenset(filter(self.can_skip, select_request_kinds(self.list_request_kinds(), names)))
 
     def judge(self) -> Model:
         """Creates the model that checks this workload's history."""

@@ -286,6 +286,13 @@ class System:
     """
     custom_faults: Mapping[str, type[Any]]
     """Subclasses of `CustomFault` by their names in `--faults`, such as {"reshard": Reshard}."""
+    request_kinds: Mapping[str, str]
+    """The adapter's own kinds of request with their descriptions, such as {"value:large": "values of 1 MB"}.
+
+    The adapter must not send those in `settings["disabled_requests"]`, and must work with all of them off.
+    """
+    skip_requests: Sequence[str] | Mapping[str, str]
+    """The kinds of request that are never sent, such as ["cas:missing-key"]. A dict also gives the reasons."""
     kept_versions: int
     """The number of changes that the store keeps for each key, if a watch may silently skip older ones."""
     log_errors: Sequence[str]

@@ -157,6 +157,8 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     """The values that this run picked for the randomized settings (`System.varied`), each as "NAME=VALUE"."""
     maintenance: tuple[str, ...] = ()
     custom_faults: dict[str, CustomFaultDeclaration] = {}
+    request_kinds: dict[str, str] = {}
+    skip_requests: dict[str, str] = {}
     log_errors: tuple[str, ...] = ()
     log_ignore: tuple[str, ...] = ()
     has_local_state: bool = False
@@ -393,6 +395,8 @@ class _OptionalDeclarations(TypedDict):
     varied: dict[str, list[Any]]
     maintenance: list[str]
     custom_faults: dict[str, CustomFaultDeclaration]
+    request_kinds: dict[str, str]
+    skip_requests: dict[str, str]
     log_errors: list[str]
     log_ignore: list[str]
     has_local_state: bool
@@ -408,6 +412,8 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
             ),
             "maintenance": optional_attributes.read_maintenance_actions(system),
             "custom_faults": optional_attributes.read_custom_faults(system),
+            "request_kinds": optional_attributes.read_request_kinds(system, "request_kinds"),
+            "skip_requests": optional_attributes.read_request_kinds(system, "skip_requests"),
             "log_errors": optional_attributes.read_log_patterns(system, "log_errors"),
             "log_ignore": optional_attributes.read_log_patterns(system, "log_ignore"),
             "has_local_state": optional_attributes.has_method_with_node_argument(system, "local_state"),

@@ -19,11 +19,20 @@ from splitbrain.harness.util.text import format_count, join_with_and
 
 def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:
     caveats = [*log.caveats, *_describe_unread_roles(log), *_describe_missing_faults(log)]
+    caveats += _describe_disabled_requests(log)
     caveats += describe_untested_durability(log)
     caveats += _describe_failing_operations(log)
     for workload, verdict in verdicts.items():
         caveats += [f"{workload}: {warning}" for warning in verdict.warnings]
     return list(dict.fromkeys(caveats))
+
+
+def _describe_disabled_requests(log: RunLog) -> Iterator[str]:
+    kinds_by_reason: dict[str, list[str]] = {}
+    for kind, reason in log.plan.disabled_requests.items():
+        kinds_by_reason.setdefault(reason, []).append(kind)
+    for reason, kinds in kinds_by_reason.items():
+        yield f"not tested: {join_with_and(kinds)} requests ({reason})"
 
 
 def _describe_unread_roles(log: RunLog) -> Iterator[str]:

@@ -198,7 +198,13 @@ class RunLog(msgspec.Struct):
     @property
     def operation_kinds(self) -> tuple[tuple[str, str], ...]:
         """Returns (workload, f) for every kind of operation that the plan's workloads generate."""
-        return tuple((name, f) for name in self.plan.workloads for f in WORKLOADS[name].kinds)
+        disabled = self.plan.disabled_requests
+        return tuple(
+            (name, f)
+            for name in self.plan.workloads
+            for f in WORKLOADS[name].kinds
+            if f not in disabled or not WORKLOADS[name].can_skip(f)
+        )
 
     @property
     def has_node_failure(self) -> bool:

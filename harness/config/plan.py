@@ -18,6 +18,7 @@ from splitbrain.harness.faults.catalog import (
 from splitbrain.harness.topology import RoleLayout, Topology, generate_node_names, make_uniform_topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.catalog import WORKLOADS
 
 # The internal name for `--cluster external`. Plans and saved files still use this older name, and the command line
 # accepts it too.
@@ -65,6 +66,8 @@ FIELDS_SET_BY_ADAPTER = (
     "roles",
     "fields_set_by_roles",
     "custom_faults",
+    "adapter_requests",
+    "unsupported_requests",
 )
 FIELDS_SET_BY_ROLES = ("nodes", "rate", "concurrency")
 
@@ -153,6 +156,22 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     fields_set_by_roles: tuple[str, ...] = ()
     # The names of the faults that the adapter defines.
     custom_faults: tuple[str, ...] = ()
+    # The kinds of request that the user has turned off.
+    skip_requests: tuple[str, ...] = ()
+    # The kinds of request that the adapter declares, in addition to those of the workloads.
+    adapter_requests: tuple[str, ...] = ()
+    # (kind of request, reason) for those that the adapter or the store has turned off.
+    unsupported_requests: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def disabled_requests(self) -> dict[str, str]:
+        """Returns the kinds of request that are off in the whole run, each with the reason."""
+        return dict(self.unsupported_requests) | dict.fromkeys(self.skip_requests, "skipped on request")
+
+    def list_request_kinds(self) -> list[str]:
+        """Returns the kinds of request of the workloads and the adapter, including the disabled ones."""
+        kinds = [kind for name in self.workloads for kind in WORKLOADS[name].list_request_kinds()]
+        return list(dict.fromkeys((*kinds, *self.adapter_requests)))
 
     @property
     def topology(self) -> Topology:

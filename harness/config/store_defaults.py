@@ -18,6 +18,7 @@ from splitbrain.harness.config.custom_fault_names import validate_custom_fault_n
 from splitbrain.harness.config.node_counts import validate_node_counts_against_roles
 from splitbrain.harness.config.plan import CHAOS, EXTERNAL_CLUSTER, Plan
 from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.config.skipped_requests import fit_requests_to_adapter, remove_skipped_workloads
 from splitbrain.harness.faults.admin.maintenance import MAINTENANCE, NO_MAINTENANCE_ACTIONS
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
@@ -83,6 +84,8 @@ def fit_plan_to_adapter(
         chosen = set_plan_workloads_from_adapter(plan, capabilities.workloads)
     use_defaults = has_default_workloads and not capabilities.workloads
     workloads = _choose_workloads(chosen, capabilities, consistency_model, use_defaults=use_defaults)
+    skipped = (*plan.skip_requests, *capabilities.skip_requests)
+    workloads = remove_skipped_workloads(workloads, skipped, are_named=not has_default_workloads)
 
     faults = plan.faults
     if faults == Plan().faults and "faults" not in plan.explicit_fields and not plan.schedule:
@@ -101,7 +104,7 @@ def fit_plan_to_adapter(
     if use_defaults or workloads != plan.workloads:
         subject = "the workload is" if len(workloads) == 1 else "the workloads are"
         log_message(f"{subject} {join_with_and(workloads)}, to suit {plan.system}; choose others with --workload")
-    return msgspec.structs.replace(
+    plan = msgspec.structs.replace(
         plan,
         workloads=workloads,
         workload_files=chosen.workload_files,
@@ -115,6 +118,7 @@ def fit_plan_to_adapter(
         has_leader=capabilities.has_leader,
         varied_options=capabilities.varied_options,
     )
+    return fit_requests_to_adapter(plan, capabilities)
 
 
 def apply_adapter_node_roles_to_plan(plan: Plan, capabilities: AdapterCapabilities) -> Plan:
@@ -232,7 +236,9 @@ def _choose_default_workloads(supported: Sequence[str], consistency_model: str) 
 
 def _describe_missing_methods(workload: Workload, capabilities: AdapterCapabilities) -> str | None:
     """Returns a message that lists the methods that the workload needs and the adapter lacks, or None."""
-    needed = [workload.asked(kind).replace("-", "_") for kind in workload.kinds]
+    needed = [
+        workload.asked(kind).replace("-", "_") for kind in workload.kinds if kind not in workload.optional_operations
+    ]
     missing = [method for method in needed if not {method, FALLBACK_METHODS.get(method)} & set(capabilities.methods)]
     if not missing:
         return None

@@ -48,6 +48,7 @@ from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count, join_with_and
+from splitbrain.workloads.request_kinds import select_request_kinds
 
 ReportPolicy = bool | Literal["unless-pass"]
 """Says whether a run gets an HTML report, which takes seconds to generate."""
@@ -112,7 +113,8 @@ def run_scenario(
     plan = scenario.plan
     adapter = adapter or _prepare_plan_adapter(plan, scenario.conditions, progress)
     _require_same_nodes(plan, adapter)
-    adapter = adapter.with_settings(workloads=list(plan.workloads))
+    disabled_requests = select_request_kinds(plan.list_request_kinds(), plan.disabled_requests)
+    adapter = adapter.with_settings(workloads=list(plan.workloads), disabled_requests=disabled_requests)
     log = create_empty_run_log(plan, scenario.faults, scenario.periods)
     log.recovery.declared_timeout_seconds = adapter.capabilities.recovery_timeout_seconds
     log.caveats += adapter.capabilities.notes

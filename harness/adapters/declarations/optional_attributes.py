@@ -24,6 +24,8 @@ from splitbrain.harness.adapters.source_lines import locate_method_definition
 EXPECTED_SHAPES: dict[str, tuple[tuple[type, ...], str]] = {
     "varied": ((Mapping,), 'a dict such as {"snapshot_count": (10, 1000)}'),
     "maintenance": ((list, tuple), 'a list of method names such as ["compact"]'),
+    "request_kinds": ((Mapping,), 'a dict such as {"value:large": "values of 1 MB"}'),
+    "skip_requests": ((list, tuple, Mapping), 'a list of kinds of request such as ["cas:missing-key"]'),
     "log_errors": ((list, tuple), 'a list of regular expressions such as ["data corruption"]'),
     "log_ignore": ((list, tuple), 'a list of regular expressions such as ["expected panic"]'),
     "custom_faults": ((Mapping,), 'a dict from names to subclasses of CustomFault, such as {"reshard": Reshard}'),
@@ -173,6 +175,17 @@ def _validate_custom_fault_class(fault_class: type[CustomFault]) -> None:
             raise DeclarationError(
                 f"{subject}, whose method must be {signature} ({locate_method_definition(method)})"
             ) from error
+
+
+def read_request_kinds(adapter: System, name: str) -> dict[str, str]:
+    """Returns the attribute `request_kinds` with its descriptions, or `skip_requests` with its reasons."""
+    kinds = _read_declaration(adapter, name) or {}
+    for kind in kinds:
+        if not isinstance(kind, str) or not re.fullmatch(r"[\w:.-]+", kind):
+            raise DeclarationError(f"{name} has {kind!r}; a kind of request is a name such as 'cas:missing-key'")
+    if isinstance(kinds, Mapping):
+        return {kind: str(text) for kind, text in kinds.items()}
+    return dict.fromkeys(kinds, "skipped by the adapter")
 
 
 def read_log_patterns(adapter: System, name: str) -> list[str]:

@@ -1,0 +1,56 @@
+"""Applies the kinds of request that the user or the adapter turns off to a plan."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from splitbrain.harness.adapters.loader import AdapterCapabilities
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.text import join_with_and
+from splitbrain.workloads.catalog import WORKLOADS
+
+
+def validate_request_kinds(names: Iterable[str], adapter_kinds: Iterable[str], source: str) -> None:
+    """Raises `UsageError` for a name that no workload and no adapter declares. `source` says where it was given."""
+    for name in names:
+        kinds = {*adapter_kinds, *(kind for workload in WORKLOADS.values() for kind in workload.list_request_kinds())}
+        try:
+            require_known_name("kind of request", name, kinds | {kind.partition(":")[0] for kind in kinds})
+        except UsageError as error:
+            raise UsageError(f"{source}: {error}") from error
+
+
+def remove_skipped_workloads(workloads: Iterable[str], skipped: Iterable[str], *, are_named: bool) -> tuple[str, ...]:
+    """Returns the workloads that can do without the skipped kinds.
+
+    Raises `UsageError` if none can, or if one cannot although the user has named it.
+    """
+    remaining, conflict = [], None
+    for name in workloads:
+        workload = WORKLOADS[name]
+        if needed := [kind for kind in skipped if kind in workload.kinds and not workload.can_skip(kind)]:
+            conflict = f"workload {name!r} cannot do without the skipped {join_with_and(needed)} requests"
+        else:
+            remaining.append(name)
+    if conflict and (are_named or not remaining):
+        raise UsageError(f"{conflict}; choose another --workload")
+    return tuple(remaining)
+
+
+def fit_requests_to_adapter(plan: Plan, capabilities: AdapterCapabilities) -> Plan:
+    """Returns the plan with the adapter's own kinds of request, and with those that the adapter does not send."""
+    validate_request_kinds(plan.skip_requests, capabilities.request_kinds, "--skip-requests")
+    validate_request_kinds(capabilities.skip_requests, capabilities.request_kinds, f"{capabilities.name}.skip_requests")
+    reasons = {}
+    for name in plan.workloads:
+        workload = WORKLOADS[name]
+        for f in sorted(workload.optional_operations):
+            if workload.asked(f).replace("-", "_") not in capabilities.methods:
+                reasons[f] = "the adapter lacks the method"
+    reasons |= capabilities.skip_requests
+    return replace(
+        plan, adapter_requests=tuple(capabilities.request_kinds), unsupported_requests=tuple(reasons.items())
+    )
