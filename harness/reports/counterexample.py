@@ -51,7 +51,7 @@ class CounterexampleRow(msgspec.Struct, frozen=True):
 class ContextFact(msgspec.Struct, frozen=True):
     """A fact about the cluster at the time of a violation, such as an active fault.
 
-    If `tone` names a fault type, the report shows the fact in that type's colour.
+    `splitbrain show --json` prints these fields. `tone` is the fault's type.
     """
 
     name: str

@@ -206,16 +206,18 @@ def _build_diagram_variables(run: RunFiles, walkthrough: Walkthrough, story: Sto
         "violation_steps": None,
         "log_tails": {},
     }
-    if run.operations or run.faults or run.cluster_events:
+    if run.operations or run.faults or story:
         variables["timeline_data"] = compress_json_for_page(build_timeline_data(run, story=story))
     if messages:
         variables["message_steps"] = compress_json_for_page(build_sequence_diagram_steps(messages))
     if walkthrough.violation_step is not None and run.nodes:
         variables["violation_steps"] = compress_json_for_page(walkthrough.chapters[0].steps)
         variables["has_no_relevant_log_lines"] = has_log_timestamps and not (story and story.log_lines)
-    if not has_log_timestamps:
-        # Log lines without timestamps cannot be placed in the diagram, so the report shows the end of each log instead.
-        variables["log_tails"] = {node: read_log_tail(run.folder / "nodes" / node) for node in run.nodes}
+    is_violation = get_recorded_run_outcome(run) == Outcome.VIOLATION
+    if is_violation and not (has_log_timestamps and variables["violation_steps"]):
+        # The log lines cannot be placed in a diagram, so the report shows the end of each log instead.
+        tails = {node: read_log_tail(run.folder / "nodes" / node) for node in run.nodes}
+        variables["log_tails"] = {node: lines for node, lines in tails.items() if lines}
     return variables
 
 

@@ -22,7 +22,9 @@ from splitbrain.harness.reports.text.operations import format_operation
 
 MAX_DETAIL_LENGTH = 200
 MAX_COUNTEREXAMPLE_MOMENTS = 4
-MILD_EFFECTS = frozenset({Effect.BAD_LINKS, Effect.SLOWDOWN})  # These get a column only if the story names them.
+# These get a column only if the story names them.
+MILD_EFFECTS = frozenset({Effect.BAD_LINKS, Effect.SLOWDOWN, Effect.ADMIN})
+RECOVERY_LABELS = {Effect.PAUSE: "resumed", Effect.CUT_OFF: "cut ends"}
 UPDATE_CAPTIONS = {"ok": "acknowledged", "fail": "refused", "info": "unknown"}
 FAILURE_LABELS = {
     Check.EXIT: "exited",
@@ -139,14 +141,9 @@ def _iter_step_moments(step: FaultStep) -> Iterator[Moment]:
     caption = "data lost" if step.has_lost_data else ""
     detail = f"{step.fault_id}: {step.text}"
     yield Moment(step.start_ns, step.nodes, MomentKind.FAULT, str(step.effect), caption, detail)
-    if step.end_ns is not None and step.end_ns > step.start_ns:
-        yield Moment(step.end_ns, step.nodes, MomentKind.RECOVERY, _label_recovery(step), detail=f"end of {detail}")
-
-
-def _label_recovery(step: FaultStep) -> str:
-    if step.takes_nodes_down:
-        return "started"
-    return "resumed" if step.effect is Effect.PAUSE else "fault ends"
+    label = "started" if step.takes_nodes_down else RECOVERY_LABELS.get(step.effect)
+    if label and step.end_ns is not None and step.end_ns > step.start_ns:
+        yield Moment(step.end_ns, step.nodes, MomentKind.RECOVERY, label, detail=f"end of {detail}")
 
 
 def _iter_nearest_reads(story: Story, responses: Sequence[Response]) -> Iterator[Moment]:

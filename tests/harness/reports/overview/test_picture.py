@@ -92,6 +92,15 @@ def test_exit_shows_the_steps_of_a_crash_and_not_the_aftermath(tmp_path: Path) -
     assert decode_embedded_json(page, "timeline-data")["initialView"][1] < 8_000_000
 
 
+def test_failed_first_start_shows_the_logs_and_does_not_deny_its_crash(tmp_path: Path) -> None:
+    folder = write_black_box_run(tmp_path, [], logs={"n1": [(0.1, "no peers")]})
+    finding = {"outcome": "violation", "check": "liveness", "rule": "first-start", "evidence": "n1 was killed"}
+    update_json_file(folder / "run.json", findings=[finding])
+    page = render_report(folder)
+    assert "no peers" in extract_section(page, "nodes")
+    assert "had no faults" not in page
+
+
 def test_single_node_is_not_plural(tmp_path: Path) -> None:
     update_json_file(write_lost_append(tmp_path) / "run.json", plan={"nodes": 1})
     assert "1 local node<" in render_report(tmp_path)
