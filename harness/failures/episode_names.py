@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_point_coverage import SERVING_PHASES
+from splitbrain.harness.disk.crash_point_coverage import SERVING_PHASES, NodePhase
 from splitbrain.harness.failures.fault_times import scheduled_start_time_ns
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.crashes.records import parse_crashes_from_fault_parameters
@@ -44,13 +44,17 @@ def _name_fault(fault: Fault, plan: Plan, recorded: RecordedFault | None) -> str
 
 
 def _describe_simple_crash(fault: Fault) -> str | None:
-    """Returns None unless one serving node dies once. To reach other phases, a crash takes further nodes down."""
+    """Returns None unless only a serving node dies. To reach other phases, a crash takes further nodes down."""
     if fault.family != "crash" or fault.kind not in {"kill", "power"}:
         return None
     crashes = parse_crashes_from_fault_parameters(fault.parameters)
-    if len(crashes) != 1 or crashes[0].phase not in SERVING_PHASES:
+    if not crashes or any(crash.phase not in {*SERVING_PHASES, NodePhase.RESTART} for crash in crashes):
         return None
-    return f"{crashes[0].method} `{crashes[0].point}`"
+    first, *further = crashes
+    description = f"{first.method} `{first.point}`"
+    if first.phase == NodePhase.RESTART:
+        description += " during a restart"
+    return f"{description}, then {len(further)} more" if further else description
 
 
 def _name_nodes(fault: Fault, plan: Plan, nodes: Sequence[str]) -> str:

@@ -57,7 +57,7 @@ logger = logging.getLogger("splitbrain")
 
 # Of the budget of a search or a campaign, experiments take at most this share away from the search for failures.
 EXPERIMENT_BUDGET_SHARE = 1 / 3
-MAX_EXPERIMENT_SECONDS = 300.0
+MAX_EXPERIMENT_SECONDS = 600.0
 LOAD_SECONDS = 12.0  # scaled up for slow stores
 ESTIMATED_OVERHEAD_SECONDS = 6.0  # to start and stop the cluster, and to check the history
 # A trial that needs longer runs makes all runs longer. So it may need only this many times as long as the first trial.
@@ -224,9 +224,10 @@ class _Experimenter:
                 write_report(self._folder)
 
     def _restore_counts(self, earlier: Experiment) -> None:
-        records = {(record.faults, record.fault_ids): record for record in (earlier.control, *earlier.trials)}
+        records = {record.fault_ids: record for record in (earlier.control, *earlier.trials)}
         for trial in (self._control, *self._trials):
-            trial.record = records.get((trial.record.faults, trial.record.fault_ids), trial.record)
+            if record := records.get(trial.record.fault_ids):
+                trial.record = replace(trial.record, failed=record.failed, runs=record.runs)
         self._other_violations = {other.signature: other for other in earlier.other_violations}
         self._earlier_seconds = earlier.wall_seconds
 
