@@ -161,7 +161,7 @@ class CrashAttempt(msgspec.Struct, frozen=True, omit_defaults=True):
     late: bool = False
     # `follow_up` is True if the attempt was made while the node was recovering from another crash.
     follow_up: bool = False
-    # `failed` is True if the crash was part of the last fault before a violation, and so may have caused the violation.
+    # `failed` is True if the crash was part of the suspect in a violation, and so may have caused the violation.
     failed: bool = False
     # The kind of node that the attempt targeted, such as "db". It is "" if the store has only one kind.
     role: str = ""
