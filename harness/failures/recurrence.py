@@ -16,7 +16,7 @@ import msgspec
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations
-from splitbrain.harness.analysis.findings import Finding, find_primary_violation
+from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
@@ -27,7 +27,7 @@ from splitbrain.harness.failures.replay import (
     prepare_real_replay,
 )
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
-from splitbrain.harness.failures.same_failure import has_same_violation
+from splitbrain.harness.failures.same_failure import find_violation_to_reproduce, has_same_violation
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -153,7 +153,7 @@ def _choose_scenarios(
     if source.run_folder is None or source.scenario.plan.cluster == "sim":
         return None, itertools.repeat(recorded)
     run = read_run(source.run_folder)
-    violation = find_primary_violation(run.findings)
+    violation = find_violation_to_reproduce(run)
     if violation is None:
         return None, itertools.repeat(recorded)
     last_resort = [recorded] if recorded.plan.seconds < budget_seconds / 2 else []

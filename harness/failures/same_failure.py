@@ -6,13 +6,23 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.failure_signature import compute_finding_signature
-from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.findings import Finding, find_primary_violation
 from splitbrain.harness.analysis.stale_read_roles import EXPLAINED_ROLES
 from splitbrain.harness.failures.sim_to_real import node_error_signature
+from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.runner.run_result import RunResult
 
 UNDECIDED_ANOMALIES = frozenset({rules.STALE_OR_LOST, rules.REPLACED_TWICE})
 OLD_VALUE_ANOMALIES = frozenset({rules.STALE, rules.LOST, rules.DIVERGED})
+
+
+def find_violation_to_reproduce(run: RunFiles) -> Finding | None:
+    """Returns the primary violation. Earlier releases did not examine a stopped run, whose stale read may be a loss."""
+    violation = find_primary_violation(run.findings)
+    is_unexamined = run.stored_plan.get("stop_at_violation") and "examination" not in run.metadata
+    if violation and violation.rule == rules.STALE and is_unexamined:
+        return replace(violation, rule=rules.STALE_OR_LOST, part="")
+    return violation
 
 
 def has_same_violation(expected: Finding, result: RunResult) -> bool:

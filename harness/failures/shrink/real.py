@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import itertools
 import shutil
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,7 +27,7 @@ from splitbrain.harness.failures.episodes import Episode
 from splitbrain.harness.failures.recurrence import plan_attempts
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
-from splitbrain.harness.failures.same_failure import has_same_violation, is_same_violation
+from splitbrain.harness.failures.same_failure import find_violation_to_reproduce, has_same_violation, is_same_violation
 from splitbrain.harness.failures.shrink import real_passes
 from splitbrain.harness.failures.shrink.metrics import FailureRate, scenario_digest, scenario_size
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
@@ -60,6 +60,7 @@ MAX_ATTEMPT_SERIES = 4
 FEW_EPISODES = 2
 # A candidate must fail in this many runs in a row, once few episodes are left. Until then one failure is enough.
 REQUIRED_FAILURES = 2
+REQUIRED_FAILURES_WHEN_SHORTER = 4  # Fewer rounds always make a race rarer, and explain nothing.
 # The estimated time that each run needs to start the cluster, stop it, and check the history.
 ESTIMATED_OVERHEAD_SECONDS = 6.0
 # How long a trial run waits for the cluster to recover, if the failure being shrunk is a node exiting with an error.
@@ -68,7 +69,8 @@ SHORT_RECOVERY_SECONDS = 6.0
 
 MEASUREMENT_RUNS = 8
 CONTROL_RUNS = 3
-MEASUREMENT_BUDGET_SHARE = 0.3
+MIN_RUNS_TO_GO_BACK = 3
+MEASUREMENT_BUDGET_SHARE = 0.4
 MIN_MEASURED_FAILURE_SHARE = 0.5
 MAX_REPRODUCTION_ATTEMPTS = 8
 # A smaller scenario gets at most this many attempts to produce one usable run. A run is unusable if it ends in an
@@ -180,7 +182,7 @@ class _RealShrinker:
     def __init__(
         self, scenario: Scenario, run: RunFiles, scratch_folder: Path, series: RunSeries, progress: ProgressReporter
     ) -> None:
-        violation = find_primary_violation(run.findings)
+        violation = find_violation_to_reproduce(run)
         if violation is None:
             raise UsageError(f"{run.folder} did not fail: name a run that ended as a violation")
         self.best = scenario
@@ -214,7 +216,9 @@ class _RealShrinker:
             lambda best: real_passes.reduce_load(best, self._violation, self._best_run),
         ]
         for generate_candidates in passes:
-            while self._accept_first_candidate(generate_candidates(self.best)):
+            is_shorter = generate_candidates is real_passes.shorten_run
+            required_failures = REQUIRED_FAILURES_WHEN_SHORTER if is_shorter else REQUIRED_FAILURES
+            while self._accept_first_candidate(generate_candidates(self.best), required_failures):
                 pass
 
     def describe_cost(self) -> str:
@@ -375,24 +379,34 @@ class _RealShrinker:
     def measure_and_confirm_best(self) -> FailureRate:
         """Measures how often the smallest scenario fails in fresh runs.
 
-        If it fails too rarely, the shrinker goes back to the previously accepted scenario and measures that.
+        If it fails too rarely, the shrinker goes back to the previously accepted scenario and measures that. It does
+        not go back to many faults, which would undo the main result.
         """
         while True:
-            failed = tried = 0
-            if not self._control.failed:
-                self._control = Trial()  # Its runs so far had another load.
+            max_faults = max(FEW_EPISODES, len(self.best.faults))
+            can_go_back = len(self._accepted) > 1 and len(self._accepted[-2].scenario.faults) <= max_faults
+            rate = FailureRate(0, 0)
             try:
-                while tried < MEASUREMENT_RUNS:
-                    status = f"measuring how often it fails: in {failed} of {tried}"
-                    failed += self._reproduces_violation(self.best, status, 1.0)
-                    tried += 1
-                    if self._accepted and self.best.faults and 1 < tried <= 1 + CONTROL_RUNS:
-                        control = replace(real_passes.keep_faults(self.best, []), operations=self.best.operations)
-                        self._reproduces_violation(control, "the same load without faults", 1.0)
+                for rate in self._measure_best():
+                    if can_go_back and rate.tried >= MIN_RUNS_TO_GO_BACK and rate.share < MIN_MEASURED_FAILURE_SHARE:
+                        break
+                else:
+                    return rate
             except (ShrinkBudgetExceeded, KeyboardInterrupt):
-                return FailureRate(failed, tried)
-            if failed >= MIN_MEASURED_FAILURE_SHARE * tried or len(self._accepted) < 2:
-                return FailureRate(failed, tried)
-            self._progress.print_message(f"it failed in {failed} of {tried} further runs: going back a step")
+                return rate
+            self._progress.print_message(f"it failed in {rate} further runs: going back a step")
             self._accepted.pop()
             self.best, self._best_run = self._accepted[-1]
+
+    def _measure_best(self) -> Iterator[FailureRate]:
+        """Yields the counts after each run. The runs without faults come in between, in case the budget ends early."""
+        if not self._control.failed:
+            self._control = Trial()  # Its runs so far had another load.
+        failed = 0
+        for tried in range(1, MEASUREMENT_RUNS + 1):
+            status = f"measuring how often it fails: in {failed} of {tried - 1}"
+            failed += self._reproduces_violation(self.best, status, 1.0)
+            yield FailureRate(failed, tried)
+            if self._accepted and self.best.faults and 1 < tried <= 1 + CONTROL_RUNS:
+                control = replace(real_passes.keep_faults(self.best, []), operations=self.best.operations)
+                self._reproduces_violation(control, "the same load without faults", 1.0)

@@ -15,7 +15,7 @@ from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures import recurrence
 from splitbrain.harness.failures.episodes import build_repeating_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.failures.same_failure import has_same_violation
+from splitbrain.harness.failures.same_failure import find_violation_to_reproduce, has_same_violation
 from splitbrain.harness.failures.scenario_validation import find_scenario_problems
 from splitbrain.harness.failures.shrink.real_passes import remove_nodes_and_clients
 from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
@@ -166,6 +166,15 @@ def test_failure_may_come_back_with_more_evidence_but_not_with_less(expected, ru
     first, found, explained = (Finding(Outcome.VIOLATION, Check.HISTORY, name) for name in (expected, rule, symptom))
     result = replace(make_run_result(PLAN, Outcome.VIOLATION, []), findings=[found], symptoms=[explained])
     assert has_same_violation(first, result) == is_same
+
+
+def test_stale_read_of_a_run_that_was_stopped_without_examination_is_undecided(tmp_path):
+    run = read_run(write_run(tmp_path / "run", ()))
+    run.metadata["findings"] = msgspec.to_builtins([Finding(Outcome.VIOLATION, Check.HISTORY, "stale-read")])
+    run.metadata["plan"]["stop_at_violation"] = True
+    assert find_violation_to_reproduce(run).rule == "stale-or-lost"
+    run.metadata["examination"] = []
+    assert find_violation_to_reproduce(run).rule == "stale-read"
 
 
 def test_replay_adds_suspects_until_the_failure_is_back(replay):
