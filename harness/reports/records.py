@@ -198,13 +198,6 @@ class RecordedFault(msgspec.Struct):
         return [(str(source), str(target)) for source, target in self.resolved.get("edges") or []]
 
     @property
-    def blocked_links(self) -> list[tuple[str, str]]:
-        """Returns the links between nodes that a partition blocked completely, as (source, target) pairs."""
-        if self.family != "partition" or self.kind == "clients-cut":
-            return []
-        return self.affected_links
-
-    @property
     def nodes(self) -> list[str]:
         """Returns the nodes that the fault targeted. For a network fault, these are the ends of the affected links."""
         for key in ("nodes", "targets", "node"):
