@@ -115,6 +115,8 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
     yield main
     if log.findings_of_checks(Check.INVARIANT):  # A broken invariant of Raft explains all anomalies.
         return
+    if not verdict.per_key:
+        return
     events = [event for event in correct_responding_nodes(log) if event.get("workload") == workload]
     classifier = _classify_invalid_keys(workload, events, verdict)
     binding_events = events if consistency == LINEARIZABLE else drop_reads_before_heal(events)

@@ -458,9 +458,8 @@ def test_two_leaders_in_one_term_are_reported_after_the_history_violations(make_
     shutil.rmtree(result.run)
     cluster = TwoLeaderCluster()
     cluster.respond = lose_all_updates
-    reasons = make_run(cluster, with_report=True).reasons
-    subjects = list(dict.fromkeys(reason.partition(":")[2][:10] for reason in reasons))[:3]
-    assert subjects == [" append is", " register ", " election-"], "\n".join(reasons)
+    findings = make_run(cluster).findings
+    assert list(dict.fromkeys(finding.check for finding in findings)) == ["history", "invariant"]
 
 
 def test_node_exit_without_restart_ends_the_run_and_quotes_its_output(make_run: MakeRun) -> None:
