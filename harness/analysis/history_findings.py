@@ -6,6 +6,7 @@ this module also reports the other invalid keys, and the other responses that la
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 
 from msgspec.structs import asdict, replace
@@ -109,14 +110,35 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
     base = Finding(Outcome.VIOLATION, Check.HISTORY, subject=workload, promise=consistency)
     roles = NodeRoles(log)
     main = _convert_verdict(base, verdict, roles)
+    if _is_unproved_stale_read(log, verdict):
+        main = replace(main, rule=rules.STALE_OR_LOST)
     if consistency in SESSION_CONSISTENCY_LEVELS:
         yield replace(main, part="")
         return
     yield main
     if log.findings_of_checks(Check.INVARIANT):  # A broken invariant of Raft explains all anomalies.
         return
-    if not verdict.per_key:
-        return
+    try:
+        if verdict.per_key:
+            yield from _further_findings(log, base, verdict, roles, main.at_ns)
+    except Exception as error:  # The violation stands, whatever goes wrong here.
+        logging.getLogger("splitbrain").exception("the keys of %s could not be classified", workload)
+        evidence = f"{workload} may have further anomalies: internal error: {type(error).__name__}: {error}"
+        yield Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)
+
+
+def _is_unproved_stale_read(log: RunLog, verdict: Verdict) -> bool:
+    """Without a traced update, a cycle of transactions or a wrong final read may just as well show a loss."""
+    if verdict.fate or common_name_for_related_violations(verdict.rule or "") != rules.STALE:
+        return False
+    index = (verdict.first_impossible or {}).get("invoke_index")
+    return verdict.rule != rules.STALE or any(event.get("final") and event["i"] == index for event in log.history)
+
+
+def _further_findings(
+    log: RunLog, base: Finding, verdict: Verdict, roles: NodeRoles, reported_ns: int | None
+) -> Iterator[Finding]:
+    workload, consistency = base.subject, base.promise
     events = [event for event in correct_responding_nodes(log) if event.get("workload") == workload]
     classifier = _classify_invalid_keys(workload, events, verdict)
     binding_events = events if consistency == LINEARIZABLE else drop_reads_before_heal(events)
@@ -127,7 +149,7 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
             yield _convert_verdict(base, other, roles)
     if consistency in {LINEARIZABLE, *LEVELS_WITH_LINEARIZABLE_UPDATES}:
         for finding in _sample_missed_updates(base, classifier, roles):
-            if finding.at_ns != main.at_ns:
+            if finding.at_ns != reported_ns:
                 yield finding
 
 

@@ -110,13 +110,8 @@ def _name_rule(finding: Finding) -> str:
 
 def _merge_stale_reads(anomalies: Sequence[Finding]) -> list[Finding]:
     """Gives stale reads with the same likely bug the same role, and drops the undecided values that it explains."""
-    proved_roles = {finding.part for finding in anomalies if _name_rule(finding) == rules.STALE}
-
-    def is_presumed_stale(finding: Finding) -> bool:
-        return finding.rule == rules.STALE_OR_LOST and any(_are_related(finding.part, role) for role in proved_roles)
-
     roles = merge_node_roles_with_same_likely_bug(
-        finding.part for finding in anomalies if _name_rule(finding) == rules.STALE or is_presumed_stale(finding)
+        finding.part for finding in anomalies if _name_rule(finding) == rules.STALE
     )
     merged = []
     for finding in anomalies:
@@ -125,7 +120,7 @@ def _merge_stale_reads(anomalies: Sequence[Finding]) -> list[Finding]:
             merged.append(replace(finding, part=role))
         elif finding.rule != rules.STALE_OR_LOST:
             merged.append(finding)
-        elif not is_presumed_stale(finding):
+        elif not any(_are_related(role, finding.part) for role in roles):
             merged.append(replace(finding, part=""))  # If the update was lost, the reader was only a witness.
     return merged
 

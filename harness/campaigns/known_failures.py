@@ -39,7 +39,7 @@ EARLIER_RULES = {
     rules.DIVERGED: (*_FIRST_SYMPTOMS, rules.LOST),
     rules.VANISHED: (*_FIRST_SYMPTOMS, rules.DIVERGED),
     rules.STALE_OR_LOST: (rules.STALE, rules.STALE_VALUE, rules.LOST),
-    rules.STALE: (rules.LOST,),
+    rules.STALE: (rules.LOST, rules.STALE_VALUE, rules.STALE),  # The role may have been another one.
 }
 """What an anomaly could be called in releases that named it after its first wrong response."""
 

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from splitbrain.checker import check
+from splitbrain.checker import Verdict, check
+from splitbrain.harness.analysis import history_findings
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.consistency import check_workload_history
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
@@ -100,6 +101,25 @@ def test_leader_is_not_blamed_for_disagreeing_with_a_lagging_follower_on_concurr
     history[9], history[10] = {**history[10], "i": 9, "t": history[9]["t"]}, {**history[9], "i": 10}
     log.history, log.elections = history, [(-SECOND, "n1", 1)]
     assert compute_violation_signatures(analyze_run(log).findings) == ("stale-read/follower",)
+
+
+@pytest.mark.parametrize(
+    "rule, index, expected",
+    [("G-single-realtime", 2, "stale-or-lost"), ("stale-read", 4, "stale-or-lost"), ("stale-read", 2, "stale-read")],
+)
+def test_untraced_cycle_or_final_read_is_not_called_stale(rule: str, index: int, expected: str) -> None:
+    log = create_empty_run_log(Plan(faults=()), ())
+    log.history = make_history("w1@1 r0@1 R0@1")
+    verdict = Verdict(verdict="invalid", rule=rule, first_impossible={"invoke_index": index})
+    (finding,) = history_findings.convert_verdict_to_findings(log, "register", verdict)
+    assert finding.rule == expected
+
+
+def test_error_in_the_classifier_does_not_hide_the_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(history_findings, "Classifier", None)
+    log = create_empty_run_log(Plan(workloads=("register",), faults=()), ())
+    log.history = make_history("w1@1 w2@1 r1@2 R2@1 R2@2")
+    assert [finding.outcome for finding in analyze_run(log).findings] == ["violation", "infrastructure"]
 
 
 def test_corrected_responder_changes_the_message_but_not_the_signature() -> None:

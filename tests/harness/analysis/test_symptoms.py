@@ -38,6 +38,7 @@ def list_signatures(findings: str, unresponsive: tuple[str, ...] = ()) -> str:
         ("stale-or-lost n1 5, wrong-refusal n1 5, watch-missing-event n1 6, lost-update n1 30", "lost-update"),
         ("updates-diverged n1 5, stale-read/leader n1 20", "updates-diverged"),
         ("stale-read/restarted n1 5, stale-read/follower n2 9, stale-or-lost/follower n3 20", "stale-read/follower"),
+        ("stale-read/deposed-leader n1 5, stale-or-lost/follower n1 6", "stale-read/deposed-leader"),
         ("stale-or-lost/leader n1 5, stale-or-lost/restarted n2 9", "stale-or-lost"),
     ],
 )
