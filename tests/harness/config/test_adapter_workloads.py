@@ -181,9 +181,7 @@ def test_the_message_is_the_headline_of_a_run_its_report_and_its_check(run_cli: 
     assert describe_failure_signature(signature) == "<b>#</b> is below zero"
     assert {operation.invocation.f for operation in run.operations if operation.is_read} == {"balance"}
     page = (folder / "report.html").read_text()
-    assert (
-        message.replace("<", "&lt;").replace(">", "&gt;") in page.partition('class="headline">')[2].partition("</p>")[0]
-    )
+    assert message.replace("<", "&lt;").replace(">", "&gt;") in page.partition("<h1>")[2].partition("</h1>")[0]
 
     for options in ([], ["--workload", "wallet"]):
         del WORKLOADS["wallet"]
