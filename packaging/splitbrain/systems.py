@@ -41,6 +41,12 @@ from splitbrain.harness.adapters.protocols.administration import (
     SupportsReadiness,
     SupportsSnapshots,
 )
+from splitbrain.harness.adapters.protocols.leases import (
+    SupportsExpiry,
+    SupportsExpiryRenewal,
+    SupportsLeaseRevocation,
+    SupportsLeases,
+)
 from splitbrain.harness.adapters.protocols.operations import (
     SupportsBank,
     SupportsBroadcast,
@@ -118,12 +124,16 @@ __all__ = [
     "SupportsCounter",
     "SupportsDelete",
     "SupportsEcho",
+    "SupportsExpiry",
+    "SupportsExpiryRenewal",
     "SupportsFailpoints",
     "SupportsFencedLock",
     "SupportsJoin",
     "SupportsKill",
     "SupportsLeader",
     "SupportsLeadershipTransfer",
+    "SupportsLeaseRevocation",
+    "SupportsLeases",
     "SupportsList",
     "SupportsLocalState",
     "SupportsLock",

@@ -42,6 +42,11 @@ from splitbrain.harness.adapters.client_program.client_program_config import fin
 from splitbrain.harness.adapters.client_program.session import ProgramFailedError, ProgramSession
 from splitbrain.harness.adapters.clients.adapter_bugs import IGNORED_HTTP_ERROR, is_programming_error
 from splitbrain.harness.adapters.clients.call_pool import CallThreads
+from splitbrain.harness.adapters.clients.lease_calls import (
+    build_lease_arguments,
+    is_lease_request,
+    validate_lease_result,
+)
 from splitbrain.harness.adapters.clients.operation_values import (
     bind_arguments_to_adapter_method,
     convert_result_to_json,
@@ -102,7 +107,7 @@ MAX_ERROR_LENGTH = 200
 ADDRESS_CACHE_SIZE = 256
 READ_OPERATIONS = frozenset(
     {"read", "elements", "read_pair", "members", "total", "messages", "contains", "balances", WATCH_METHOD}
-    | {"ordered_get", "ordered_scan"}
+    | {"ordered_get", "ordered_scan", "lease_get", "expiry_get"}
 )
 RECEIVE = "receive"
 OPERATIONS_WITH_RESULT = READ_OPERATIONS | {RECEIVE}
@@ -502,6 +507,10 @@ class AdapterClient:
 
     def _call_adapter(self, request: OperationRequest, connection: Any, timeout_seconds: float) -> Any:
         group = self._group
+        if is_lease_request(group.system, request):
+            arguments = build_lease_arguments(request, group.prefix)
+            result = getattr(group.system, _method_name(request))(connection, *arguments)
+            return validate_lease_result(request, group.await_result(result, timeout_seconds))
         if request.f not in ORDERED_OPERATIONS or request.passes_values:
             return group.await_result(_call_operation_method(group.system, request, connection), timeout_seconds)
         method = getattr(group.system, _method_name(request))

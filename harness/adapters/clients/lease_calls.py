@@ -1,0 +1,62 @@
+"""Turns the operations of `lease` and `expiry` into the arguments of the adapter's methods, and validates the results.
+
+This module runs in the adapter's environment, so it uses only the standard library and msgspec.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from splitbrain.harness.adapters.clients.ordered_calls import ReplyError
+from splitbrain.harness.adapters.clients.results import SINGLE_VALUE_RULE, UPDATE_RULE, ResultRule, format_value
+from splitbrain.harness.cluster import OperationRequest
+
+
+def _is_duration(value: Any) -> bool:
+    return type(value) in {int, float} and 0 < value < math.inf
+
+
+EXISTENCE_RULE = ResultRule(lambda value: isinstance(value, bool), "it must return whether the lease or key existed")
+RESULT_RULES = {
+    "lease-grant": ResultRule(_is_duration, "it must return the seconds that the store has granted"),
+    "lease-renew": ResultRule(
+        lambda value: value is None or _is_duration(value),
+        "it must return the seconds that the store has granted, or None if the lease is gone",
+    ),
+    "lease-revoke": EXISTENCE_RULE,
+    "lease-put": UPDATE_RULE,
+    "lease-get": SINGLE_VALUE_RULE,
+    "expiry-put": UPDATE_RULE,
+    "expiry-renew": EXISTENCE_RULE,
+    "expiry-get": SINGLE_VALUE_RULE,
+}
+
+
+def is_lease_request(adapter: object, request: OperationRequest) -> bool:
+    """A user's own workload may have an operation such as `lease-grant`, too, which keeps its usual arguments."""
+    if request.f not in RESULT_RULES or request.passes_values:
+        return False
+    family = request.f.partition("-")[0]
+    return hasattr(adapter, f"{family}_put") and hasattr(adapter, f"{family}_get")
+
+
+def build_lease_arguments(request: OperationRequest, run_prefix: str) -> tuple[Any, ...]:
+    key, argument = request.key, request.value
+    match request.f:
+        case "lease-grant" | "expiry-renew":
+            return key, argument
+        case "lease-put":
+            lease = run_prefix + argument["lease"] if "lease" in argument else None
+            return key, str(argument["value"]), lease
+        case "expiry-put":
+            return key, str(argument["value"]), argument.get("ttl")
+    return (key,)
+
+
+def validate_lease_result(request: OperationRequest, result: Any) -> Any:
+    """Returns what the history needs of the result. Raises `ReplyError` if the adapter has broken its contract."""
+    rule = RESULT_RULES[request.f]
+    if not rule.is_valid(result):
+        raise ReplyError(f"returned {format_value(result)}; {rule.advice}")
+    return None if rule is UPDATE_RULE else result
