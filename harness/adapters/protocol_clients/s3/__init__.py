@@ -1,0 +1,1 @@
+"""The client for the S3 protocol."""
