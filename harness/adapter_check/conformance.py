@@ -137,14 +137,17 @@ def run_adapter_check(
         all_results = [result for group in groups for result in group.rounds]
         has_any_finding = any(result.collector.findings for result in all_results)
         is_complete = all(group.is_complete for group in groups)
-        log_folder = _save_logs(Path(folder), adapter) if has_any_finding or not is_complete else ""
+        log_folder = save_logs(Path(folder), adapter) if has_any_finding or not is_complete else ""
     confirmed = _merge_confirmed_findings(groups)
     dismissed = {key: finding for group in reversed(groups) for key, finding in group.dismissed.items()}
     notes = [note for result in all_results for note in result.collector.notes]
     notes += [note for group in groups for note in group.notes]
     confirmed_keys = {(finding.method, finding.is_warning) for finding in confirmed.values()}
     for key in sorted(dismissed.keys() - confirmed_keys):
-        notes.append(f"this happened once, and not again: {dismissed[key].message}. See {log_folder}")
+        notes.append(
+            f"this happened once, and not again: {_excuse_adapter(dismissed[key], adapter).message}. See {log_folder}"
+        )
+    confirmed = {method: _excuse_adapter(finding, adapter) for method, finding in confirmed.items()}
     steps_run = {description for result in all_results for description in result.steps_run}
     return AdapterCheckResult(
         findings=[finding for finding in confirmed.values() if not finding.is_warning],
@@ -159,6 +162,16 @@ def run_adapter_check(
         settings=adapter.choice.options,
         is_complete=is_complete,
     )
+
+
+def _excuse_adapter(finding: AdapterFinding, adapter: PreparedAdapter) -> AdapterFinding:
+    """Turns a finding about a method of a protocol client into a warning about the store."""
+    protocol = adapter.capabilities.protocol
+    if protocol is None or finding.method not in protocol.inherited_methods:
+        return finding
+    explanation = finding.store_explanation or "the store has a bug"
+    problem = f"{finding.method}() {finding.problem}. This method is not the adapter's own, so probably {explanation}"
+    return AdapterFinding("", "", problem, "", explanation)
 
 
 def _merge_confirmed_findings(groups: Sequence[StepGroupResult]) -> dict[str, AdapterFinding]:
@@ -224,7 +237,7 @@ def _run_on_new_cluster(
         cluster = start_cluster(adapter=msgspec.structs.replace(adapter, capabilities=capabilities), folder=folder)
     except NodeNotServingError as error:
         location = capabilities.method_locations.get("command", "")
-        log_folder = _save_logs(folder, adapter)
+        log_folder = save_logs(folder, adapter)
         problem = f"command() ({location}) starts nodes that do not accept connections"
         if adapter.deployment:
             problem = "the services of the Compose file do not start"
@@ -233,7 +246,7 @@ def _run_on_new_cluster(
         fixture = CheckFixture(cluster, cancelled)
         result = run_adapter_check_steps(fixture, print_message, steps, confirmed_findings)
         result.command = fixture.fetch_start_command()
-        if not fixture.network:
+        if not fixture.network and any(step.tests_client for step in steps):
             reason = cluster.backend.no_network_reason or "single responses can be dropped only on a local cluster"
             result.collector.notes.append(f"lost responses and partitions were not checked: {reason}")
     finally:
@@ -242,7 +255,7 @@ def _run_on_new_cluster(
     return result
 
 
-def _save_logs(folder: Path, adapter: PreparedAdapter) -> str:
+def save_logs(folder: Path, adapter: PreparedAdapter) -> str:
     """Copies the test clusters' logs and other small files to the cache folder, and returns the path of the copy.
 
     The copy is needed because the original `folder` is temporary.

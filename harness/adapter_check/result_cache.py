@@ -24,13 +24,14 @@ from __future__ import annotations
 import hashlib
 import inspect
 import shutil
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
 from pathlib import Path
 
 import msgspec
 
 from splitbrain.harness.adapter_check.conformance import AdapterCheckResult, ClusterOpener, run_adapter_check
+from splitbrain.harness.adapter_check.step_catalog import CheckStep, list_steps_before_run
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, PreparedAdapter
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.config.user_workloads import workload_source_file
@@ -74,7 +75,8 @@ def check_adapter_unless_cached(
             notes = [] if result.is_complete else result.notes
             break
     else:
-        result = check_adapter_and_cache_result(adapter, open_cluster, print_message, node_count)
+        steps = list_steps_before_run(adapter.capabilities)
+        result = check_adapter_and_cache_result(adapter, open_cluster, print_message, node_count, steps)
         notes = result.notes
     for message in result.warning_messages:
         print_message(message)
@@ -84,10 +86,14 @@ def check_adapter_unless_cached(
 
 
 def check_adapter_and_cache_result(
-    adapter: PreparedAdapter, open_cluster: ClusterOpener, print_message: Callable[[str], None], node_count: int
+    adapter: PreparedAdapter,
+    open_cluster: ClusterOpener,
+    print_message: Callable[[str], None],
+    node_count: int,
+    steps: Sequence[CheckStep] | None = None,
 ) -> AdapterCheckResult:
     """Checks the adapter, and replaces its cached result. Raises `ClusterError` if the nodes do not start."""
-    result = run_adapter_check(adapter, open_cluster, print_message, node_count=node_count)
+    result = run_adapter_check(adapter, open_cluster, print_message, steps=steps, node_count=node_count)
     for outdated in CacheScope:
         _cache_file_path(adapter, node_count, outdated).unlink(missing_ok=True)
     if result.findings:

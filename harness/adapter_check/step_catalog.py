@@ -17,6 +17,7 @@ from splitbrain.harness.adapter_check.operation_result_checks import (
     list_supported_operation_sequences,
 )
 from splitbrain.harness.adapter_check.sample_updates import find_write_that_works_on_empty_key
+from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.workloads.catalog import WORKLOADS
 
 CheckFunction = Callable[[CheckFixture, FindingCollector], None]
@@ -34,6 +35,8 @@ class CheckStep(msgspec.Struct, frozen=True):
     is_disruptive: bool = False
     """Whether the step kills or partitions nodes. Such steps run on a second cluster, in parallel with the others."""
     min_nodes: int = 1
+    tests_client: bool = True
+    """False if the step is about how nodes start and are administered."""
 
 
 def _has_registers_or_lists(fixture: CheckFixture) -> bool:
@@ -44,6 +47,16 @@ def list_steps() -> list[CheckStep]:
     checks = dict.fromkeys(check for workload in WORKLOADS.values() for check in workload.adapter_checks)
     workload_steps = [CheckStep(check.description, check.run, check.required_methods) for check in checks]
     return [*_BASIC_STEPS, *workload_steps, *_GENERAL_STEPS]
+
+
+def list_steps_before_run(capabilities: AdapterCapabilities) -> list[CheckStep]:
+    """Leaves out the tests of the client if all of it is one of Splitbrain's protocol clients."""
+    inherited = capabilities.protocol.inherited_methods if capabilities.protocol else ()
+    operations = {workload.asked(kind).replace("-", "_") for workload in WORKLOADS.values() for kind in workload.kinds}
+    if not inherited or not operations.intersection(capabilities.methods).issubset(inherited):
+        return list_steps()
+    # As one group, the steps need only one cluster.
+    return [msgspec.structs.replace(step, is_disruptive=True) for step in list_steps() if not step.tests_client]
 
 
 # These come first, because most other steps rely on registers or lists.
@@ -98,13 +111,17 @@ _GENERAL_STEPS = (
         "reading the local state of each node",
         maintenance_checks.check_local_state_has_written_keys,
         applies_to=lambda fixture: fixture.capabilities.has_local_state,
+        tests_client=False,
     ),
     CheckStep(
         "calling the maintenance actions",
         maintenance_checks.check_maintenance_actions,
         applies_to=lambda fixture: fixture.capabilities.maintenance,
+        tests_client=False,
     ),
-    CheckStep("finding the leader", outage_checks.check_single_leader, ("is_leader",), is_disruptive=True),
+    CheckStep(
+        "finding the leader", outage_checks.check_single_leader, ("is_leader",), is_disruptive=True, tests_client=False
+    ),
     CheckStep(
         "cutting nodes off from each other",
         outage_checks.check_failed_updates_are_not_applied,
@@ -113,5 +130,5 @@ _GENERAL_STEPS = (
         is_disruptive=True,
         min_nodes=2,
     ),
-    CheckStep("killing all nodes", outage_checks.check_restart_of_all_nodes, is_disruptive=True),
+    CheckStep("killing all nodes", outage_checks.check_restart_of_all_nodes, is_disruptive=True, tests_client=False),
 )

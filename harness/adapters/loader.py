@@ -36,6 +36,7 @@ from splitbrain.harness.adapters.declarations.aliases import (
 from splitbrain.harness.adapters.declarations.compose import ComposeDeclaration, read_compose_declaration
 from splitbrain.harness.adapters.declarations.custom_faults import CustomFaultDeclaration
 from splitbrain.harness.adapters.declarations.misspellings import describe_misspelled_attributes
+from splitbrain.harness.adapters.declarations.protocol_client import ProtocolDeclaration, read_protocol_declaration
 from splitbrain.harness.adapters.declarations.roles import (
     RoleDefaults,
     RoleError,
@@ -179,6 +180,7 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     If the adapter declares no roles, that method counts only if it is decorated with `@readiness_check`.
     """
     compose: ComposeDeclaration | None = None
+    protocol: ProtocolDeclaration | None = None
 
     def describe_topology(self, node_ids: Sequence[str]) -> Topology:
         """Returns the cluster's nodes, grouped by kind (role).
@@ -401,6 +403,7 @@ class _OptionalDeclarations(TypedDict):
     log_ignore: list[str]
     has_local_state: bool
     notes: list[str]
+    protocol: ProtocolDeclaration | None
 
 
 def _read_optional_declarations(system: System) -> _OptionalDeclarations:
@@ -418,6 +421,7 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
             "log_ignore": optional_attributes.read_log_patterns(system, "log_ignore"),
             "has_local_state": optional_attributes.has_method_with_node_argument(system, "local_state"),
             "notes": optional_attributes.describe_ignored_attributes(system),
+            "protocol": read_protocol_declaration(system),
         }
     except optional_attributes.DeclarationError as error:
         raise AdapterError(f"{type(system).__name__}.{error}") from error

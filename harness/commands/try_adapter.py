@@ -9,6 +9,7 @@ from rich.markup import escape
 
 from splitbrain.harness.adapter_check.conformance import DEFAULT_NODE_COUNT, AdapterCheckResult
 from splitbrain.harness.adapter_check.result_cache import check_adapter_and_cache_result
+from splitbrain.harness.adapter_check.server_probe import fit_adapter_to_server
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.run_options import NodesOption, SetOption, list_options_given_on_command_line
@@ -71,6 +72,7 @@ def check_adapter_conformance(
     # Roles and Compose files say how many nodes there are, so only without them is the number a guess.
     is_node_count_guessed = not adapter.capabilities.roles
     try:
+        adapter = fit_adapter_to_server(adapter, open_cluster, log_message, node_count)
         # A Maelstrom program implements only one workload, so its adapter needs the workload's name. Other adapters
         # ignore this setting.
         result = check_adapter_and_cache_result(

@@ -209,7 +209,7 @@ def _choose_workloads(
     workloads = plan.workloads
     if use_defaults:
         supported = [name for name, reason in unsupported_reasons.items() if not reason]
-        workloads = _choose_default_workloads(supported, consistency_model)
+        workloads = _choose_default_workloads(supported, consistency_model, capabilities)
     if not workloads:
         methods = ", ".join(sorted(capabilities.methods)) or "no methods for operations"
         raise UsageError(
@@ -222,14 +222,18 @@ def _choose_workloads(
     return workloads
 
 
-def _choose_default_workloads(supported: Sequence[str], consistency_model: str) -> tuple[str, ...]:
+def _choose_default_workloads(
+    supported: Sequence[str], consistency_model: str, capabilities: AdapterCapabilities
+) -> tuple[str, ...]:
     """Returns one workload for each data type that the adapter supports, and one workload that deletes keys."""
-    groups = list(DEFAULT_WORKLOAD_GROUPS)
+    groups: Sequence[Sequence[str]] = (*DEFAULT_WORKLOAD_GROUPS, WORKLOADS_WITH_DELETES)
+    if capabilities.protocol and capabilities.protocol.workload_groups:
+        groups = capabilities.protocol.workload_groups
     # Leave out the workload that deletes keys if only session guarantees, such as read-your-writes, are checked. That
     # check must know which update each read saw, and a "not found" response does not show which delete caused it.
     delete_workload = WORKLOADS[WORKLOADS_WITH_DELETES[0]]
-    if choose_consistency_model_to_check(consistency_model, delete_workload) in {LINEARIZABLE, STALE_READS}:
-        groups.append(WORKLOADS_WITH_DELETES)
+    if choose_consistency_model_to_check(consistency_model, delete_workload) not in {LINEARIZABLE, STALE_READS}:
+        groups = [[name for name in group if name not in WORKLOADS_WITH_DELETES] for group in groups]
     candidates = [[name for name in group if name in supported] for group in groups]
     return tuple(names[0] for names in candidates if names) or tuple(supported[:1])
 

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
 
-__all__: list[str] = []
+__all__ = ["S3"]
 
 if TYPE_CHECKING:
-    pass
+    from splitbrain.harness.adapters.protocol_clients.s3.client import S3
 else:
 
     def __getattr__(name: str) -> type:

@@ -249,7 +249,7 @@ class ClientDaemon:
             node_arguments.append(
                 copy_node_dataclass(self._home_node, seconds=call.timeout_seconds, first_start=call.first_start)
             )
-        if call.method == "begin" or call.method in COMMAND_LINE_METHODS:
+        if call.method in {"begin", "probe_server"} or call.method in COMMAND_LINE_METHODS:
             node_arguments.append(self._copy_nodes(call))
         method = get_member_by_any_alias(self._other_system if call.other else self._system, call.method)
         result = self._group.await_result(method(*node_arguments, *call.arguments), call.timeout_seconds)

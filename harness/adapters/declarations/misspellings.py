@@ -5,9 +5,11 @@ from __future__ import annotations
 import difflib
 import inspect
 import re
+from collections.abc import Sequence
 
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.declarations.aliases import CURRENT_NAMES
+from splitbrain.harness.adapters.declarations.protocol_client import list_client_members
 
 DECLARATIONS = (*inspect.get_annotations(System), "client", "compose", *CURRENT_NAMES)
 MIN_SIMILARITY = 0.8
@@ -16,12 +18,14 @@ MIN_SIMILARITY = 0.8
 def describe_misspelled_attributes(adapter: System, source: str) -> list[str]:
     """Returns a warning for each such attribute. One that `source`, the adapter's code, reads is the adapter's own."""
     warnings = []
+    inherited = [name for name in list_client_members(adapter) if not name.startswith("_")]
+    declarations = (*DECLARATIONS, *inherited)
     for name in dir(adapter):
-        if name.startswith("_") or name in DECLARATIONS or hasattr(System, name):
+        if name.startswith("_") or name in declarations or hasattr(System, name):
             continue
         if not _is_unread_assignment(name, source) or callable(inspect.getattr_static(adapter, name, None)):
             continue
-        if meant := _find_similar_declaration(name.lower()):
+        if meant := _find_similar_declaration(name.lower(), declarations):
             warnings.append(f"{type(adapter).__name__}.{name} is ignored: did you mean {meant}?")
     return warnings
 
@@ -33,9 +37,9 @@ def _is_unread_assignment(name: str, source: str) -> bool:
     return bool(is_assigned and not is_read)
 
 
-def _find_similar_declaration(name: str) -> str | None:
-    matches = difflib.get_close_matches(name, DECLARATIONS, cutoff=MIN_SIMILARITY)
+def _find_similar_declaration(name: str, declarations: Sequence[str]) -> str | None:
+    matches = difflib.get_close_matches(name, declarations, cutoff=MIN_SIMILARITY)
     # Words may be missing or swapped, as in `consistency` and `ignore_log`.
     words = set(name.split("_"))
-    matches += [known for known in DECLARATIONS if words <= set(known.split("_")) and 2 * len(name) > len(known)]
+    matches += [known for known in declarations if words <= set(known.split("_")) and 2 * len(name) > len(known)]
     return next((CURRENT_NAMES.get(match, match) for match in matches), None)

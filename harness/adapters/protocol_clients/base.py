@@ -13,10 +13,18 @@ from dataclasses import replace
 from typing import Any
 
 from splitbrain.harness.adapters.api import AllNodes, Node, System
+from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 
 PROBE_ATTEMPTS = 3
 PROBE_RETRY_SECONDS = 0.3
 SETUP_REQUEST_SECONDS = 5.0
+ORDERED_ASSUMPTIONS = {
+    "has_revisions": "one revision counter orders all changes",
+    "scans_are_fresh": "listings are up to date",
+    "scans_are_atomic": "each page of a listing is atomic",
+    "scans_are_sorted": "listings are sorted",
+    "scans_are_distinct": "listings have no key twice",
+}
 
 Probe = Callable[[Any, str], object]
 """Takes a connection and an unused key, which it may extend to get more keys."""
@@ -31,11 +39,13 @@ class ProtocolClient(System):
 
     protocol_workloads: Sequence[Sequence[str]] = ()
     """Groups of alternative workloads. By default, a run has the first of each group that the server supports."""
+    skip_probes: Sequence[str] = ()
+    """The features that the server has to support. They are tested without a probe."""
 
     @property
     def is_external(self) -> bool:
         """Whether the user runs the cluster, which may then hold other data."""
-        return self.settings.get("cluster") == "external"
+        return self.settings.get("cluster") == "elsewhere"  # the stored name of `--cluster external`
 
     @property
     def run_prefix(self) -> str:
@@ -44,7 +54,15 @@ class ProtocolClient(System):
 
     def describe_assumptions(self) -> dict[str, str]:
         """Returns each guarantee that the run assumes, by the name of the attribute that changes it."""
-        return {"consistency_model": f"the store's consistency model is {self.consistency_model}"}
+        assumptions = {"consistency_model": f"the consistency model is {self.consistency_model}"}
+        if self.durable and self.survives_power_cuts:
+            assumptions["survives_power_cuts"] = "acknowledged updates survive a power cut"
+        elif self.durable:
+            assumptions["durable"] = "acknowledged updates survive a kill"
+        if hasattr(self, "ordered_scan"):
+            guarantees = OrderedGuarantees.of_adapter(self)
+            assumptions |= {name: text for name, text in ORDERED_ASSUMPTIONS.items() if getattr(guarantees, name)}
+        return assumptions
 
     def list_probes(self) -> Mapping[str, Probe]:
         """Returns the probes, each by the kind of request or the adapter method that depends on it."""
@@ -55,6 +73,8 @@ class ProtocolClient(System):
         deadline = time.monotonic() + node.seconds / 2
         unsupported = {}
         for index, (name, probe) in enumerate(self.list_probes().items()):
+            if name in (*self.skip_probes, *self.settings.get("disabled_requests", ())):
+                continue
             for attempt in range(PROBE_ATTEMPTS):
                 if time.monotonic() > deadline:
                     raise TimeoutError(f"the server is too slow to be probed for {name}")

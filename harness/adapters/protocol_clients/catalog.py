@@ -17,7 +17,22 @@ class ProtocolEntry:
     """The ports at which servers usually speak the protocol. The first is the class's default."""
     credentials: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """For each attribute, glob patterns of the variables in a Compose file that may hold its value, the best first."""
+    default_credentials: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    """The documented defaults of these attributes, by a word in the name of the image."""
 
 
-PROTOCOLS: dict[str, ProtocolEntry] = {}
+PROTOCOLS: dict[str, ProtocolEntry] = {
+    "s3": ProtocolEntry(
+        "S3",
+        "s3.client",
+        ("botocore>=1.36,<2",),
+        (9000, 8333, 3900, 7070, 7480, 4566),
+        {
+            "access_key": ("*ROOT_USER", "*ACCESS_KEY_ID", "*ACCESS_KEY"),
+            "secret_key": ("*ROOT_PASSWORD", "*SECRET_ACCESS_KEY", "*SECRET_KEY"),
+            "region": ("*_REGION", "*_REGION_NAME"),
+        },
+        {"minio": {"access_key": "minioadmin", "secret_key": "minioadmin"}},
+    ),
+}
 """By the value of `new system --protocol`."""

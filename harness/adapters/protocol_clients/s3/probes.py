@@ -54,7 +54,9 @@ def _after_put(probe: BucketProbe) -> BucketProbe:
     return lambda bucket, key: (bucket.put(key, b"x"), probe(bucket, key))
 
 
-def _probe_listing(bucket: Bucket, key: str, *, is_v1: bool = False, is_encoded: bool = False, **fields: object) -> None:
+def _probe_listing(
+    bucket: Bucket, key: str, *, is_v1: bool = False, is_encoded: bool = False, **fields: object
+) -> None:
     bucket.list_page(replace(Scan(key, "", ""), **fields), is_v1=is_v1, is_encoded=is_encoded)
 
 
