@@ -10,7 +10,9 @@ from typing import Annotated
 import typer
 
 from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
+from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
 from splitbrain.harness.commands.new_compose_adapter import DEFAULT_COMPOSE_ADAPTER_NAME, write_compose_adapter
+from splitbrain.harness.commands.new_protocol_adapter import write_protocol_adapter
 from splitbrain.harness.commands.starter_client import (
     CLIENT_TEMPLATES,
     replace_python_client,
@@ -23,12 +25,13 @@ from splitbrain.harness.util.program_name import PROGRAM
 HELP = """Create a starter adapter for your own store.
 
 A small replicated store is written next to the adapter. It lets you watch a run find a stale read, before you replace
-it with your own store.
+it with your own store. With --protocol, the adapter inherits a ready client instead.
 
 Examples:
   splitbrain new system my_store
   splitbrain new system my_store --client go
   splitbrain new system shop --compose compose.yaml
+  splitbrain new system objects --protocol s3 --compose compose.yaml
   splitbrain try my_store.py
   splitbrain run --system my_store.py --nodes 3 --faults partition
 """
@@ -48,6 +51,10 @@ def create_starter_adapter(
         list[Path],
         typer.Option(metavar="FILE", help="Test the services of this Compose file. Repeat it for override files."),
     ] = [],  # noqa: B006
+    protocol: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help=f"Use the client for a standard protocol: {', '.join(PROTOCOLS)}."),
+    ] = None,
 ) -> None:
     require_known_name("kind of file", kind, TEMPLATE_KINDS)
     if not name and not compose:
@@ -59,6 +66,11 @@ def create_starter_adapter(
             f"{adapter_path.name} must have the name of a Python module (letters, digits and _),"
             f" not {adapter_path.stem!r}"
         )
+    if protocol is not None:
+        if client is not None:
+            raise UsageError("--protocol brings its own client: leave out --client")
+        write_protocol_adapter(protocol, compose, adapter_path)
+        return
     if compose:
         write_compose_adapter(compose, adapter_path, client)
         return

@@ -17,7 +17,8 @@ from splitbrain.harness.commands.starter_client import write_client_template
 from splitbrain.harness.commands.terminal_output import print_plain
 from splitbrain.harness.compose.docker_compose_cli import ComposeSource
 from splitbrain.harness.compose.project_loader import load_project
-from splitbrain.harness.compose.project_model import Project
+from splitbrain.harness.compose.project_model import Project, Service
+from splitbrain.harness.compose.protocol_services import aim_clients_at_protocol, guess_load_balancers
 from splitbrain.harness.compose.service_images import ImageDefaults, find_service_image
 from splitbrain.harness.compose.service_purposes import (
     RoleGuess,
@@ -64,6 +65,8 @@ class ComposeSkeleton(msgspec.Struct, frozen=True):
     attributes: str
     """The indented lines of Python that set the attributes `compose` and `roles` in the generated adapter class."""
     messages: tuple[str, ...]
+    servers: tuple[Service, ...]
+    """The services that clients talk to."""
 
 
 def write_compose_adapter(compose_files: Sequence[Path], adapter_path: Path, client_language: str | None) -> None:
@@ -74,23 +77,18 @@ def write_compose_adapter(compose_files: Sequence[Path], adapter_path: Path, cli
     """
     if adapter_path.exists():
         raise UsageError(f"{adapter_path} already exists: choose another name")
-    skeleton = _describe_compose_project(compose_files, adapter_path)
+    skeleton = describe_compose_project(compose_files, adapter_path)
     client_file, client_source, client_names = adapter_path, PYTHON_CLIENT, ["NotDone", "http_request"]
     if client_language is not None:
         client = write_client_template(client_language, adapter_path)
         client_file, client_names = client.main_file, ["ClientProgram"]
         client_source = "".join(f"{line}\n" for line in client.adapter_lines)
-    class_name = "".join(part.title() for part in adapter_path.stem.split("_")).lstrip(string.digits) or "MyStore"
     source = (
         f'"""{ADAPTER_DOCSTRING.format(program=PROGRAM, file=adapter_path.name)}"""\n\n'
         f"from splitbrain.systems import {_join(sorted([*client_names, 'Compose', 'Role', 'System']))}\n\n\n"
-        f"class {class_name}(System):\n{skeleton.attributes}\n{client_source}"
+        f"class {name_adapter_class(adapter_path)}(System):\n{skeleton.attributes}\n{client_source}"
     )
-    try:
-        adapter_path.parent.mkdir(parents=True, exist_ok=True)
-        adapter_path.write_text(source, encoding="utf-8")
-    except OSError as error:
-        raise UsageError(f"{adapter_path} cannot be written: {error.strerror}") from error
+    save_adapter(adapter_path, source)
     for message in skeleton.messages:
         print_plain(message)
     print_plain(f"{adapter_path} is the adapter. Check its roles, fill in the client in {client_file}, and type:")
@@ -98,10 +96,24 @@ def write_compose_adapter(compose_files: Sequence[Path], adapter_path: Path, cli
     print_plain(f"  {shlex.join([PROGRAM, 'run', '--system', str(adapter_path)])}")
 
 
-def _describe_compose_project(given_files: Sequence[Path], adapter_path: Path) -> ComposeSkeleton:
+def name_adapter_class(adapter_path: Path) -> str:
+    return "".join(part.title() for part in adapter_path.stem.split("_")).lstrip(string.digits) or "MyStore"
+
+
+def save_adapter(adapter_path: Path, source: str) -> None:
+    try:
+        adapter_path.parent.mkdir(parents=True, exist_ok=True)
+        adapter_path.write_text(source, encoding="utf-8")
+    except OSError as error:
+        raise UsageError(f"{adapter_path} cannot be written: {error.strerror}") from error
+
+
+def describe_compose_project(
+    given_files: Sequence[Path], adapter_path: Path, protocol_ports: Sequence[int] = ()
+) -> ComposeSkeleton:
     """Reads the Compose files, and generates the adapter code that describes their services.
 
-    Details such as the client ports are guessed.
+    Details such as the client ports are guessed. `protocol_ports` are the usual ports of the clients' protocol.
 
     Raises `UsageError` or `ClusterError` if the project cannot be read or has no long-running service.
     """
@@ -110,6 +122,9 @@ def _describe_compose_project(given_files: Sequence[Path], adapter_path: Path) -
     source = ComposeSource(files, profiles)
     complete = load_project(source)
     reasons_to_skip = dict.fromkeys(guess_monitoring_and_admin_services(complete.project), "it seems to be a dashboard")
+    if protocol_ports:
+        reason = "it seems to be a load balancer, and clients talk to each node directly"
+        reasons_to_skip |= dict.fromkeys(guess_load_balancers(complete.project), reason)
     reasons_to_skip |= {name: "; ".join(errors) for name, errors in complete.errors_by_service.items()}
     if reasons_to_skip.keys() >= complete.project.services.keys():
         complete.require_supported()
@@ -119,6 +134,11 @@ def _describe_compose_project(given_files: Sequence[Path], adapter_path: Path) -
     roles = group_services_by_guessed_purpose(loaded.project, all_one_shots, _inspect_available_images(loaded.project))
     if not roles:
         raise UsageError(f"{source.label} has no service that keeps running, only {join_with_and(all_one_shots)}")
+    notes = list(loaded.notes)
+    if aimed_roles := aim_clients_at_protocol(loaded.project, roles, protocol_ports):
+        roles = aimed_roles
+    elif protocol_ports:
+        notes.append("no service has a usual port of the protocol, so check `port` and `clients` in the roles")
 
     file_names = [os.path.relpath(file, adapter_path.resolve().parent) for file in files]
     options = {"one_shot": one_shots, "skip": list(reasons_to_skip), "profiles": list(profiles)}
@@ -136,7 +156,8 @@ def _describe_compose_project(given_files: Sequence[Path], adapter_path: Path) -
     ]
     return ComposeSkeleton(
         "".join(f"{INDENT}{line}\n" if line else "\n" for line in lines),
-        tuple(f"{source.label}: {message}" for message in [*skipped, *loaded.notes]),
+        tuple(f"{source.label}: {message}" for message in [*skipped, *notes]),
+        tuple(loaded.project.services[name] for role in roles if role.serves_clients for name in role.services),
     )
 
 

@@ -163,7 +163,7 @@ def _guess_role(name: str, members: Mapping[str, Service], images: Mapping[str, 
     )
 
 
-def _guess_product(name: str, service: Service) -> Product | None:
+def guess_product(name: str, service: Service) -> Product | None:
     if _is_dashboard(name, service) or _has_name(TOOL, name, service):
         return None
     # A service called `redis` or `redis-1` probably uses the Redis port. A service called `redis-worker` probably does
@@ -175,7 +175,7 @@ def _guess_product(name: str, service: Service) -> Product | None:
 def _guess_port(name: str, service: Service, image: ImageDefaults | None) -> tuple[int, str]:
     """Returns the port at which a service probably serves its clients, and where that guess comes from."""
     command = _join_command(service)
-    product = _guess_product(name, service)
+    product = guess_product(name, service)
     usual_ports = [product.client_port] if product else []
     settings = " ".join([command, *(f"{key}={value}" for key, value in service.environment.items())])
     commanded_ports = list(map(int, PORT_OPTION.findall(command)))
@@ -248,7 +248,7 @@ def _guess_client_roles(services: Mapping[str, Service], roles: list[RoleGuess])
             any(member.ports for member in members),
             # What the project builds itself is more likely to serve clients than a stock image is.
             any(member.build for member in members),
-            _guess_product(role.services[0], members[0]) is not None,
+            guess_product(role.services[0], members[0]) is not None,
         )
 
     return {max(servers, key=rank_role).name} if servers else set()
