@@ -30,6 +30,7 @@ from splitbrain.harness.driver.scenario import Scenario, default_simulator_param
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
+from splitbrain.harness.runner.protocol_setup import probe_server
 from splitbrain.harness.runner.result_files import write_results
 from splitbrain.harness.runner.revision_simulator import (
     needs_subprocess_for_git_revision,
@@ -80,6 +81,7 @@ def run_plan(
     if needs_subprocess_for_git_revision(plan):
         return run_plan_with_git_revision(plan, command)
     adapter = _prepare_plan_adapter(plan, default_simulator_parameters(plan), progress, is_new_run=True)
+    adapter = probe_server(plan, adapter, progress)
     plan = fit_plan_to_adapter(plan, adapter.capabilities, progress.print_message)
     search_history = None
     if use_search_memory and should_track_faults_across_runs(plan):
