@@ -35,6 +35,7 @@ from .models.results.model import ResultCheckingModel
 from .models.results.unchecked import describe_results_that_model_ignores
 from .models.revisions.versioned import Versioned
 from .models.user_model_validation import is_builtin_model, validate_model_instance
+from .ordered import anomalies as ordered_anomalies
 from .questions import Answer
 from .scheduling.key_check import KeyCheck, KeyResult
 from .scheduling.scheduler import KeyScheduler, Progress
@@ -440,7 +441,7 @@ def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> 
         verdict.rule = next((kind for kind, row in verdict.anomalies.items() if row["forbidden"]), model.name)
         # Warn if clients seem to write one type and read another, such as "6" and 6. Skip this for tests of watches
         # (change notifications). There, writes return revision numbers, which could be mistaken for stored values.
-        if verdict.way != watch_anomalies.ALGORITHM:
+        if verdict.way not in {watch_anomalies.ALGORITHM, ordered_anomalies.ALGORITHM}:
             verdict.warnings = [*verdict.warnings, *collect_type_mismatch_warnings(history)]
     return verdict
 

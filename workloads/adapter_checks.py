@@ -6,8 +6,10 @@ what a script cannot express. `harness/adapter_check/` runs both on every adapte
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, NamedTuple, Protocol
+
+import msgspec
 
 REPLICATION_TIMEOUT_SECONDS = 5.0  # A healthy store replicates an update to all nodes well within this time.
 
@@ -21,6 +23,37 @@ ResultPredicate = Callable[[Any, list[Any]], bool]
 
 Script = tuple[tuple[str, Any, Any], ...]
 """Each call is (adapter method, argument, expected): a value, `ANY_SUCCESS`, `REFUSAL` or a `ResultPredicate`."""
+
+FunctionAndValue = tuple[str, Any]
+
+
+class UpdateProbe(msgspec.Struct, frozen=True):
+    """Defines a test update, such as an append, and the read that shows how often the update took effect."""
+
+    f: str
+    value: Any
+    reader: str
+    """The name of the operation, such as "read", that another client uses to see whether the update took effect."""
+    count_effects: Callable[[Any], int]
+    """A function that takes the result of the `reader` operation, and returns how many times the update was applied."""
+    setup: tuple[FunctionAndValue, ...] = ()
+    """The operations that prepare a key for the update."""
+    undo: FunctionAndValue | None = None
+    """An operation that reverts an idempotent update, so that a second execution becomes visible."""
+    reader_value: Any = None
+    """The argument to pass to the `reader` operation."""
+
+    @property
+    def name(self) -> str:
+        """The operation's name, such as "write". A transaction is named after its first step: "transact append"."""
+        return f"{self.f} {self.value[0][0]}" if self.f == "transact" else self.f
+
+    @property
+    def required_methods(self) -> list[str]:
+        methods = [self.f, self.reader, *(f for f, _ in self.setup)]
+        if self.undo:
+            methods.append(self.undo[0])
+        return methods
 
 
 class CallResult(Protocol):
@@ -36,6 +69,15 @@ class CallResult(Protocol):
 
 class CheckClient(Protocol):
     """Calls the adapter's methods."""
+
+    @property
+    def skipped_requests(self) -> Collection[str]:
+        """The kinds of request that the adapter or the store does not support."""
+
+    @property
+    def expects_fresh_reads(self) -> bool: ...
+
+    def has_methods(self, *methods: str) -> bool: ...
 
     def new_key(self) -> str: ...
 

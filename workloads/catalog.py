@@ -6,6 +6,7 @@ from splitbrain.workloads.append import APPEND, SESSIONS
 from splitbrain.workloads.bank import BANK
 from splitbrain.workloads.counters import COUNTER, G_COUNTER, PN_COUNTER
 from splitbrain.workloads.locks import FENCED_LOCK, LOCK, OWNED_LOCK, REENTRANT_LOCK
+from splitbrain.workloads.ordered.workload import ORDERED
 from splitbrain.workloads.queues import KAFKA, QUEUE, STACK, UNORDERED_WORK_QUEUE, WORK_QUEUE
 from splitbrain.workloads.register import CAS, HOT_KEY, KV, LIN_KV, PAIR, READ_WRITE, REGISTER, STALE
 from splitbrain.workloads.services import ECHO, UNIQUE_IDS
@@ -24,5 +25,6 @@ WORKLOADS: dict[str, Workload] = {
         *(COUNTER, LOCK, OWNED_LOCK, REENTRANT_LOCK, FENCED_LOCK),
         *(G_SET, BROADCAST, G_COUNTER, PN_COUNTER, UNIQUE_IDS, ECHO, KAFKA, LIN_KV),
         WATCH,
+        ORDERED,
     )
 }

@@ -67,6 +67,15 @@ class Op(msgspec.Struct, frozen=True):
         return self.value
 
 
+class Binder(Protocol):
+    """Fills in the parts of requests that come from the store, such as versions. They differ in each replay."""
+
+    def bind(self, op: Op) -> Op | None:
+        """Returns the operation to send and to record, or None to skip it."""
+
+    def observe(self, invoked: Op, completed: Op) -> None: ...
+
+
 class Generator(Protocol):
     def next_op(self, now: int, free: int) -> Op | None:
         """Returns the next operation, or None if there is none at the moment.

@@ -11,9 +11,9 @@ import msgspec
 
 from splitbrain.checker import Model, make_model
 from splitbrain.checker.user_models import is_model_file_path, load_model
-from splitbrain.workloads.adapter_checks import AdapterCheck, Script
+from splitbrain.workloads.adapter_checks import AdapterCheck, Script, UpdateProbe
 from splitbrain.workloads.earlier_keywords import EarlierKeywords
-from splitbrain.workloads.generator import Generator, Op, is_read
+from splitbrain.workloads.generator import Binder, Generator, Op, is_read
 from splitbrain.workloads.healed_cluster import HealedCluster
 from splitbrain.workloads.invariant_checker import INVARIANTS_HOLD, MODEL_NAME, UserInvariants
 from splitbrain.workloads.invariant_generator import InvariantGenerator
@@ -101,6 +101,9 @@ class Workload(EarlierKeywords, frozen=True):
     """Returns the kinds of a request besides the operation's name, given that name and the argument."""
     optional_operations: frozenset[str] = frozenset()
     """The operations that are turned off if the adapter lacks their methods. All others are required."""
+    sample_updates: Callable[[int], Iterable[UpdateProbe]] = lambda _marker: ()
+    """Returns updates that write the given number, for the adapter check of lost responses."""
+    binder: Callable[[], Binder] | None = None
 
     def __post_init__(self) -> None:
         self._merge_earlier_keywords(_DEFAULTS)

@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Any
 
 from ..history import History, HistoryError
+from ..ordered.model import Ordered
 from ..questions import make_model_answer
 from .base import Model, ModelError, Start, needs_whole_history, validate_operations
 from .counters import Counter, EventualCounter
@@ -41,6 +42,7 @@ MODELS: dict[str, type[Model]] = {
     "kv": KeyValueStrings,
     "key-value": KeyValue,
     "versioned": Versioned,
+    "ordered": Ordered,
     "set": ElementSet,
     "grow-only-set": GrowOnlySet,
     "set-full": FullSet,
@@ -156,8 +158,8 @@ def find_models_supporting_functions(functions: Collection[str]) -> list[str]:
 
     If several do, only the closest matches are returned. For example, exact function names are preferred to aliases.
     """
-    # Skip the `Versioned` model: it is recognized by version fields in the history, not by function names.
-    models = {name: model for name, model in MODELS.items() if model is not Versioned}
+    # Skip the models that are recognized by the fields in the history, not by function names.
+    models = {name: model for name, model in MODELS.items() if model not in {Versioned, Ordered}}
     if "watch" not in functions:
         del models[Watch.name]
     # Prefer models that use exactly these function names. Try aliases only if there is no such model.
@@ -182,6 +184,8 @@ def infer_model_name(history: History) -> str:
     """Returns the name of the model that fits the history. Raises `ModelError` unless exactly one model fits."""
     if declared := find_declared_model(history):
         return declared
+    if Ordered().suits(history):
+        return Ordered.name
     if Versioned().suits(history):
         return Versioned.name
     functions = history.functions()

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.api import LINEARIZABLE
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import ClusterError, Completion, NodeEvent, OperationAttempt, OperationRequest
 from splitbrain.harness.clusters.real_cluster import RealCluster
@@ -123,6 +124,14 @@ class CheckFixture:
         self._serving_node_by_key: dict[str, str] = {}
         self._home_and_worker_by_op: dict[str, tuple[str, int]] = {}
         self._results: dict[str, ClientResult] = {}
+
+    @property
+    def skipped_requests(self) -> list[str]:
+        return list(self.capabilities.skip_requests)
+
+    @property
+    def expects_fresh_reads(self) -> bool:
+        return self.capabilities.consistency_model == LINEARIZABLE
 
     def has_methods(self, *methods: str) -> bool:
         return {method.replace("-", "_") for method in methods} <= set(self.capabilities.methods)

@@ -3,7 +3,7 @@
 For example, the sample `append` appends a unique number, and a second client counts that number in the list. The count
 is then compared with the outcome that the adapter reported.
 
-To support a new operation, add it to `list_sample_write_operations` and to its workload's `adapter_scripts`.
+To support a new operation, add it to its workload's `sample_updates` and `adapter_scripts`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ import msgspec
 from splitbrain.harness.adapter_check.cluster_test_fixture import CheckFixture, KeyedOperation, NoResponseError
 from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapters.clients.results import ACCOUNTS, OPENING_BALANCE
+from splitbrain.workloads.adapter_checks import UpdateProbe
+from splitbrain.workloads.catalog import WORKLOADS
 
 # The maximum number of elements to dequeue when the check reads a whole queue. A limit is needed because a broken queue
 # may never become empty.
@@ -27,37 +29,6 @@ MAX_SETUP_STEPS = 2
 EXPECTED_REFUSAL_TIMEOUT_SECONDS = 1.0
 PUT_FOR_TAKE = {"dequeue": "enqueue", "pop": "push"}
 RELEASE_FOR_ACQUIRE = {"acquire": "release", "acquire-again": "release-again", "acquire-fenced": "release-fenced"}
-
-FunctionAndValue = tuple[str, Any]
-
-
-class UpdateProbe(msgspec.Struct, frozen=True):
-    """Defines a test update, such as an append, and the read that shows how often the update took effect."""
-
-    f: str
-    value: Any
-    reader: str
-    """The name of the operation, such as "read", that another client uses to see whether the update took effect."""
-    count_effects: Callable[[Any], int]
-    """A function that takes the result of the `reader` operation, and returns how many times the update was applied."""
-    setup: tuple[FunctionAndValue, ...] = ()
-    """The operations that prepare a key for the update."""
-    undo: FunctionAndValue | None = None
-    """An operation that reverts an idempotent update, so that a second execution becomes visible."""
-    reader_value: Any = None
-    """The argument to pass to the `reader` operation."""
-
-    @property
-    def name(self) -> str:
-        """The operation's name, such as "write". A transaction is named after its first step: "transact append"."""
-        return f"{self.f} {self.value[0][0]}" if self.f == "transact" else self.f
-
-    @property
-    def required_methods(self) -> list[str]:
-        methods = [self.f, self.reader, *(f for f, _ in self.setup)]
-        if self.undo:
-            methods.append(self.undo[0])
-        return methods
 
 
 class PreparedUpdate(msgspec.Struct, frozen=True):
@@ -126,6 +97,8 @@ def list_sample_write_operations(marker: int) -> Iterator[UpdateProbe]:
     # A lock with fencing tokens can be released only by the client that acquired it. These checks would acquire and
     # release on different clients, so they test only the acquire.
     yield UpdateProbe("acquire-fenced", None, "acquire-fenced", int)
+    for list_samples in dict.fromkeys(workload.sample_updates for workload in WORKLOADS.values()):
+        yield from list_samples(marker)
 
 
 def find_write_that_works_on_empty_key(fixture: CheckFixture) -> UpdateProbe | None:
@@ -138,6 +111,9 @@ def find_write_that_works_on_empty_key(fixture: CheckFixture) -> UpdateProbe | N
 def _is_supported(fixture: CheckFixture, probe: UpdateProbe) -> bool:
     if probe.f == "transact" and probe.value[0][0] not in fixture.supported_transaction_updates:
         return False
+    for workload in WORKLOADS.values():
+        if any(workload.asked(f) == probe.f for f in workload.optional_operations & set(fixture.skipped_requests)):
+            return False
     return fixture.has_methods(*probe.required_methods)
 
 

@@ -30,6 +30,7 @@ from splitbrain.checker import Budget, History, Model, Op, Verdict, check, make_
 from splitbrain.checker.fate.verdicts import add_fate
 from splitbrain.checker.models.invariants.bank import Bank
 from splitbrain.checker.models.invariants.base import InvariantModel
+from splitbrain.checker.ordered.model import Ordered
 from splitbrain.harness.adapters.api import CONSISTENCY_MODELS, SESSIONS
 from splitbrain.harness.adapters.declarations.consistency_levels import (
     TOTALLY_AVAILABLE_PREFIX,
@@ -120,6 +121,8 @@ def _check_consistency(workload: str, events: Events, store_consistency: str, ch
     model = WORKLOADS[workload].model
     if consistency in list_model_guarantees() or model == "unique-ids":
         return _check_events(events, WORKLOADS[workload].judge(), check)
+    if model == Ordered.name:
+        return _check_events(events, Ordered(allows_stale_reads=consistency != LINEARIZABLE), check)
     if consistency == EVENTUAL:
         return _check_eventual_consistency(workload, events, check)
     if consistency not in CONSISTENCY_MODELS:

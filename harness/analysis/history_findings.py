@@ -15,6 +15,7 @@ from splitbrain.checker import History, Verdict, rules
 from splitbrain.checker.fate.classifier import Classifier
 from splitbrain.checker.fate.record import Anomaly
 from splitbrain.checker.fate.verdicts import RULE_BY_ANOMALY
+from splitbrain.checker.ordered.anomalies import ALGORITHM as ORDERED_ALGORITHM
 from splitbrain.checker.subhistories import split_into_independent_objects
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
 from splitbrain.harness.analysis.consistency import (
@@ -64,6 +65,8 @@ def convert_verdict_to_findings(log: RunLog, workload: str, verdict: Verdict) ->
         yield from _broken_invariant_findings(workload, verdict)
     elif verdict.way == WATCH_ALGORITHM:
         yield from _watch_findings(workload, verdict)
+    elif verdict.way == ORDERED_ALGORITHM:
+        yield from _ordered_findings(log, workload, verdict)
     elif verdict.verdict == "invalid":
         yield from _anomaly_findings(log, workload, verdict)
 
@@ -103,6 +106,27 @@ def _watch_findings(workload: str, verdict: Verdict) -> Iterator[Finding]:
                     evidence,
                     example["time"],
                 )
+
+
+def _ordered_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
+    """Yields a finding for each rule and kind of request, worst first."""
+    consistency = get_required_consistency_model(workload, log.plan.promises)
+    for rule, summary in verdict.anomalies.items():
+        for kind, example in summary["examples"].items():
+            finding = Finding(
+                Outcome.VIOLATION,
+                Check.HISTORY,
+                rule=rule,
+                part=kind,
+                subject=workload,
+                promise=consistency,
+                node=example["node"] or "",
+                evidence=example["explanation"],
+                at_ns=example["time"],
+                key=example["key"],
+                headline=example["headline"],
+            )
+            yield _add_role(finding, example["invoke_time"], example["return_index"], NodeRoles(log))
 
 
 def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:

@@ -8,9 +8,12 @@ from splitbrain.workloads.generator import is_read
 
 # For these operations, a successful response does not prove that the store has written anything. For example, the key
 # of a `delete` may not have existed.
-OPERATIONS_WITHOUT_CERTAIN_CHANGE = frozenset({"delete", "echo", "generate", "poll"})
+OPERATIONS_WITHOUT_CERTAIN_CHANGE = frozenset(
+    {"delete", "echo", "generate", "poll"}
+    | {"ordered-delete", "ordered-delete-range", "ordered-transaction", "ordered-compact"}
+)
 # The updates that may find nothing to do, such as a dequeue from an empty queue. They then return None or False.
-CONDITIONAL_UPDATES = frozenset({"dequeue", "pop", "receive", "insert", "remove"})
+CONDITIONAL_UPDATES = frozenset({"dequeue", "pop", "receive", "insert", "remove", "ordered-put"})
 
 
 def is_update(request: OperationRequest) -> bool:
@@ -37,4 +40,6 @@ def has_changed_data(request: OperationRequest, attempt: OperationAttempt) -> bo
     if request.f not in CONDITIONAL_UPDATES or not isinstance(attempt.body, dict):
         return True
     result = attempt.body.get("value")
+    if request.f == "ordered-put" and isinstance(result, dict):
+        result = result.get("applied", True)
     return result is not None and result is not False

@@ -56,6 +56,7 @@ DEFAULT_WORKLOAD_GROUPS = (
     ("counter",),
     ("elements",),
     ("unique-ids",),
+    ("ordered",),
 )
 WORKLOADS_WITH_DELETES = ("kv", "strings")
 DEFAULT_FAULTS_FOR_VOLATILE_STORES = ("partition", "pause")

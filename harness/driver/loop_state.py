@@ -17,7 +17,7 @@ from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND
-from splitbrain.workloads.generator import Op
+from splitbrain.workloads.generator import Binder, Op
 from splitbrain.workloads.load import Load
 from splitbrain.workloads.workload import FinalPhase
 
@@ -74,6 +74,7 @@ class LoopState:
     read_replica: ReadReplica | None = None
 
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
+    binders: dict[str, Binder] = field(default_factory=dict)  # by workload
     invoked_ns: dict[int, int] = field(default_factory=dict)  # when each worker's latest operation was invoked
     # These are the ids of the faults that have started and are not over yet.
     unrecovered_faults: set[str] = field(default_factory=set)

@@ -33,12 +33,14 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
         # In a replay, each operation belongs to a fixed Jepsen process. If that process has already had an `info`
         # result in this run, it may not send any more operations, so skip this one.
         return
+    if (op := _bind_operation(loop, invocation.op)) is None:
+        return
     if invocation.worker < 0:
         worker = loop.workers[loop.idle_workers.pop(0)]
     else:
         worker = loop.workers[invocation.worker]
         loop.idle_workers.remove(worker.number)
-    op = worker.begin_operation(invocation.op)
+    op = worker.begin_operation(op)
     details: dict[str, Any] = {"patience": [invocation.deadline_ms, invocation.attempt_ms]}
     if loop.is_final_phase and _is_known_to_be_healed(loop, preferred_node):
         details["final"] = True
@@ -55,6 +57,15 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
     loop.fault_scheduler.record_event(
         EventKind.OP_INVOKED, preferred_node or loop.home_node_of(worker), loop.elapsed_ns()
     )
+
+
+def _bind_operation(loop: LoopState, op: Op) -> Op | None:
+    create_binder = WORKLOADS[op.workload].binder
+    if create_binder is None:
+        return op
+    if op.workload not in loop.binders:
+        loop.binders[op.workload] = create_binder()
+    return loop.binders[op.workload].bind(op)
 
 
 def _is_known_to_be_healed(loop: LoopState, node: str) -> bool:
@@ -101,6 +112,8 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     if (responder := get_actual_responding_node(completion.attempts)) is not None:
         loop.recording.append_line(RESPONDERS_FILE, {"op": completion.op, "node": responder})
     loop.load.observe(completed)
+    if binder := loop.binders.get(invoked.workload):
+        binder.observe(invoked, completed)
     loop.final_phases[workload.final_phase].observe(workload, completed)
     loop.log.completions.append((at_ns, completed.workload, completed.f, completed.type))
     if completed.type == "ok":

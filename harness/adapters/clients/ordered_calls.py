@@ -162,13 +162,13 @@ class OrderedOperation:
         if isinstance(call, Transaction):
             steps = call.then if reply.applied else call.otherwise
             result["results"] = list(map(self._record_reply, steps, reply.replies))
-        if isinstance(call, Scan | DeleteRange) and self._guarantees.scans_are_atomic:
-            result["atomic"] = True
+        if isinstance(call, Scan | DeleteRange):
+            flags = {"atomic": self._guarantees.scans_are_atomic, "stale": not self._guarantees.scans_are_fresh}
+            result.update((name, True) for name, is_set in flags.items() if is_set)
         if isinstance(call, Scan):
             is_full = call.limit is not None and len(reply.entries) + len(reply.groups) >= call.limit
             flags = {
                 "more": (is_full or bool(reply.cursor)) if reply.more is None else reply.more,
-                "stale": not self._guarantees.scans_are_fresh,
                 "unsorted": not self._guarantees.scans_are_sorted,
                 "repeats": not self._guarantees.scans_are_distinct,
             }

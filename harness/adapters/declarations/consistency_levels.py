@@ -14,7 +14,7 @@ If both sides write the same key, the store may keep either value. The other wri
 from __future__ import annotations
 
 from splitbrain.checker import ModelError, make_model
-from splitbrain.harness.adapters.api import CONSISTENCY_MODELS, LINEARIZABLE, SEQUENTIAL, STALE_READS
+from splitbrain.harness.adapters.api import CONSISTENCY_MODELS, LINEARIZABLE, SEQUENTIAL, SESSIONS, STALE_READS
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.workload import Workload
 
@@ -61,6 +61,8 @@ def parse_consistency_model(text: str) -> str:
 
 def choose_consistency_model_to_check(store_consistency: str, workload: Workload) -> str:
     """Chooses the consistency model to check for a workload, based on the guarantee that the store declares."""
+    if workload.model == "ordered" and SINGLE_OBJECT_GUARANTEES.get(store_consistency, store_consistency) == SEQUENTIAL:
+        return STALE_READS  # This model does not follow sessions.
     if store_consistency in CONSISTENCY_MODELS or workload.model in TRANSACTION_MODELS:
         return store_consistency
     return SINGLE_OBJECT_GUARANTEES.get(store_consistency, STALE_READS)
@@ -68,6 +70,8 @@ def choose_consistency_model_to_check(store_consistency: str, workload: Workload
 
 def explain_why_workload_is_unsupported(workload: Workload, consistency: str) -> str | None:
     """Returns the reason why `workload` cannot test the given consistency model, or None if it can."""
+    if workload.model == "ordered" and consistency == SESSIONS:
+        return "needs a store whose updates are linearizable, which session guarantees do not promise"
     if consistency in CONSISTENCY_MODELS:
         return None
     allows_torn_reads = workload.name in MULTI_KEY_WORKLOADS and not consistency.endswith(SNAPSHOT_LEVEL_SUFFIXES)

@@ -19,7 +19,9 @@ from typing import Any
 
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.declarations.custom_faults import CustomFault, CustomFaultDeclaration, CustomFaultStep
+from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 from splitbrain.harness.adapters.source_lines import locate_method_definition
+from splitbrain.workloads.ordered.kinds import OPT_IN_KINDS, REQUEST_KINDS
 
 EXPECTED_SHAPES: dict[str, tuple[tuple[type, ...], str]] = {
     "varied": ((Mapping,), 'a dict such as {"snapshot_count": (10, 1000)}'),
@@ -183,9 +185,25 @@ def read_request_kinds(adapter: System, name: str) -> dict[str, str]:
     for kind in kinds:
         if not isinstance(kind, str) or not re.fullmatch(r"[\w:.-]+", kind):
             raise DeclarationError(f"{name} has {kind!r}; a kind of request is a name such as 'cas:missing-key'")
+    implied = _list_undeclared_ordered_requests(adapter) if name == "skip_requests" else {}
     if isinstance(kinds, Mapping):
-        return {kind: str(text) for kind, text in kinds.items()}
-    return dict.fromkeys(kinds, "skipped by the adapter")
+        return implied | {kind: str(text) for kind, text in kinds.items()}
+    return implied | dict.fromkeys(kinds, "skipped by the adapter")
+
+
+def _list_undeclared_ordered_requests(adapter: System) -> dict[str, str]:
+    if not hasattr(adapter, "ordered_get") and not hasattr(adapter, "ordered_requests"):
+        return {}
+    for name, guarantee in OrderedGuarantees.of_adapter(adapter)._asdict().items():
+        if type(guarantee) is not bool:
+            raise DeclarationError(f"{name} is {guarantee!r}; it must be True or False")
+    declared = getattr(adapter, "ordered_requests", ())
+    if not isinstance(declared, list | tuple | set | frozenset):
+        raise DeclarationError(f'ordered_requests is {declared!r}; it must be a list such as ["put:if-absent"]')
+    for kind in declared:
+        if str(kind) not in REQUEST_KINDS:
+            raise DeclarationError(f"ordered_requests has {kind!r}; it can have {', '.join(OPT_IN_KINDS)}")
+    return {kind: "not in the adapter's ordered_requests" for kind in OPT_IN_KINDS if kind not in declared}
 
 
 def read_log_patterns(adapter: System, name: str) -> list[str]:

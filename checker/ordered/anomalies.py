@@ -1,0 +1,169 @@
+"""Names the anomalies of the model `ordered`, collects those that are found, and builds the verdict."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from ..explain import rules
+from ..explain.text_formatting import (
+    capitalize_first,
+    format_completion_time,
+    format_invocation_time,
+    shorten_with_ellipsis,
+)
+from ..fate.record import Fate
+from ..fate.verdicts import RULE_BY_ANOMALY
+from ..history import OK, Op
+from ..verdict import INVALID, Verdict
+from .records import Call, list_request_kinds
+
+ALGORITHM = "rounds"
+
+CONDITION_IGNORED = "condition-ignored"
+MISSING_KEY_MATCHED = "missing-key-matched"
+KEY_OMITTED = "key-omitted"
+WRONG_ENTRY = "wrong-entry"
+WRONG_VERSION = "wrong-version"
+WRONG_COUNT = "wrong-count"
+NOT_ATOMIC = "not-atomic"
+OWN_WRITE_MISSED = "own-write-missed"
+UNSORTED = "keys-unsorted"
+REPEATED = "key-repeated"
+OUT_OF_RANGE = "key-out-of-range"
+OVER_LIMIT = "limit-exceeded"
+REVISION_WENT_BACK = "revision-went-back"
+REVISION_REUSED = "revision-reused"
+
+_HEADLINES = {
+    CONDITION_IGNORED: "Condition ignored: {node} applied a {kind} whose condition did not hold",
+    MISSING_KEY_MATCHED: "Condition ignored: {node} applied a {kind} to a key that was missing or did not match",
+    rules.REFUSED_WRONGLY: "Wrong refusal: {node} refused a {kind} whose condition held",
+    KEY_OMITTED: "Key omitted: {node} responded to a {kind} without a key that existed",
+    WRONG_ENTRY: "Wrong entry: {node} responded to a {kind} with an entry that the key did not have then",
+    WRONG_VERSION: "Wrong version: {node} responded to a {kind} with a version that does not fit the key's value",
+    WRONG_COUNT: "Wrong count: {node} responded to a {kind} with a wrong number of keys",
+    NOT_ATOMIC: "Not atomic: {node} responded to a {kind} with a state that the keys never had together",
+    OWN_WRITE_MISSED: "Own write missed: a {kind} at {node} did not see its own update",
+    UNSORTED: "Keys out of order: {node} responded to a {kind} with unsorted keys",
+    REPEATED: "Key repeated: {node} responded to a {kind} with the same key twice",
+    OUT_OF_RANGE: "Key out of range: {node} responded to a {kind} with a key that was not asked for",
+    OVER_LIMIT: "Limit exceeded: {node} responded to a {kind} with too many keys",
+    REVISION_WENT_BACK: "Revision went back: {node} responded with a revision that the store had already passed",
+    REVISION_REUSED: "Revision reused: {node} gave a change the revision of another one",
+    rules.INVENTED: "Value from nowhere: {node} responded to a {kind} with an entry that nobody wrote",
+    rules.REFUSED: "Failed update took effect: {node} showed the value of a {kind} that was not applied",
+}
+_OF_ONE_RESPONSE = frozenset({UNSORTED, REPEATED, OUT_OF_RANGE, OVER_LIMIT, OWN_WRITE_MISSED, rules.INVENTED})
+_OF_FATE = frozenset(RULE_BY_ANOMALY.values())
+_IRRELEVANT_FIELDS = frozenset({"age", "may_be_missing", "size", "atomic", "stale", "unsorted", "repeats"})
+_MAX_KEY_LENGTH = 40
+_MAX_RECORD_LENGTH = 240
+
+
+class Evidence(NamedTuple):
+    text: str
+    rows: Sequence[int] = ()  # the other operations that it rests on
+
+
+class Anomaly(NamedTuple):
+    rule: str
+    kinds: tuple[str, ...]  # of the request to blame, if the kind matters
+    row: int  # of the wrong response
+    returned: int
+    key: str
+    explain: Callable[[], Evidence]  # may search, so it is called only for the anomalies that are shown
+    fate: Fate | None = None
+
+
+class Anomalies:
+    """Counts anomalies, and keeps the earliest one for each rule and combination of kinds."""
+
+    def __init__(self, operations: Sequence[Op]) -> None:
+        self._operations = operations
+        self._counts: Counter[str] = Counter()
+        self._earliest: dict[tuple[str, tuple[str, ...]], Anomaly] = {}
+
+    def add(self, anomaly: Anomaly) -> None:
+        self._counts[anomaly.rule] += 1
+        identity = anomaly.rule, anomaly.kinds
+        if identity not in self._earliest or anomaly.returned < self._earliest[identity].returned:
+            self._earliest[identity] = anomaly
+
+    def blame(
+        self, rule: str, call: Call, key: str, explain: Callable[[], Evidence], cause: Call | None = None
+    ) -> None:
+        cause = cause or call
+        self.add(
+            Anomaly(rule, tuple(list_request_kinds(cause.f, cause.request)), call.row, call.returned, key, explain)
+        )
+
+    def fill_verdict(self, verdict: Verdict) -> None:
+        """Explains the worst anomaly, and lists an example for each rule and kind of request in `anomalies`."""
+        shown = [anomaly for anomaly in self._earliest.values() if not self._is_symptom(anomaly)]
+        for anomaly in sorted(shown, key=lambda anomaly: (rules.severity(anomaly.rule), anomaly.returned)):
+            summary = {"count": self._counts[anomaly.rule], "forbidden": True, "examples": {}}
+            examples = verdict.anomalies.setdefault(anomaly.rule, summary)["examples"]
+            kind = anomaly.kinds[0] if anomaly.kinds else ""
+            if kind in examples:
+                continue
+            wrong, evidence = self._operations[anomaly.row], anomaly.explain()
+            core = [self._operations[row] for row in sorted({*evidence.rows, anomaly.row})]
+            if anomaly.fate:
+                headline = anomaly.fate.headline
+            else:
+                headline = _HEADLINES[anomaly.rule].format(node=wrong.node or "the store", kind=kind)
+            example = examples[kind] = {
+                "headline": headline,
+                "explanation": "\n".join([evidence.text, *map(_describe_operation, core)]),
+                "key": f"{wrong.key or ''}{anomaly.key}",
+                "node": wrong.node,
+                "time": wrong.return_time,
+                "invoke_time": wrong.invoke_time,
+                "return_index": wrong.return_index,
+            }
+            if verdict.verdict != INVALID:
+                verdict.verdict, verdict.key, verdict.fate = INVALID, wrong.key, anomaly.fate
+                lead = "" if anomaly.fate else f"{headline}.\n"
+                verdict.reason = verdict.explanation = f"{lead}{example['explanation']}"
+                verdict.core, verdict.first_impossible = [op.as_dict() for op in core], wrong.as_dict()
+
+    def _is_symptom(self, anomaly: Anomaly) -> bool:
+        for other in self._earliest.values():
+            if other.rule == anomaly.rule and set(other.kinds) < set(anomaly.kinds):
+                return True  # A simpler request goes wrong in the same way.
+            if anomaly.rule == REVISION_WENT_BACK and other.rule in {REVISION_REUSED, rules.LOST, rules.DIVERGED}:
+                return True
+            if anomaly.rule == REVISION_WENT_BACK and other.rule in _OF_FATE and anomaly.kinds == ("read",):
+                return True
+            # Once a revision stands for two states, any response may contradict any other.
+            is_independent = anomaly.rule in {*_OF_ONE_RESPONSE, *_OF_FATE, rules.REFUSED}
+            if other.rule == REVISION_REUSED and other.returned < anomaly.returned and not is_independent:
+                return True
+        return False
+
+
+def quote(item: object) -> str:
+    return msgspec.json.format(msgspec.json.encode(_abridge(item)), indent=0).decode()
+
+
+def _abridge(item: object) -> object:
+    if isinstance(item, dict):
+        return {name: _abridge(value) for name, value in item.items() if name not in _IRRELEVANT_FIELDS}
+    if isinstance(item, list | tuple):
+        return list(map(_abridge, item))
+    if isinstance(item, str) and len(item) > _MAX_KEY_LENGTH:
+        return f"{item[:24]}...{item[-8:]}"
+    return item
+
+
+def _describe_operation(op: Op) -> str:
+    request, result = (shorten_with_ellipsis(quote(record), _MAX_RECORD_LENGTH) for record in (op.value, op.result))
+    sent = f"process {op.process} sent {op.f} {request} {format_invocation_time(op)}"
+    if op.returned is None:
+        return capitalize_first(f"{sent}, with an unknown outcome.")
+    outcome = f"responded {result}" if op.type == OK else "reported a failure"
+    return capitalize_first(f"{sent}, and {op.node or 'the store'} {outcome} {format_completion_time(op)}.")

@@ -1,0 +1,63 @@
+"""Names and explains the anomaly of an access whose requirements the state cannot have met."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from ..explain import rules
+from . import anomalies as names
+from .accesses import Access, RoundAccesses
+from .anomalies import Anomalies, Evidence, quote
+from .states import KeyBits
+
+_MAX_SHOWN_VALUES = 3
+
+
+class Mismatch(NamedTuple):
+    access: Access
+    key: KeyBits
+    could_hold: Callable[[int], bool]  # whether the other accesses let the key have one of these bits at that moment
+    moment: str
+
+
+def blame_mismatch(mismatch: Mismatch, round_: RoundAccesses, anomalies: Anomalies) -> None:
+    access, key, could_hold, _ = mismatch
+    if not access.guard & key.all or could_hold(key.all & ~access.guard):
+        rule = names.WRONG_ENTRY if key.missing & access.forbidden else names.KEY_OMITTED
+    elif not access.is_applied:
+        rule = rules.REFUSED_WRONGLY
+    else:
+        rule = names.MISSING_KEY_MATCHED if could_hold(key.missing) else names.CONDITION_IGNORED
+    anomalies.blame(rule, access.call, key.name, partial(explain_mismatch, mismatch, round_))
+
+
+def blame_count(access: Access, moment: str, anomalies: Anomalies) -> None:
+    if not access.is_applied and not access.guard and len(access.counts) == 1:
+        rule, text = rules.REFUSED_WRONGLY, f"{moment}, all guards held."
+    else:
+        rule, text = names.WRONG_COUNT, f"{moment}, the keys that existed do not fit the response."
+    anomalies.blame(rule, access.call, "", partial(Evidence, text))
+
+
+def explain_mismatch(mismatch: Mismatch, round_: RoundAccesses) -> Evidence:
+    access, key, could_hold, moment = mismatch
+    states = round_.states
+    possible = [(value, bit) for value, bit in key.by_value.items() if could_hold(bit)]
+    phrases = [f"held {quote(value)}" for value, _ in possible[:_MAX_SHOWN_VALUES]]
+    if len(possible) > _MAX_SHOWN_VALUES:
+        phrases.append("held another value that does not fit")
+    bits = [key.all & ~access.forbidden, *(bit for _, bit in possible[:_MAX_SHOWN_VALUES])]
+    rows = [states.writers[bit].row for bit in bits if bit in states.writers]
+    if could_hold(key.missing):
+        phrases.append("was missing")
+        deletes = [other for other in round_.current if other.sets & key.missing and _may_precede(other, access)]
+        rows += [delete.call.row for delete in deletes[-1:]]
+    return Evidence(f"{moment}, key {quote(key.name)} {' or '.join(phrases)}.", rows)
+
+
+def _may_precede(first: Access, second: Access) -> bool:
+    if first.revision is not None and second.revision is not None:
+        return first.call is not second.call and first.revision <= second.revision
+    return first.call is not second.call and first.invoked < second.returned

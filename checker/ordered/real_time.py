@@ -1,0 +1,119 @@
+"""Checks a round by real time: key by key, and then as a whole if some accesses to several keys are atomic.
+
+To find the access to blame, all requirements are dropped and then put back one by one: those of plain gets first, since
+a wrong get is not the fault of an unusual request. The search then goes on without that kind of request.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from ..budget import BudgetMeter
+from ..history_columns import NEVER
+from ..verdict import INVALID, UNKNOWN
+from .accesses import Access, RoundAccesses
+from .anomalies import NOT_ATOMIC, Anomalies, Evidence
+from .blame import Mismatch, blame_count, blame_mismatch
+from .linearization import can_guess_order, check_accesses
+from .records import GET, list_request_kinds
+from .states import KeyBits
+
+_MOMENT = "During the request"
+
+
+class RealTimeCheck:
+    def __init__(self, round_: RoundAccesses, anomalies: Anomalies, meter: BudgetMeter) -> None:
+        self.invalid_keys = 0
+        self.wrong_gets: list[Mismatch] = []  # not yet reported, since other rounds help to tell their fate
+        self.is_undecided = False
+        self._round = round_
+        self._anomalies = anomalies
+        self._meter = meter
+
+    def run(self) -> None:
+        states, accesses = self._round.states, self._round.current
+        whole = None
+        if any(map(self._needs_whole_search, accesses)):
+            whole = [access for access in accesses if access.is_atomic]
+            others = [access for access in accesses if not access.is_atomic]
+            whole += [part for key in states.keys.values() for part in restrict_to_key(others, key)]
+            if can_guess_order(whole, states.initial):
+                return
+        for key in states.keys.values():
+            self._check_key(key, restrict_to_key(accesses, key))
+        if whole is not None and not self.invalid_keys:
+            self._check_whole(whole)
+
+    def _needs_whole_search(self, access: Access) -> bool:
+        if not access.is_atomic or access.call.request.key is not None:
+            return False
+        is_replayed = access.revision is not None or (access.returned == NEVER and self._round.has_revisions)
+        return not is_replayed
+
+    def _check_key(self, key: KeyBits, accesses: list[Access]) -> None:
+        while found := self._find_culprit(accesses, key.missing):
+            culprit, others = found
+            self.invalid_keys |= key.all
+            mismatch = Mismatch(culprit, key, partial(self._could_hold, culprit, others, key), _MOMENT)
+            kind = _name_kind(culprit)
+            if kind == GET:
+                self.wrong_gets.append(mismatch)
+                return
+            blame_mismatch(mismatch, self._round, self._anomalies)
+            accesses = [access.drop_requirements() if _name_kind(access) == kind else access for access in accesses]
+
+    def _check_whole(self, accesses: list[Access]) -> None:
+        initial = self._round.states.initial
+        if (found := self._find_culprit(accesses, initial)) is None:
+            return
+        culprit, others = found
+        self.invalid_keys = sum(key.all for key in self._round.states.keys.values())
+        if culprit.counts and not self._is_invalid([*others, replace(culprit, counts=())], initial):
+            blame_count(culprit, _MOMENT, self._anomalies)
+            return
+        rivals = [
+            access.call.row
+            for access in others
+            if access.clears & culprit.forbidden and access.invoked < culprit.returned
+            if access.returned > culprit.invoked
+        ]
+        text = "Each key alone is linearizable, but no order of the requests explains all keys."
+        self._anomalies.blame(NOT_ATOMIC, culprit.call, "", partial(Evidence, text, sorted(rivals)[-4:]))
+
+    def _find_culprit(self, accesses: Sequence[Access], initial: int) -> tuple[Access, list[Access]] | None:
+        """Returns the first access whose requirements leave no order, and the others as they were at that point."""
+        verdict = check_accesses(accesses, initial, self._meter)
+        self.is_undecided |= verdict == UNKNOWN
+        if verdict != INVALID:
+            return None
+        strict = sorted(accesses, key=lambda access: (_name_kind(access) != GET, access.returned))
+        lenient = [access.drop_requirements() for access in strict]
+        index = bisect_left(
+            range(1, len(strict)), True, key=lambda count: self._is_invalid(strict[:count] + lenient[count:], initial)
+        )
+        return strict[index], strict[:index] + lenient[index + 1 :]
+
+    def _could_hold(self, culprit: Access, others: Sequence[Access], key: KeyBits, bits: int) -> bool:
+        bits &= culprit.forbidden  # The others are already ruled out.
+        probe = replace(culprit, forbidden=key.all & ~bits, seen=0)
+        return bool(bits) and not self._is_invalid([*others, probe], key.missing)
+
+    def _is_invalid(self, accesses: Sequence[Access], initial: int) -> bool:
+        return check_accesses(accesses, initial, self._meter) == INVALID
+
+
+def restrict_to_key(accesses: Sequence[Access], key: KeyBits) -> list[Access]:
+    mask = key.all
+    return [
+        access.restrict(mask) if access.call.request.key is None or access.counts else access
+        for access in accesses
+        if (access.forbidden | access.clears) & mask
+    ]
+
+
+def _name_kind(access: Access) -> str:
+    return list_request_kinds(access.call.f, access.call.request)[0]

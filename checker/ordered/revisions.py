@@ -1,0 +1,113 @@
+"""Checks a store with revisions: replays each round in their order, and compares that order with real time.
+
+The replay needs no search. An update with an unknown outcome has the revision that a read shows as its version. If none
+does, it is *loose*: it may have happened at any revision that the round does not claim, as may the changes of other
+writers. The replay therefore keeps all values that each key may have, and never objects to a gap.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterable, Iterator
+from functools import partial
+
+import numpy as np
+from msgspec.structs import replace
+
+from ..history_columns import NEVER
+from .accesses import Access, Count, RoundAccesses
+from .anomalies import REVISION_REUSED, REVISION_WENT_BACK, Anomalies, Anomaly, Evidence
+from .blame import Mismatch, blame_count, blame_mismatch
+from .states import RoundStates
+
+
+def replay_round(round_: RoundAccesses) -> Iterator[tuple[Access, int]]:
+    """Yields each access that does not fit its revision, with the bits that the state may have had."""
+    states = round_.states
+    placed, loose = _place_accesses(round_)
+    possible, previous = states.initial, 0
+    for access in sorted(placed, key=lambda access: 2 * (access.revision or 0) - access.is_change):
+        revision = access.revision or 0
+        for floor, sets in loose:
+            if max(floor, previous) < revision - access.is_change:
+                possible |= sets
+        previous = revision
+        narrowed = possible & ~access.forbidden
+        has_empty_key = narrowed != possible and not all(key.all & narrowed for key in states.keys.values())
+        if has_empty_key or (access.counts and not all(_may_count(c, narrowed, states) for c in access.counts)):
+            yield access, possible
+            narrowed = possible
+        possible = narrowed & ~access.clears | access.sets
+
+
+def blame_misfit(access: Access, possible: int, round_: RoundAccesses, ignored: int, anomalies: Anomalies) -> None:
+    """Reports a result of `replay_round`, unless it concerns the `ignored` keys."""
+    moment = f"{'Just before' if access.is_change else 'At'} revision {access.revision}"
+    keys = [key for key in round_.states.keys.values() if not key.all & possible & ~access.forbidden]
+    if not keys and not ignored:
+        blame_count(access, moment, anomalies)
+    elif keys and not any(key.all & ignored for key in keys):
+        blame_mismatch(Mismatch(access, keys[0], lambda bits: bool(bits & possible), moment), round_, anomalies)
+
+
+def _place_accesses(round_: RoundAccesses) -> tuple[list[Access], list[tuple[int, int]]]:
+    """Returns the accesses with a revision, and for each loose update a revision that it follows and its effect."""
+    answered = [access for access in round_.current if access.revision is not None]
+    placed, loose = [*answered, *round_.old], []
+    for access in round_.current:
+        if access.revision is not None or not access.clears:
+            continue
+        versions = [version for bit, version in round_.states.versions.items() if bit & access.sets]
+        if versions and isinstance(versions[0], int):
+            placed.append(replace(access, revision=versions[0], is_change=True))
+        else:
+            earlier = (other.revision or 0 for other in answered if other.returned < access.invoked)
+            loose.append((max(earlier, default=0), access.sets))
+    return placed, loose
+
+
+def _may_count(count: Count, possible: int, states: RoundStates) -> bool:
+    mask, least, most = count
+    if possible.bit_count() == len(states.keys):
+        return least <= (possible & mask).bit_count() <= most
+    alternatives = [key.all & possible for key in states.keys.values()]
+    return (
+        sum(not bits & ~mask for bits in alternatives) <= most
+        and sum(bool(bits & mask) for bits in alternatives) >= least
+    )
+
+
+class RevisionClock:
+    """Collects the revisions of all rounds."""
+
+    def __init__(self) -> None:
+        self._numbers = array("q")
+
+    def add(self, accesses: Iterable[Access]) -> None:
+        for access in accesses:
+            if access.revision is not None:
+                self._numbers.extend(
+                    (access.returned, access.invoked, access.revision, access.is_change, access.call.row)
+                )
+
+    def check(self, anomalies: Anomalies) -> list[int]:
+        """Reports revisions that go back or are used twice, and returns the rows of those that go back."""
+        table = np.frombuffer(self._numbers, np.int64).reshape(-1, 5)
+        returned, invoked, revisions, is_change, rows = table[np.argsort(table[:, 0])].T
+        highest = np.maximum.accumulate(revisions)
+        last = np.searchsorted(returned, invoked) - 1
+        behind = np.flatnonzero((last >= 0) & (revisions - is_change < highest[last]))
+
+        def report(rule: str, kinds: tuple[str, ...], index: int, other: int, text: str) -> None:
+            explain = partial(Evidence, text, [int(rows[other])])
+            anomalies.add(Anomaly(rule, kinds, int(rows[index]), int(returned[index]), "", explain))
+
+        for index, other in zip(behind, np.searchsorted(highest, highest[last[behind]]), strict=True):
+            text = f"The request got revision {revisions[index]}, but was sent after a response with {highest[other]}."
+            report(REVISION_WENT_BACK, ("update" if is_change[index] else "read",), index, other, text)
+        changes = np.flatnonzero(is_change)
+        changes = changes[np.argsort(revisions[changes], kind="stable")]
+        for position in np.flatnonzero(np.diff(revisions[changes]) == 0):
+            other, index = changes[position : position + 2]
+            report(REVISION_REUSED, (), index, other, f"Two changes have revision {revisions[index]}.")
+        return [int(row) for row in rows[behind]]
