@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
@@ -15,11 +17,21 @@ from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.result_files import list_violation_timeline_lines
 from splitbrain.harness.search.run_record import SuspectFault
 
+logger = logging.getLogger("splitbrain")
+
 
 def find_suspect_fault(folder: RunFolder, log: RunLog, analysis: RunAnalysis) -> SuspectFault | None:
     """Returns None if no fault touched what went wrong. An error in a log counts only without other violations."""
     if analysis.outcome != Outcome.VIOLATION:
         return None
+    try:
+        return _find_first_suspect(folder, log, analysis)
+    except Exception:  # The run's results have not been written yet, and a failed guess must not cost the violation.
+        logger.exception("no suspect fault could be chosen")
+        return None
+
+
+def _find_first_suspect(folder: RunFolder, log: RunLog, analysis: RunAnalysis) -> SuspectFault | None:
     violations = [finding for finding in analysis.findings if finding.is_store_failure]
     violations = [finding for finding in violations if finding.check != Check.LOG] or violations
     # The results include the search's coverage, so they have not been written yet.

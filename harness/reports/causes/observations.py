@@ -78,6 +78,8 @@ def summarize_end_state(run: RunFiles, incident: Incident) -> Iterator[str]:
 
 def _describe_last_responses(run: RunFiles, fate: Fate) -> Iterator[str]:
     """Says what each node had in its final read, or else in its last response since the violation."""
+    if not any(response.event.node for response in fate.last_responses):
+        return  # The key was not traced, or the clients name no nodes. The nodes may well have been read.
     wrong_ns = fate.first_wrong.return_time or 0
     responses = {
         response.event.node: response

@@ -37,3 +37,9 @@ def test_only_a_fault_between_the_update_and_the_wrong_response_is_blamed(tmp_pa
     analysis = RunAnalysis(Outcome.VIOLATION, findings, verdicts, [], Mock(first_election=None))
     suspect = find_suspect_fault(Mock(path=tmp_path), log, analysis)
     assert (suspect and suspect.fault.id) == expected
+
+
+def test_error_while_choosing_the_suspect_does_not_end_the_run(tmp_path, monkeypatch):
+    monkeypatch.setattr("splitbrain.harness.runner.suspect_fault.read_run", Mock(side_effect=ValueError))
+    analysis = RunAnalysis(Outcome.VIOLATION, [], {}, [], Mock())
+    assert find_suspect_fault(Mock(path=tmp_path), create_empty_run_log(Plan(), ()), analysis) is None

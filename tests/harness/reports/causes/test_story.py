@@ -108,6 +108,13 @@ def test_only_final_reads_say_what_a_node_has_at_the_end(load):
     )
 
 
+def test_nodes_are_not_called_unobserved_if_the_key_was_not_traced(load):
+    operations = [(1.0, 1.01, "append", 1, 1, "n1"), (2.0, 2.01, "read", None, [1, 1], "n1")]
+    story = tell_story(load(operations, model="append"))
+    assert story.incident.fate.anomaly == "duplicated"
+    assert "not observed" not in " ".join(story.lines)
+
+
 def test_experiment_overrules_the_ranking(load):
     run = load(LOST_WRITE, power_cut(3, n1=["wal"]), kill("n1", 5))
     write_experiment(run.folder, conclude_experiment(Trial(runs=5), [Trial("a kill", ("kill@5",), 5, 5)]))
