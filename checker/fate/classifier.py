@@ -107,7 +107,10 @@ class Classifier:
         self.cases = sorted(self._compare_with_other_keys(sorted(cases, key=_rank)), key=_rank)
 
     def is_final(self, response: Response) -> bool:
-        return response.op.invoke_index in self._final_indexes or is_marked_final(response.op)
+        return self._is_final_op(response.op)
+
+    def _is_final_op(self, op: Op) -> bool:
+        return op.invoke_index in self._final_indexes or is_marked_final(op)
 
     def _trace_keys(self, keys: Iterable[Hashable]) -> dict[Hashable, Trace]:
         traces = {}
@@ -134,9 +137,16 @@ class Classifier:
 
     @cached_property
     def _newest_seen(self) -> dict[int, int]:
+        return self._find_newest_seen(self._sightings)
+
+    @cached_property
+    def _newest_seen_since_heal(self) -> dict[int, int]:
+        return self._find_newest_seen(sighting for sighting in self._sightings if self._is_final_op(sighting[0]))
+
+    def _find_newest_seen(self, sightings: Iterable[tuple[Op, Op]]) -> dict[int, int]:
         """Maps each final read to the invocation of the newest update, of any key, that its node had shown before."""
         finals = [last.op for lasts in self.last_responses.values() for last in lasts if self.is_final(last)]
-        upcoming = sorted(self._sightings, key=lambda sighting: -get_end(sighting[0]))
+        upcoming = sorted(sightings, key=lambda sighting: -get_end(sighting[0]))
         newest_by_node: dict[str | None, int] = {}
         newest = {}
         for final in sorted(finals, key=lambda op: op.invoked):
@@ -178,6 +188,8 @@ class Classifier:
             seen = seen._replace(wrong=forks).decide(Anomaly.DIVERGED, reason)
         elif is_kept and miss.disputed.intersection(lacking):
             seen = seen._replace(reason="The final reads disagree on which of two concurrent writes came last.")
+        elif is_kept and any(self._may_have_moved_on(case, last) for last in lacking):
+            seen = seen._replace(reason="Only some final reads have it. The other nodes still lag, or have diverged.")
         elif is_kept:
             seen = seen.decide(Anomaly.STALE, "A final read has the update, but some nodes still lagged at the end.")
         else:
@@ -190,10 +202,15 @@ class Classifier:
         has_gap = case.trace.has_gap(last, case.miss)
         if not self.is_final(last):
             return has_gap and case.trace.is_ordered
-        return has_gap or self._newest_seen[last.op.invoked] > case.miss.since
+        # What a node showed before the heal proves nothing: it may have restarted since, and still be catching up.
+        return has_gap or self._newest_seen_since_heal[last.op.invoked] > case.miss.since
+
+    def _may_have_moved_on(self, case: Case, final: Response) -> bool:
+        """A counter's sum never shows whether a node has later adds."""
+        return case.miss.update is None or self._newest_seen[final.op.invoked] > case.miss.since
 
     def _doubt_stuck_nodes(self, cases: list[Case]) -> list[Case]:
-        """Withdraws "stale" for a node that kept missing an update while it showed later ones, and never caught up.
+        """Withdraws "stale" for a node that missed an update while it showed later ones, and never caught up.
 
         Either it has skipped the update, or its keys lag independently.
         """
@@ -201,13 +218,16 @@ class Classifier:
         for case in cases:
             if case.anomaly is Anomaly.STALE and len(_collect_nodes(case.wrong)) == 1:
                 stale_by_node.setdefault(case.wrong[0].op.node, []).append(case)
+        undecided = (case.wrong[-1] for case in cases if case.reason and case.anomaly is Anomaly.UNDECIDED)
+        stuck_nodes = _collect_nodes(filter(self.is_final, undecided))
         doubtful: set[Miss] = set()
         for node, stale in stale_by_node.items():
             longest = sorted(stale, key=lambda case: -len(case.wrong))[:_MAX_COMPARED_CASES]
-            is_recurrent = node is not None and sum(len(case.wrong) for case in stale) > 1
-            if is_recurrent and not any(map(_has_caught_up, stale)) and any(map(self._was_overtaken, longest)):
+            if node is None or any(map(_has_caught_up, stale)):
+                continue
+            if node in stuck_nodes or any(map(self._was_overtaken, longest)):
                 doubtful.update(case.miss for case in stale)
-        reason = "Other nodes kept it. This node never showed it, although it showed later updates."
+        reason = "Other nodes kept it. This node was never seen to catch up, and may have skipped it."
         return [
             case.decide(Anomaly.UNDECIDED, reason) if case.miss in doubtful and case.anomaly is Anomaly.STALE else case
             for case in cases
@@ -229,14 +249,20 @@ class Classifier:
         forks = [fork for fork in case.list_forks() if fork.op.f != "append" or self._is_confirmed(case, fork.op)]
         is_final = self.is_final(case.wrong[-1])
         may_lag = nodes <= self._lagging_nodes
+        lasts = self.last_responses[case.key]
+        observed = {str(last.op.node) for last in lasts if last.op.invoked >= case.wrong[0].op.invoked}
+        unobserved = [node for node in unasked if node not in observed]
+        limit = f"; {' and '.join(unobserved)} had it, and served no further read" if unobserved else ""
         if case.miss.disputed.issuperset(case.wrong):
             return case._replace(reason="Two writes were concurrent, and the responses disagree on which came last.")
         if forks and not is_final and None not in nodes and nodes <= self._diverged_nodes:
             return case.decide(Anomaly.DIVERGED, "The node has gone on without it, as it did for other updates.")
+        if is_final and case.miss.update is None and self._has_plausible_final_read(case):
+            return case._replace(reason="Only some final reads are too low. Those nodes still lag, or have diverged.")
         if is_final and (forks or not (unasked and may_lag)):
-            return case.decide(Anomaly.LOST, "No final read has it.", is_proved=True)
+            return case.decide(Anomaly.LOST, f"No final read has it{limit}.", is_proved=True)
         if forks and (len(case.wrong) > 1 or forks[0].op.f != "read"):
-            reason = "Later updates were applied to a value without it, and it was never seen again."
+            reason = f"Later updates were applied to a value without it, and it was never seen again{limit}."
             return case.decide(Anomaly.LOST, reason, is_proved=True)
         if forks:
             return case.decide(Anomaly.DIVERGED, "The response is no earlier state of the key.")
@@ -251,6 +277,10 @@ class Classifier:
         if unasked:
             return case._replace(reason=f"The key was not read again at {' or '.join(unasked)}, which had it.")
         return case._replace(reason="The key was not read long enough to show whether the store still had it.")
+
+    def _has_plausible_final_read(self, case: Case) -> bool:
+        wrong = {response for miss in case.trace.misses for response in miss.wrong}
+        return any(self.is_final(last) and last not in wrong for last in self.last_responses[case.key])
 
     def _is_confirmed(self, case: Case, append: Op) -> bool:
         """Checks that more than some replica put an append onto an old value. Only reads tell what an append found."""

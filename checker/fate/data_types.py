@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Container, Hashable, Iterable, Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -120,12 +120,14 @@ def _infer_append_effects(
     return {op.invoked: effects.get(op.invoked, Effect(NOTHING, object())) for op in appends}
 
 
-def split_transactions(transactions: Iterable[Op]) -> dict[Hashable, list[Op]]:
+def split_transactions(transactions: Iterable[Op], keys: Container[Hashable] | None = None) -> dict[Hashable, list[Op]]:
     """Returns, for each key, the updates that other transactions can see, and the reads of those updates."""
     by_key: dict[Hashable, list[Op]] = {}
     for txn in transactions:
         for function, raw_key, *rest in (txn.result if txn.type == OK else None) or txn.value or ():
             key, value = freeze(raw_key), next(iter(rest), None)
+            if keys is not None and key not in keys:
+                continue
             operations = by_key.setdefault(key, [])
             previous = operations[-1].f if operations and operations[-1].invoked == txn.invoked else None
             if function in READS:

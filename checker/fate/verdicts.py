@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Hashable, Mapping
 from typing import Any
 
 from msgspec.structs import replace
@@ -26,6 +26,7 @@ RULE_BY_ANOMALY = {
     Anomaly.STALE: rules.STALE,
     Anomaly.UNDECIDED: rules.STALE_OR_LOST,
 }
+_SCAN_SPEEDUP = 10  # Skipping a transaction is about this much faster than tracing it.
 _LOST_ELEMENTS = "lost"  # the rule of set-full, which is Jepsen's name
 _SYMPTOMS = {*RULE_BY_ANOMALY.values(), *rules.SYMPTOMS, _LOST_ELEMENTS, "read-your-writes", "monotonic-reads"}
 
@@ -47,9 +48,18 @@ def add_fate(
     with warn_about_errors(verdict):
         if type(model) not in TRANSACTION_MODELS:
             _add_key_fate(verdict, history, model, finals, budget_seconds)
-        elif len(history) <= compute_op_limit(budget_seconds) // 2:
-            by_key = split_transactions(history)
+        else:
+            by_key = _split_affordable_keys(verdict, history, compute_op_limit(budget_seconds) // 2)
             _add_transaction_fate(verdict, history, Classifier(model, by_key, by_key, finals, budget_seconds))
+
+
+def _split_affordable_keys(verdict: Verdict, history: History, max_transactions: int) -> dict[Hashable, list[Op]]:
+    """Returns the operations of all keys or, in a long history, of those in the counterexample."""
+    if len(history) <= max_transactions:
+        return split_transactions(history)
+    if len(history) > _SCAN_SPEEDUP * max_transactions:
+        return {}
+    return split_transactions(history, split_transactions(map(_to_operation, verdict.core)))
 
 
 def _add_key_fate(

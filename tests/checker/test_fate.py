@@ -55,6 +55,11 @@ def find_fate(model: str, script: str) -> Fate:
         ("register", "1w1 1w2 1R2 2R1", "stale"),
         ("register", "1w1 1w2 1w3/b 2R3/b 1R2 2R1", "diverged"),
         ("register", "1w1 1w2 1w3/b 2r1 2r3/b 2r1 1r2 1w4 2R4", "undecided"),
+        ("register", "1w1 1w2 1w3/b 2r3/b 2R/b 1R3/b 1R2 2R1", "undecided"),  # n2 may be replaying its log.
+        ("append", "1a1 1a2 2r[1,2] 1R[1,2] 2R[]", "undecided"),
+        ("counter", "1i1 1i1 2r1 1i1 2r2 1R3 2R2", "undecided"),
+        ("counter", "1i1 1i2 1i9? 1R3 2R1", "undecided"),
+        ("register", "1w1 1w2 1w3/b 2r3/b 2r1 1r2 1w4 2R4", "undecided"),
         ("register", "1w1 1w2? 1r2 1R1", "vanished"),
         ("register", "1w1? 2w2 1r1 1R2 2R2", "undecided"),  # Perhaps 1 came first, and its read was stale.
         ("register", "1w1 1d 1r 1R1", "lost"),
@@ -99,7 +104,7 @@ def test_fate_tells_the_story_of_the_value() -> None:
     fate = find_fate("append", "1a1 3r[] 1a2 1r[1,2] 3r[1,2] 1a9? 2r[1] 2a3 1R[1,3]")
     assert fate.headline == "Lost update: the append of 2 on key k was acknowledged by n1, and is gone"
     assert list_fate_lines(fate) == [
-        "No final read has it.",
+        "No final read has it; n3 had it, and served no further read.",
         "earlier wrong response: read [] (n3, at event 3)",
         "update: append of 2 (n1, at event 5)",
         "last good response: read [1 2] (n3, at event 9)",
@@ -122,7 +127,14 @@ def test_whole_history_explains_the_verdict_on_a_part() -> None:
     assert (verdict.fate.last_good.invoke_index, verdict.fate.first_wrong.invoke_index) == (4, 6)
 
 
-def test_lost_transaction_is_called_lost_before_adyas_term() -> None:
+def test_loss_names_a_holder_that_was_not_observed() -> None:
+    assert find_fate("register", "1w1 1w2 2R1").reason.endswith("n1 had it, and served no further read.")
+    assert find_fate("register", "1w1 1w2 2R1 1R1").reason == "No final read has it."
+
+
+@pytest.mark.parametrize("max_traced_ops", [1_000, 8])
+def test_lost_transaction_is_called_lost_before_adyas_term(monkeypatch, max_traced_ops: int) -> None:
+    monkeypatch.setattr("splitbrain.checker.fate.classifier.MAX_TRACED_OPS", max_traced_ops)
     events = parse_events("1a1 1a2 1r[1,2] 1a3 1r[1,3] 1R[1,3]")
     for event in events:
         event.update(f="txn", key=None, value=[["r" if event["f"] == "read" else "append", "k", event["value"]]])
