@@ -29,7 +29,7 @@ from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.failures.same_failure import is_same_violation
+from splitbrain.harness.failures.same_failure import UNDECIDED_ANOMALIES, is_same_violation
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
 from splitbrain.harness.outcome import Check, Outcome
@@ -155,21 +155,20 @@ def _plan_trials(run: RunFiles) -> tuple[_RunningTrial, list[_RunningTrial]]:
     return _RunningTrial(build_repeating_scenario(original, [], seconds), Trial()), list(trials.values())
 
 
-def _is_repeat(expected: Finding, found: Finding) -> bool:
-    """Either may be the special case: without faults, a stale read by a restarted node comes back as a follower's."""
-    return is_same_violation(expected, found) or (
-        found.rule != rules.STALE_OR_LOST and is_same_violation(found, expected)
-    )
-
-
 def _may_be_repeat(expected: Finding, found: Finding) -> bool:
-    """Returns whether `found` is an undecided anomaly, of which `expected` is one possible meaning."""
-    return found.rule == rules.STALE_OR_LOST and is_same_violation(found, expected)
+    """Either may be the special case: without faults, a stale read by a restarted node comes back as a follower's."""
+    return is_same_violation(expected, found) or is_same_violation(found, expected)
+
+
+def _is_repeat(expected: Finding, found: Finding) -> bool:
+    """An undecided anomaly and a decided one may come from two bugs, so neither proves anything about the other."""
+    is_either_undecided = not UNDECIDED_ANOMALIES.isdisjoint({expected.rule, found.rule})
+    return _may_be_repeat(expected, found) and (expected.rule == found.rule or not is_either_undecided)
 
 
 def _adds_nothing(earlier: Finding, found: Finding) -> bool:
     """A run that decides an earlier, undecided anomaly is worth keeping: it may be the only proof of a loss."""
-    return _may_be_repeat(earlier, found) or (earlier.rule != rules.STALE_OR_LOST and _is_repeat(earlier, found))
+    return _is_repeat(earlier, found) or (found.rule in UNDECIDED_ANOMALIES and _may_be_repeat(earlier, found))
 
 
 def _has_same_failure(expected: Finding, result: RunResult, *, stops_at_violation: bool) -> bool | None:

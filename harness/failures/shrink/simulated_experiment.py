@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import logging
 from pathlib import Path
 
 from msgspec.structs import replace
 
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.shrink.simulated import HELD_OUT_SALTS, ShrinkEnd, ShrinkResult
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.causes.experiment import Trial, conclude_experiment, write_experiment
+from splitbrain.harness.reports.causes.experiment import Experiment, Trial, conclude_experiment, write_experiment
+from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import write_report
 from splitbrain.harness.sim.run import simulate
 
-CONTROL_SALTS = HELD_OUT_SALTS[:12]
+logger = logging.getLogger("splitbrain")
+
+TRIAL_SALTS = HELD_OUT_SALTS[:12]
 MAX_NAMED_FAULTS = 3
 
 
@@ -25,15 +30,18 @@ def record_experiment_from_shrinking(failed_run: Path, result: ShrinkResult) -> 
         return
     if _has_faulty_environment(scenario):
         return
-    measured = Trial(failed=result.rate.failed, runs=result.rate.tried)
-    if scenario.faults:
-        fault_ids = tuple(fault.id for fault in scenario.faults)
-        trial = replace(measured, faults=name_faults(scenario.faults, scenario.plan), fault_ids=fault_ids)
-        experiment = conclude_experiment(_simulate_control(scenario), [trial])
-    else:
-        experiment = conclude_experiment(measured, [])
-    write_experiment(failed_run, experiment)
-    write_report(failed_run)
+    try:
+        # Shrinking keeps only the kind of failure, such as any anomaly of a workload. The cause is that of this one.
+        if signatures := compute_violation_signatures(read_run(failed_run).findings):
+            write_experiment(failed_run, _simulate_experiment(scenario, signatures[0]))
+            write_report(failed_run)
+    except OSError as error:
+        logger.warning("the cause could not be added to %s: %s", failed_run, error)
+
+
+def _simulate_experiment(scenario: Scenario, signature: str) -> Experiment:
+    control = _simulate_trial(replace(scenario, faults=()), signature)
+    return conclude_experiment(control, [_simulate_trial(scenario, signature)] if scenario.faults else [])
 
 
 def _has_faulty_environment(scenario: Scenario) -> bool:
@@ -42,9 +50,10 @@ def _has_faulty_environment(scenario: Scenario) -> bool:
     return bool(network.loss or network.double or conditions.lost_disks)
 
 
-def _simulate_control(scenario: Scenario) -> Trial:
-    runs = [simulate(replace(scenario, faults=(), salt=salt)) for salt in CONTROL_SALTS]
-    failed = sum(run.failure == scenario.failure for run in runs)
+def _simulate_trial(scenario: Scenario, signature: str) -> Trial:
+    runs = [simulate(replace(scenario, salt=salt)) for salt in TRIAL_SALTS]
+    failed = sum(signature in compute_violation_signatures(run.analysis.findings) for run in runs)
     # A shrunk scenario has too few operations for a pass, but all of them are checked.
     clean = sum(run.outcome in {Outcome.PASS, Outcome.INCONCLUSIVE} for run in runs)
-    return Trial(failed=failed, runs=failed + clean)
+    name = name_faults(scenario.faults, scenario.plan) if scenario.faults else ""
+    return Trial(name, tuple(fault.id for fault in scenario.faults), failed, failed + clean)

@@ -122,6 +122,12 @@ def test_runs_without_a_verdict_count_for_nothing(store, findings):
     assert (result.conclusion, result.control.runs) == (Conclusion.UNDECIDED, 0)
 
 
+@pytest.mark.parametrize("rule", [rules.STALE_OR_LOST, rules.REPLACED_TWICE])
+def test_stale_read_without_faults_says_nothing_about_an_undecided_anomaly(store, monkeypatch, rule):
+    monkeypatch.setattr(experiment, "find_primary_violation", lambda _: Finding(Outcome.VIOLATION, Check.HISTORY, rule))
+    assert store.experiment(lambda _: store.failure).conclusion == Conclusion.UNDECIDED
+
+
 def test_other_violation_is_kept_and_a_run_that_stopped_at_it_does_not_count(store):
     result = store.experiment(lambda faults: store.failure if faults else OTHER_VIOLATION)
     assert result.control == Trial(failed=0, runs=3)
