@@ -20,7 +20,6 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.checker import rules
 from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.analysis.findings import NODE_FAILURE_CHECKS, Finding, find_primary_violation
 from splitbrain.harness.cluster import ClusterError

@@ -10,7 +10,6 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.shrink import simulated_experiment
-from splitbrain.harness.failures.shrink.metrics import FailureRate
 from splitbrain.harness.failures.shrink.simulated import ShrinkEnd
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import read_experiment
