@@ -74,6 +74,8 @@ def _add_key_fate(
     if not cases:
         return
     case = cases[0]
+    if case.anomaly in LOSSES and not case.is_proved and not model.waits:
+        case = case.decide(Anomaly.UNDECIDED, "Reads may lag, and no final read shows whether the store still had it.")
     is_last_read_final = model.waits and not finals and not case.list_unasked_holders()
     if case.anomaly is Anomaly.UNDECIDED and is_last_read_final:
         case = case.decide(Anomaly.LOST, "The last read lacks it, and this model takes that read as final.")

@@ -27,7 +27,7 @@ from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.analysis.stale_read_roles import merge_node_roles_with_same_likely_bug
 from splitbrain.harness.outcome import Check
-from splitbrain.harness.util.units import SECOND
+from splitbrain.harness.util.units import NEVER_NS, SECOND
 
 SAME_TIME_NS = 3 * SECOND
 DAMAGE = (rules.LOST, rules.DIVERGED, rules.VANISHED)  # worst first
@@ -43,7 +43,8 @@ def separate_symptoms(log: RunLog, findings: Sequence[Finding]) -> tuple[list[Fi
     damage = _Damage(anomalies, round(SAME_TIME_NS * log.time_scale))
     unexplained = [finding for finding in anomalies if not damage.explains_anomaly(finding)]
     by_signature: dict[str, Finding] = {}
-    for finding in _merge_stale_reads(unexplained):
+    final_reads_ns = next((event["t"] for event in log.history if event.get("final")), NEVER_NS)
+    for finding in _merge_stale_reads(unexplained, final_reads_ns):
         by_signature.setdefault(compute_finding_signature(finding), finding)
     remaining = list(by_signature.values())
     listed = {(finding.rule, finding.subject) for finding in remaining}
@@ -108,8 +109,11 @@ def _name_rule(finding: Finding) -> str:
     return common_name_for_related_violations(finding.rule)
 
 
-def _merge_stale_reads(anomalies: Sequence[Finding]) -> list[Finding]:
-    """Gives stale reads with the same likely bug the same role, and drops the undecided values that it explains."""
+def _merge_stale_reads(anomalies: Sequence[Finding], final_reads_ns: int) -> list[Finding]:
+    """Gives stale reads with the same likely bug the same role, and drops the undecided values that it explains.
+
+    It explains no undecided final read, because that node had time to catch up.
+    """
     roles = merge_node_roles_with_same_likely_bug(
         finding.part for finding in anomalies if _name_rule(finding) == rules.STALE
     )
@@ -120,7 +124,7 @@ def _merge_stale_reads(anomalies: Sequence[Finding]) -> list[Finding]:
             merged.append(replace(finding, part=role))
         elif finding.rule != rules.STALE_OR_LOST:
             merged.append(finding)
-        elif not any(_are_related(role, finding.part) for role in roles):
+        elif (finding.at_ns or 0) >= final_reads_ns or not any(_are_related(role, finding.part) for role in roles):
             merged.append(replace(finding, part=""))  # If the update was lost, the reader was only a witness.
     return merged
 

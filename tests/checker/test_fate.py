@@ -127,6 +127,14 @@ def test_whole_history_explains_the_verdict_on_a_part() -> None:
     assert (verdict.fate.last_good.invoke_index, verdict.fate.first_wrong.invoke_index) == (4, 6)
 
 
+def test_mere_reads_prove_no_loss_if_they_may_lag() -> None:
+    history, model = History.from_events(parse_events("1a1 1a2 1r[1] 1r[1]")), make_model("append")
+    verdict = check(history, model)
+    verdict.rule = "read-your-writes"
+    add_fate(verdict, history, model)
+    assert (verdict.rule, verdict.fate.anomaly) == ("read-your-writes", Anomaly.UNDECIDED)
+
+
 def test_loss_names_a_holder_that_was_not_observed() -> None:
     assert find_fate("register", "1w1 1w2 2R1").reason.endswith("n1 had it, and served no further read.")
     assert find_fate("register", "1w1 1w2 2R1 1R1").reason == "No final read has it."

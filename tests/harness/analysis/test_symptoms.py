@@ -24,6 +24,7 @@ def parse_finding(text: str) -> Finding:
 
 def list_signatures(findings: str, unresponsive: tuple[str, ...] = ()) -> str:
     log = create_empty_run_log(Plan(nodes=3, faults=()), ())
+    log.history = [{"t": 60 * SECOND, "final": True}]
     log.unresponsive_nodes = [("register", node) for node in unresponsive]
     remaining, _ = separate_symptoms(log, [parse_finding(text) for text in findings.split(",")])
     return " ".join(compute_violation_signatures(remaining))
@@ -57,6 +58,7 @@ def test_one_bug_has_one_signature(findings: str, signature: str) -> None:
         ("lost-update n1 5, replicas n2 0", "lost-update replicas"),
         ("stale-read/follower n2 5, updates-diverged n2 20", "updates-diverged stale-read/follower"),
         ("stale-read/follower n2 5, stale-or-lost/leader n1 5", "stale-read/follower stale-or-lost"),
+        ("stale-read/follower n2 5, stale-or-lost/follower n2 70", "stale-read/follower stale-or-lost"),
         ("stale-read/follower n2 5, replicas n2 0", "stale-read/follower replicas"),
     ],
 )
