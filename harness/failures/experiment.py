@@ -161,7 +161,7 @@ def _may_be_repeat(expected: Finding, found: Finding) -> bool:
 
 def _is_repeat(expected: Finding, found: Finding) -> bool:
     """An undecided anomaly and a decided one may come from two bugs, so neither proves anything about the other."""
-    is_either_undecided = not UNDECIDED_ANOMALIES.isdisjoint({expected.rule, found.rule})
+    is_either_undecided = expected.rule in UNDECIDED_ANOMALIES or found.rule in UNDECIDED_ANOMALIES
     return _may_be_repeat(expected, found) and (expected.rule == found.rule or not is_either_undecided)
 
 
