@@ -9,11 +9,16 @@ from splitbrain.harness.analysis.failure_signature import compute_finding_signat
 from splitbrain.harness.analysis.findings import Finding, find_primary_violation
 from splitbrain.harness.analysis.stale_read_roles import EXPLAINED_ROLES
 from splitbrain.harness.failures.sim_to_real import node_error_signature
+from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.runner.run_result import RunResult
 
-UNDECIDED_ANOMALIES = frozenset({rules.STALE_OR_LOST, rules.REPLACED_TWICE})
-OLD_VALUE_ANOMALIES = frozenset({rules.STALE, rules.LOST, rules.DIVERGED})
+# What an undecided anomaly may turn out to be.
+POSSIBLE_ANOMALIES = {
+    rules.STALE_OR_LOST: {rules.STALE, rules.LOST, rules.DIVERGED},
+    rules.REPLACED_TWICE: {rules.LOST, rules.DIVERGED},
+}
+UNDECIDED_ANOMALIES = frozenset(POSSIBLE_ANOMALIES)
 
 
 def find_violation_to_reproduce(run: RunFiles) -> Finding | None:
@@ -30,6 +35,15 @@ def has_same_violation(expected: Finding, result: RunResult) -> bool:
     return any(is_same_violation(expected, finding) for finding in (*result.findings, *result.symptoms))
 
 
+def has_identical_violation(expected: Finding, result: RunResult) -> bool:
+    """Counts neither symptoms nor related anomalies, which a second bug could cause. "Needs no fault" rests on this."""
+    return any(
+        is_same_violation(expected, finding)
+        and (expected.check != Check.HISTORY or _name_anomaly(finding) == _name_anomaly(expected))
+        for finding in result.findings
+    )
+
+
 def is_same_violation(expected: Finding, actual: Finding) -> bool:
     """Returns whether two violations probably come from the same bug.
 
@@ -41,7 +55,7 @@ def is_same_violation(expected: Finding, actual: Finding) -> bool:
         return node_error_signature(actual) == error_signature
     if (actual.outcome, actual.check) != (expected.outcome, expected.check):
         return False
-    if _name_anomaly(expected) in UNDECIDED_ANOMALIES and _name_anomaly(actual) in OLD_VALUE_ANOMALIES:
+    if _name_anomaly(actual) in POSSIBLE_ANOMALIES.get(_name_anomaly(expected), ()):
         return True  # The later run has decided what the first one left open.
     if _name_anomaly(actual) != _name_anomaly(expected):
         return False

@@ -27,7 +27,12 @@ from splitbrain.harness.failures.episodes import Episode
 from splitbrain.harness.failures.recurrence import plan_attempts
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
-from splitbrain.harness.failures.same_failure import find_violation_to_reproduce, has_same_violation, is_same_violation
+from splitbrain.harness.failures.same_failure import (
+    find_violation_to_reproduce,
+    has_identical_violation,
+    has_same_violation,
+    is_same_violation,
+)
 from splitbrain.harness.failures.shrink import real_passes
 from splitbrain.harness.failures.shrink.metrics import FailureRate, scenario_digest, scenario_size
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
@@ -334,10 +339,7 @@ class _RealShrinker:
         """
         for attempt in range(1, MAX_ATTEMPTS_PER_RUN + 1):
             result = self._run_within_budget(scenario, status, budget_share)
-            is_same = has_same_violation(self._violation, result)
-            if not scenario.faults and (is_same or result.outcome == Outcome.PASS):
-                self._control = Trial(failed=self._control.failed + is_same, runs=self._control.runs + 1)
-            if is_same:
+            if self._judge_run(scenario, result):
                 self._failed_runs.append(Path(result.run))
                 return True
             if signatures := compute_violation_signatures(result.findings):
@@ -353,6 +355,16 @@ class _RealShrinker:
         # Every attempt to run this scenario ended without a usable result. Perhaps the store cannot run it at all, for
         # example because shrinking has left too few nodes. Treat it as not reproducing the failure.
         return False
+
+    def _judge_run(self, scenario: Scenario, result: RunResult) -> bool:
+        """Returns whether the run has the same failure. Adds a run without faults to the control."""
+        if not scenario.faults:
+            is_identical = has_identical_violation(self._violation, result)
+            if is_identical or result.outcome == Outcome.PASS:
+                self._control = Trial(failed=self._control.failed + is_identical, runs=self._control.runs + 1)
+            if self._accepted and self.best.faults:
+                return is_identical
+        return has_same_violation(self._violation, result)
 
     def _run_within_budget(self, scenario: Scenario, status: str, budget_share: float) -> RunResult:
         """Runs the scenario once, if there is enough time left.

@@ -160,6 +160,7 @@ def test_invalid_rounds_are_rejected(round_ns, at):
         ("stale-or-lost", "lost-update", "no-order", True),
         ("updates-diverged", "lost-update", "updates-diverged", True),
         ("lost-update", "stale-read", "stale-or-lost", False),
+        ("value-replaced-twice", "stale-read", "no-order", False),
     ],
 )
 def test_failure_may_come_back_with_more_evidence_but_not_with_less(expected, rule, symptom, is_same):

@@ -186,6 +186,12 @@ def test_earlier_exclusive_fault_is_found(shrink_with_fake_store):
     assert crash_points_of(result) == ["sync wal"]
 
 
+def test_stale_read_without_faults_does_not_remove_the_fault_of_a_possible_loss(shrink_with_fake_store):
+    undecided = Finding(Outcome.VIOLATION, Check.HISTORY, "stale-or-lost", subject="register", at_ns=5 * SECOND)
+    result, _ = shrink_with_fake_store(lambda _: True, undecided, replace(undecided, rule="stale-read"))
+    assert len(result.faults) == 1
+
+
 def test_two_episodes_stay_if_the_failure_needs_both(shrink_with_fake_store):
     result, _ = shrink_with_fake_store(lambda scenario: {"sync db", "rename snap"} <= set(crash_points_of(scenario)))
     assert crash_points_of(result) == ["sync db", "rename snap"]
