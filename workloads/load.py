@@ -113,7 +113,7 @@ class GeneratedLoad:
         self._due_ns = 0
 
     def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
-        if not free or now < self._due_ns:
+        if not free or (now < self._due_ns and not self._generator.racing_workload):
             return None
         op = self._generator.next_op(now, len(free))
         if op is None:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from random import Random
 
 from msgspec.structs import replace
 
 from splitbrain.workloads.generator import GENERATOR_VERSION, Generator, Op
 from splitbrain.workloads.keys import KeyedGenerator
-from splitbrain.workloads.request_kinds import GeneratorSettings
+from splitbrain.workloads.request_kinds import GeneratorSettings, select_request_kinds
 from splitbrain.workloads.workload import Workload
 
 # How often a generator is asked again after it has produced a request of a disabled kind.
@@ -19,7 +19,9 @@ MAX_DRAWS = 20
 class WorkloadMix:
     """Mixes the operations of several workloads, and passes each result back to the workload that it belongs to.
 
-    The workloads must not share any keys.
+    The workloads must not share any keys. `disabled_requests` has the kinds of request that are off, by workload.
+
+    A generator starts a race by setting its attribute `is_in_race`: its next operation then follows at once.
     """
 
     def __init__(
@@ -27,7 +29,8 @@ class WorkloadMix:
         workloads: Sequence[Workload],
         seed: int,
         generator_version: int = GENERATOR_VERSION,
-        disabled_requests: Collection[str] = (),
+        disabled_requests: Mapping[str, Collection[str]] | None = None,
+        flexible_workloads: Collection[str] = (),
     ) -> None:
         self._rng = Random(f"{seed}/workload/mix")  # noqa: S311 - not used for cryptography
         self._workloads = {workload.name: workload for workload in workloads}
@@ -40,8 +43,25 @@ class WorkloadMix:
         self._first_ops: dict[str, dict[str, Op]] = {name: {} for name in self._generators}
         self._names = list(self._generators)
         self._settings = dict.fromkeys(self._generators, GeneratorSettings())
+        self._disabled_requests = disabled_requests or {}
+        self.flexible_workloads = flexible_workloads
+        self.racing_workload: str | None = None
+        self.vary()
+
+    def vary(
+        self, resting_workloads: Collection[str] = (), omitted_requests: Collection[str] = (), key_scale: float = 1.0
+    ) -> float:
+        """Changes the flexible workloads until the next call. Returns the share of the workloads that do not rest."""
         for name, workload in self._workloads.items():
-            self._apply_settings(name, GeneratorSettings(workload.select_skipped_kinds(disabled_requests)))
+            disabled = workload.select_skipped_kinds(self._disabled_requests.get(name, ()))
+            if name in self.flexible_workloads:
+                omitted = select_request_kinds(workload.request_kinds, omitted_requests)
+                self._apply_settings(name, GeneratorSettings(disabled.union(omitted), key_scale))
+            else:
+                self._apply_settings(name, GeneratorSettings(disabled))
+        active_names = [name for name in self._workloads if name not in resting_workloads]
+        self._names = active_names or list(self._workloads)  # `shrink` may have removed all the others.
+        return len(active_names) / len(self._workloads)
 
     def _apply_settings(self, name: str, settings: GeneratorSettings) -> None:
         generator = self._generators[name]
@@ -59,13 +79,15 @@ class WorkloadMix:
         return None
 
     def next_op(self, now: int, free: int) -> Op | None:
-        name = self._rng.choice(self._names)
+        name = self.racing_workload or self._rng.choice(self._names)
         if self._settings[name].disabled_requests:
             op = self._draw_enabled_op(name, now, free)
         else:
             op = self._generators[name].next_op(now, free)
         if op is None:
+            self.racing_workload = None
             return None
+        self.racing_workload = name if getattr(self._generators[name], "is_in_race", False) else None
         for key in op.list_keys():
             self._first_ops[name].setdefault(key, op)
         if op.workload != name:

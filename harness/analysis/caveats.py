@@ -28,11 +28,13 @@ def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:
 
 
 def _describe_disabled_requests(log: RunLog) -> Iterator[str]:
+    sent = {f for _, f in log.operation_kinds}
     kinds_by_reason: dict[str, list[str]] = {}
     for kind, reason in log.plan.disabled_requests.items():
-        kinds_by_reason.setdefault(reason, []).append(kind)
+        if kind not in sent:  # Another workload may need an operation of the same name.
+            kinds_by_reason.setdefault(reason, []).append(kind)
     for reason, kinds in kinds_by_reason.items():
-        yield f"not tested: {join_with_and(kinds)} requests ({reason})"
+        yield f"kinds of request not tested ({reason}): {join_with_and(kinds)}"
 
 
 def _describe_unread_roles(log: RunLog) -> Iterator[str]:

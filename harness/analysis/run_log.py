@@ -197,13 +197,13 @@ class RunLog(msgspec.Struct):
 
     @property
     def operation_kinds(self) -> tuple[tuple[str, str], ...]:
-        """Returns (workload, f) for every kind of operation that the plan's workloads generate."""
+        """Returns (workload, f) for the operations that a pass requires. Optional ones may be too rare for that."""
         disabled = self.plan.disabled_requests
         return tuple(
             (name, f)
             for name in self.plan.workloads
             for f in WORKLOADS[name].kinds
-            if f not in disabled or not WORKLOADS[name].can_skip(f)
+            if f not in WORKLOADS[name].optional_operations and not (f in disabled and WORKLOADS[name].can_skip(f))
         )
 
     @property

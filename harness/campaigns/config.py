@@ -59,6 +59,8 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     against: str = ""
     limit: str = ""  # How much worse than the baseline a build's metrics may be, for example "p99=20%".
     skip_adapter_check: bool = False
+    skip_requests: tuple[str, ...] = ()
+    vary_load: tuple[str, ...] = ()
 
 
 class ScenarioEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -73,7 +73,7 @@ def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
     In the result, `this_run` holds the sum over `runs`, and `so_far` also includes all earlier runs.
     """
     coverages = [run.coverage for run in runs if run.coverage is not None]
-    kinds = _combine_fault_kind_counts(coverages)
+    kinds = _combine_kind_counts([kind for coverage in coverages for kind in coverage.kinds])
     allowed_fault_types = {kind.fault_type for kind in kinds}
     ruled_out = dict.fromkeys(name for coverage in coverages for name in coverage.ruled_out)
     allowed_names = {kind.kind for kind in kinds}
@@ -90,6 +90,7 @@ def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
         failed_points=[point for coverage in coverages for point in coverage.failed_points],
         on_request=[kind for kind in on_request if kind not in allowed_names],
         damaged_files=dict(damaged_files),
+        requests=_combine_kind_counts([kind for coverage in coverages for kind in coverage.requests]),
     )
     return build_fault_coverage_grid(combined, _combine_crash_point_counts(runs))
 
@@ -114,11 +115,10 @@ def _combine_search_totals(coverages: Sequence[SearchCoverage]) -> SearchTotals:
     return msgspec.convert({field: combine_counter(field) for field in SearchTotals.__struct_fields__}, SearchTotals)
 
 
-def _combine_fault_kind_counts(coverages: Sequence[SearchCoverage]) -> list[FaultKindSummary]:
+def _combine_kind_counts(kinds: Sequence[FaultKindSummary]) -> list[FaultKindSummary]:
     by_name: dict[str, list[FaultKindSummary]] = defaultdict(list)
-    for coverage in coverages:
-        for summary in coverage.kinds:
-            by_name[summary.kind].append(summary)
+    for summary in kinds:
+        by_name[summary.kind].append(summary)
     return [
         FaultKindSummary(
             kind=name,

@@ -199,6 +199,8 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
             build=build,
             options=tuple(filter(None, SETTINGS_SEPARATOR.split(options))),
             skip_adapter_check=matrix.skip_adapter_check,
+            skip_requests=matrix.skip_requests,
+            vary_load=matrix.vary_load,
             out="",
             **numeric_fields,
         )

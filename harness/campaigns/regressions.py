@@ -152,6 +152,8 @@ def _convert_command_to_matrix(argv: list[str]) -> dict[str, Any] | None:
             matrix["seeds"] = [int(value)]
         elif option in LIST_KEY_BY_OPTION:
             matrix[LIST_KEY_BY_OPTION[option]] = [value]
+        elif option == "--skip-requests":
+            matrix["skip_requests"] = value.split(",")
         elif option == "--set":
             matrix["settings"] = [",".join([*matrix.get("settings", ()), value])]
         elif option == "--nodes" and parse_node_counts(value).by_role:

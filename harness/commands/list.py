@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Annotated
 
 import typer
@@ -11,7 +11,7 @@ from rich.table import Column, Table
 
 from splitbrain.checker import MODELS
 from splitbrain.harness.adapters.builtin.builds import list_planted_bugs
-from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
+from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_and_set_up_adapter
 from splitbrain.harness.campaigns.bug_detection_stats import (
     COLUMN_HEADINGS,
     format_bug_detection_row,
@@ -20,13 +20,15 @@ from splitbrain.harness.campaigns.bug_detection_stats import (
 )
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.plan import CHAOS
+from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES, list_all_fault_variants
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
+from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.workloads.catalog import WORKLOADS
 
-HELP = """List systems, workloads, faults, planted bugs or models.
+HELP = """List systems, workloads, kinds of request, faults, planted bugs or models.
 
 Each type of fault has several kinds, which you can select individually: `run --faults isolate-leader,kill:all`. Planted
 bugs are deliberately broken builds of the built-in Raft store. Those that ordinary runs can find are listed first.
@@ -35,6 +37,7 @@ Examples:
   splitbrain list bugs
   splitbrain list bugs --measured
   splitbrain list faults --json
+  splitbrain list requests --system etcd
 """
 
 CHAOS_DESCRIPTION = (
@@ -52,21 +55,27 @@ ListEntry = dict[str, str | list[str]]
 
 def print_available_choices(
     category: Annotated[
-        str, typer.Argument(metavar="LIST", help="systems, workloads, faults, bugs or models.", show_default=False)
+        str,
+        typer.Argument(
+            metavar="LIST", help="systems, workloads, requests, faults, bugs or models.", show_default=False
+        ),
     ] = "",
     measured: Annotated[
         bool, typer.Option("--measured", help="With bugs: show how quickly the simulator finds each one.")
     ] = False,
+    system: Annotated[str, typer.Option(help="With requests: only those of this store, with its adapter's own.")] = "",
     json: JsonOption = False,
 ) -> None:
     if not category:
         raise UsageError(f"choose a list: {', '.join(LISTERS)}")
     if measured and category != "bugs":
         raise UsageError(f"--measured works only with bugs, not with {category}")
+    if system and category != "requests":
+        raise UsageError(f"--system works only with requests, not with {category}")
     if measured:
         _print_detection_table(json=json)
         return
-    entries = LISTERS[require_known_name("list", category, LISTERS)]()
+    entries = _list_adapter_requests(system) if system else LISTERS[require_known_name("list", category, LISTERS)]()
     if json:
         print_json({category: entries})
         return
@@ -116,6 +125,39 @@ def _list_workloads() -> list[ListEntry]:
     ]
 
 
+def _list_requests(workloads: Iterable[str] = WORKLOADS) -> list[ListEntry]:
+    workloads_by_kind: dict[str, list[str]] = {}
+    descriptions: dict[str, str] = {}
+    for name in workloads:
+        descriptions = {**WORKLOADS[name].request_kinds, **descriptions}
+        for kind in WORKLOADS[name].list_request_kinds():
+            workloads_by_kind.setdefault(kind, []).append(name)
+    return [
+        {
+            "name": kind,
+            "says": descriptions.get(kind, ""),
+            "optional_in": [name for name in names if WORKLOADS[name].can_skip(kind)],
+            "needed_by": [name for name in names if not WORKLOADS[name].can_skip(kind)],
+        }
+        for kind, names in sorted(workloads_by_kind.items())
+    ]
+
+
+def _list_adapter_requests(system: str) -> list[ListEntry]:
+    """Lists the kinds of request of a store's default workloads, and those of its adapter."""
+    plan = Plan(system=system)
+    settings = {"cluster": plan.cluster, "seed": plan.seed, "node_count": plan.nodes}
+    adapter = find_and_set_up_adapter(system, plan.build, settings, make_progress_reporter().print_message)
+    plan = fit_plan_to_adapter(plan, adapter.capabilities)
+    entries = _list_requests(plan.workloads)
+    entries += [{"name": kind, "says": text} for kind, text in adapter.capabilities.request_kinds.items()]
+    reasons = plan.disabled_requests
+    for entry in entries:
+        kind = str(entry["name"])
+        entry["off"] = reasons.get(kind) or reasons.get(kind.partition(":")[0], "")
+    return entries
+
+
 def _list_faults() -> list[ListEntry]:
     """Lists the fault types that the user can pass to --faults, including `chaos`, which is a random mix.
 
@@ -156,6 +198,7 @@ def _list_models() -> list[ListEntry]:
 LISTERS: dict[str, Callable[[], list[ListEntry]]] = {
     "systems": _list_systems,
     "workloads": _list_workloads,
+    "requests": _list_requests,
     "faults": _list_faults,
     "bugs": _list_planted_bugs,
     "models": _list_models,

@@ -43,10 +43,12 @@ from splitbrain.harness.commands.run_options import (
     SituationsOption,
     SkipAdapterCheckOption,
     SkipExperimentsOption,
+    SkipRequestsOption,
     StopAtViolationOption,
     StrategyOption,
     SystemOption,
     TimeOption,
+    VaryLoadOption,
     WorkloadOption,
     find_settings_given_by_user,
     list_options_given_on_command_line,
@@ -68,6 +70,7 @@ from splitbrain.harness.commands.terminal_output import (
     split_comma_option,
 )
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
+from splitbrain.harness.config.load_variation import NONE
 from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.plan import (
     MAX_SEEDS,
@@ -131,6 +134,8 @@ def run_store_test(
     consistency: ConsistencyOption = "",
     rate: RateOption = DEFAULT_PLAN.rate,
     concurrency: ConcurrencyOption = DEFAULT_PLAN.concurrency,
+    skip_requests: SkipRequestsOption = "",
+    vary_load: VaryLoadOption = "",
     seconds: TimeOption = DEFAULT_PLAN.seconds,
     seed: SeedOption = None,
     faults: FaultsOption = DEFAULT_FAULTS,
@@ -176,7 +181,7 @@ def run_store_test(
         stop_at_violation=stop_at_violation,
         skip_adapter_check=skip_adapter_check,
     )
-    plan = _complete_plan(plan, context, workload, schedule)
+    plan = _complete_plan(plan, context, workload, schedule, skip_requests, vary_load)
     if seeds is None and budget is None:
         _run_once_and_exit(plan, json=json, with_properties=promises)
     seed_range = range(plan.seed, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)
@@ -187,8 +192,13 @@ def run_store_test(
     )
 
 
-def _complete_plan(plan: Plan, context: typer.Context, workload: str, schedule: str) -> Plan:
-    """Adds the workloads and the schedule, which may come from the user's files, and validates the plan."""
+def _complete_plan(
+    plan: Plan, context: typer.Context, workload: str, schedule: str, skip_requests: str, vary_load: str
+) -> Plan:
+    """Adds the load and the schedule, which may come from the user's files, and validates the plan."""
+    plan = replace(plan, skip_requests=split_comma_option(skip_requests))
+    if vary_load:
+        plan = replace(plan, vary_load=split_comma_option(vary_load) or (NONE,))
     plan = record_settings_given_by_user(
         copy_plan_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )

@@ -83,6 +83,17 @@ ConsistencyOption = Annotated[
 ]
 RateOption = Annotated[float, typer.Option(help="Operations per second. 0 means as many as the store can handle.")]
 ConcurrencyOption = Annotated[int, typer.Option(help="Number of clients.")]
+SkipRequestsOption = Annotated[
+    str, typer.Option(metavar="KIND,...", help="Never send these kinds of request, which `list requests` shows.")
+]
+VaryLoadOption = Annotated[
+    str,
+    typer.Option(
+        metavar="ASPECT,...",
+        help="What chaos varies on real nodes: rate, clients, keys, workloads, requests, all or none."
+        " Default: whatever no other option sets.",
+    ),
+]
 TimeOption = Annotated[float, typer.Option("--time", help="Length of one run in seconds.")]
 SeedOption = Annotated[
     int | None,

@@ -117,7 +117,9 @@ def _run_seed(series: RunSeries, plan: Plan, seeds: range, seed: int) -> RunResu
     expected_seconds = series.elapsed_seconds / len(series.results) if series.results else plan.seconds
     may_be_last = seed == seeds[-1] or not series.has_time_for(RUN_DURATION_MARGIN * expected_seconds)
     report: ReportPolicy = True if may_be_last or math.isinf(series.budget_seconds) else "unless-pass"
-    return run_plan(replace(plan, seed=seed), make_progress_reporter(), sys.argv[1:], report=report)
+    return run_plan(
+        replace(plan, seed=seed), make_progress_reporter(), sys.argv[1:], report=report, earlier_results=series.results
+    )
 
 
 def group_runs_by_violation_type(results: Sequence[RunResult]) -> dict[str, list[int]]:

@@ -19,6 +19,7 @@ from splitbrain.harness.topology import RoleLayout, Topology, generate_node_name
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.varied_load import LoadPeriod
 
 # The internal name for `--cluster external`. Plans and saved files still use this older name, and the command line
 # accepts it too.
@@ -68,6 +69,8 @@ FIELDS_SET_BY_ADAPTER = (
     "custom_faults",
     "adapter_requests",
     "unsupported_requests",
+    "omitted_requests",
+    "load_periods",
 )
 FIELDS_SET_BY_ROLES = ("nodes", "rate", "concurrency")
 
@@ -162,11 +165,23 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     adapter_requests: tuple[str, ...] = ()
     # (kind of request, reason) for those that the adapter or the store has turned off.
     unsupported_requests: tuple[tuple[str, str], ...] = ()
+    # The user's `--vary-load`. If it is empty, the search chooses.
+    vary_load: tuple[str, ...] = ()
+    # The kinds of request that chaos or `shrink` has turned off.
+    omitted_requests: tuple[str, ...] = ()
+    # Empty if the load is steady.
+    load_periods: tuple[LoadPeriod, ...] = ()
+
+    @property
+    def opening_seconds(self) -> float:
+        """Returns the length of the period without faults with which a new search begins."""
+        return sum(period.seconds for period in self.load_periods if period.is_opening)
 
     @property
     def disabled_requests(self) -> dict[str, str]:
         """Returns the kinds of request that are off in the whole run, each with the reason."""
-        return dict(self.unsupported_requests) | dict.fromkeys(self.skip_requests, "skipped on request")
+        omitted = dict.fromkeys(self.omitted_requests, "left out by the search in this run")
+        return omitted | dict(self.unsupported_requests) | dict.fromkeys(self.skip_requests, "skipped on request")
 
     def list_request_kinds(self) -> list[str]:
         """Returns the kinds of request of the workloads and the adapter, including the disabled ones."""

@@ -13,6 +13,7 @@ from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
 from splitbrain.harness.adapters.declarations.consistency_levels import explain_why_workload_is_unsupported
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.custom_fault_names import is_shipped_adapter, may_be_custom_fault
+from splitbrain.harness.config.load_variation import validate_load_variation
 from splitbrain.harness.config.node_counts import MAX_NODES, validate_node_counts_against_roles
 from splitbrain.harness.config.plan import (
     CHAOS,
@@ -25,6 +26,7 @@ from splitbrain.harness.config.plan import (
     Plan,
     parse_cluster_type,
 )
+from splitbrain.harness.config.skipped_requests import remove_skipped_workloads, validate_request_kinds
 from splitbrain.harness.faults.admin.version import VERSION
 from splitbrain.harness.faults.catalog import (
     OPT_IN_VARIANTS,
@@ -64,6 +66,10 @@ def validate_plan(plan: Plan) -> Plan:
     find_adapter(plan.system)
     _validate_adapter_options(plan)
     _validate_external_cluster(plan)
+    validate_load_variation(plan)
+    if plan.system == BUILTIN:  # Other adapters may declare kinds of request, and are not loaded yet.
+        validate_request_kinds(plan.skip_requests, (), "--skip-requests")
+        remove_skipped_workloads(plan.workloads, plan.skip_requests, are_named=True)
     if plan.cluster == "sim":
         _validate_simulated_builds(plan)
     if not plan.workloads:

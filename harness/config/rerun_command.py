@@ -22,6 +22,8 @@ COMMAND_FIELDS = (
     "seconds",
     "rate",
     "concurrency",
+    "skip_requests",
+    "vary_load",
     "strategy",
     "build",
     "other_build",

@@ -44,6 +44,8 @@ def fit_requests_to_adapter(plan: Plan, capabilities: AdapterCapabilities) -> Pl
     """Returns the plan with the adapter's own kinds of request, and with those that the adapter does not send."""
     validate_request_kinds(plan.skip_requests, capabilities.request_kinds, "--skip-requests")
     validate_request_kinds(capabilities.skip_requests, capabilities.request_kinds, f"{capabilities.name}.skip_requests")
+    omitted = [word[1:] for word in plan.vary_load if word.startswith("-")]
+    validate_request_kinds(omitted, capabilities.request_kinds, "--vary-load")
     reasons = {}
     for name in plan.workloads:
         workload = WORKLOADS[name]

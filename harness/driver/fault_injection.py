@@ -23,6 +23,7 @@ from splitbrain.harness.faults.scheduling.triggers import (
     SchedulerAction,
     StartFault,
 )
+from splitbrain.workloads.varied_load import VariedLoad
 
 
 def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
@@ -36,6 +37,13 @@ def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
         for fault in loop.kills_awaiting_leader.values():
             loop.cluster.inject(fault)
         loop.kills_awaiting_leader.clear()
+    if (
+        not loop.unrecovered_faults
+        and isinstance(loop.load, VariedLoad)
+        and (idle_end_ns := loop.load.begin_pending_idle_period(now_ns))
+    ):
+        scheduler.suspend_schedule(scheduler.next_due_ns, idle_end_ns)
+        loop.log.faults_delayed = True
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
         # The cluster is not ready for another fault. Shift all remaining faults to a later time, so that the next one
         # is due no sooner than one retry interval from now.

@@ -27,6 +27,7 @@ from collections.abc import Sequence
 
 from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import Cluster, ClusterTiming
+from splitbrain.harness.config.load_variation import list_disabled_requests_of_workload, list_flexible_workloads
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
 from splitbrain.harness.driver.examination import examine_disagreements, examine_stopped_run
@@ -55,6 +56,7 @@ from splitbrain.workloads.generator import GENERATOR_VERSION
 from splitbrain.workloads.load import LONG_TIMEOUT_CLIENT_STRIDE, GeneratedLoad, Load, TimeoutSampler
 from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.scripted_load import PlannedOp, ScriptedLoad
+from splitbrain.workloads.varied_load import VariedLoad
 
 # The number of clients per node when the performance of two builds is compared. It is small because with more clients,
 # the measured latency would be mostly queueing time.
@@ -75,7 +77,7 @@ def create_run_loop_state(
     is_replay = operations is not None
     load: Load
     if operations is None:
-        load = _create_generated_load(plan, cluster.timing, timeouts, generator_version)
+        load = _create_generated_load(plan, cluster.timing, timeouts, generator_version, log.faults_end_ns)
     else:
         load = ScriptedLoad(operations, timeouts)
     # A run that has tested too little by its planned end, for example because few operations succeeded, may continue
@@ -112,8 +114,12 @@ def _create_timeout_sampler(plan: Plan, timing: ClusterTiming) -> TimeoutSampler
     return TimeoutSampler(plan.seed, plan.operation_timeout_ms, plan.attempt_timeout_ms, long_timeout_clients)
 
 
-def _create_generated_load(plan: Plan, timing: ClusterTiming, timeouts: TimeoutSampler, generator_version: int) -> Load:
-    mix = WorkloadMix([WORKLOADS[name] for name in plan.workloads], plan.seed, generator_version)
+def _create_generated_load(
+    plan: Plan, timing: ClusterTiming, timeouts: TimeoutSampler, generator_version: int, faults_end_ns: int
+) -> Load:
+    workloads = [WORKLOADS[name] for name in plan.workloads]
+    disabled_requests = {name: list_disabled_requests_of_workload(plan, name) for name in plan.workloads}
+    mix = WorkloadMix(workloads, plan.seed, generator_version, disabled_requests, list_flexible_workloads(plan))
     has_reads = any(WORKLOADS[name].is_read(f, ()) for name in plan.workloads for f in WORKLOADS[name].kinds)
     read_only_clients = range(0)
     node_count = len(plan.topology.client_nodes)
@@ -122,6 +128,8 @@ def _create_generated_load(plan: Plan, timing: ClusterTiming, timeouts: TimeoutS
         # clients cover every node once.
         read_only_clients = range(plan.concurrency - node_count, plan.concurrency)
     load = GeneratedLoad(mix, timeouts, plan.rate, plan.seed, plan.concurrency, read_only_clients)
+    if plan.load_periods:
+        return VariedLoad(load, mix, plan.load_periods, plan.concurrency, faults_end_ns)
     if not plan.side:
         return load
     # This is one of two simultaneous runs that compare the speed of two builds of the store. Before the first fault,

@@ -8,6 +8,8 @@ the cluster runs.
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Literal
 
@@ -15,9 +17,11 @@ import msgspec
 
 from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
 from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.config.load_variation import describe_varied_load, list_optional_requests
 from splitbrain.harness.config.node_counts import parse_node_count_per_role
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_resolution import resolve_plan
@@ -43,6 +47,8 @@ from splitbrain.harness.search import history_file
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
 from splitbrain.harness.search.history import SearchHistory
+from splitbrain.harness.search.load_planner import choose_load_variation, plan_varied_load
+from splitbrain.harness.search.request_coverage import RunRequests, rate_repeating_requests
 from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.topology import generate_node_names
@@ -63,13 +69,15 @@ def run_plan(
     *,
     report: ReportPolicy = True,
     use_search_memory: bool = True,
+    earlier_results: Sequence[RunResult] = (),
 ) -> RunResult:
     """Performs and analyzes one run, and stores everything in a new run folder.
 
     `command` is recorded as the command that repeats the run. By default it is derived from the plan.
 
     If `use_search_memory` is true, `--faults chaos` on real nodes prefers the faults that earlier runs have tried
-    least, and records its own faults for later runs. If it is false, the faults depend only on the seed.
+    least, and records its own faults for later runs. If it is false, the faults depend only on the seed. The kinds
+    of request behind the failures in `earlier_results` are drawn less often.
 
     Raises:
         UsageError: The plan is invalid, or its build does not exist.
@@ -90,10 +98,26 @@ def run_plan(
     # `generate_scenario`, which picks random settings for a simulated run with `--faults chaos`. The command line would
     # reject some of those, such as a duration of three seconds.
     command = command or format_run_command(plan)
+    if plan.vary_load:
+        plan = plan_varied_load(plan, plan.vary_load)
+    elif plan.varies_settings and not plan.side:
+        avoided = rate_repeating_requests(list(_list_run_requests(earlier_results)), list_optional_requests(plan))
+        words = choose_load_variation(plan, search_history or SearchHistory(), avoided)
+        plan = plan_varied_load(plan, words)
+        command += f" --vary-load {shlex.quote(','.join(words))}"
     scenario = generate_scenario(plan, search_history)
     for warning in iter_run_option_warnings(plan, scenario.faults):
         progress.print_message(warning)
     return run_scenario(scenario, progress, argv, command, adapter, report=report, search_history=search_history)
+
+
+def _list_run_requests(results: Sequence[RunResult]) -> Iterator[RunRequests]:
+    for result in results:
+        if coverage := result.coverage:
+            tried = frozenset(summary.kind for summary in coverage.requests if summary.tries)
+            yield RunRequests(
+                tried, frozenset(coverage.suspect_requests), compute_violation_signatures(result.findings)
+            )
 
 
 def run_scenario(
@@ -140,7 +164,7 @@ def run_scenario(
         log.interrupted = True
 
     coverage = None
-    if search_history is not None and log.fault_steps:
+    if search_history is not None and (log.fault_steps or log.completions):
         search_history, coverage = _add_run_to_search(log, analysis, metadata, search_history, folder, progress)
         # The results show how often the harness has crashed a node at each file system call, over all runs. So take the
         # counts from the record of all runs (`search_history`), which was just updated. This run's crashes count only
@@ -200,6 +224,10 @@ def _create_run_folder(plan: Plan, progress: ProgressReporter) -> RunFolder:
         progress.print_message(f"the nodes are {join_with_and(plan.node_ids)}")
     if plan.varied_options:
         progress.print_message(f"varied settings: {' '.join(plan.varied_options)}")
+    if description := describe_varied_load(plan):
+        progress.print_message(f"varied load: {description}")
+    if plan.omitted_requests:
+        progress.print_message(f"omitted requests: {', '.join(plan.omitted_requests)}")
     return folder
 
 

@@ -158,7 +158,7 @@ class _EpisodePlanner:
         """Returns the faults of the whole run, including the `opt_in_kinds` that the user has explicitly enabled."""
         pending_opt_in_kinds = list(opt_in_kinds)
         faults: list[Fault] = []
-        start_ns = round(WARM_UP_SECONDS * SECOND)
+        start_ns = round(max(WARM_UP_SECONDS, self._plan.opening_seconds) * SECOND)
         planned_seconds = 0.0
         while self._weighted_time_used and planned_seconds < OVERBOOKING_FACTOR * self._plan.seconds:
             if pending_opt_in_kinds and planned_seconds >= OPT_IN_KINDS_AFTER_SHARE * self._plan.seconds:

@@ -17,10 +17,12 @@ from splitbrain.harness.search.allowed_faults import (
 from splitbrain.harness.search.history import (
     FailedCrashPoint,
     FaultKindStats,
+    RequestKindStats,
     SearchHistory,
     SearchRunRecord,
     SearchTotals,
 )
+from splitbrain.workloads.request_kinds import select_request_kinds
 
 
 class FaultKindSummary(msgspec.Struct, frozen=True):
@@ -64,6 +66,9 @@ class SearchCoverage(msgspec.Struct, frozen=True):
     # How often each kind of file damage has been tried in all runs. A key names the damage and the files, such as
     # `truncate wal/*.wal`.
     damaged_files: dict[str, int] = {}
+    # The same counts for each kind of request that the search may send, and the suspects of the latest run.
+    requests: list[FaultKindSummary] = []
+    suspect_requests: list[str] = []
 
 
 def summarize_fault_coverage(
@@ -97,4 +102,16 @@ def summarize_fault_coverage(
         since_change,
         opt_in_kinds,
         search_history.crash_points.summarize_damaged_files(),
+        _summarize_requests(plan, search_history, run),
+        run.suspect_requests,
     )
+
+
+def _summarize_requests(plan: Plan, search_history: SearchHistory, run: SearchRunRecord) -> list[FaultKindSummary]:
+    kinds = plan.list_request_kinds()
+    ruled_out = select_request_kinds(kinds, plan.disabled_requests.keys() - plan.omitted_requests)
+    summaries = []
+    for kind in sorted(set(kinds).difference(ruled_out)):
+        stats = search_history.requests.get(kind, RequestKindStats())
+        summaries.append(FaultKindSummary(kind, run.request_tries.get(kind, 0), stats.tries, stats.failures))
+    return summaries

@@ -1,4 +1,4 @@
-"""Defines the search history, which counts how often each fault was tried in all runs against one store.
+"""Defines the search history, which counts how often each fault and kind of request was tried against one store.
 
 Each run adds one `SearchRunRecord` to the history.
 """
@@ -64,6 +64,15 @@ class SearchRunRecord(msgspec.Struct, frozen=True):
     # `fingerprint` identifies the adapter's code and the store's version, so that a change to either is noticed.
     fingerprint: str = ""
     damaged_files: list[DamagedFile] = []
+    request_tries: dict[str, int] = {}
+    suspect_requests: list[str] = []
+
+
+class RequestKindStats(msgspec.Struct, omit_defaults=True):
+    """Totals for one kind of request over all runs. `request_coverage.py` defines tries and suspects."""
+
+    tries: int = 0
+    failures: int = 0  # the runs in which it was suspect
 
 
 class FaultKindStats(msgspec.Struct, omit_defaults=True):
@@ -88,6 +97,7 @@ class SearchHistory(msgspec.Struct):
     kinds: dict[str, FaultKindStats] = {}
     crash_points: CoverageRecord = msgspec.field(default_factory=CoverageRecord)
     failed_points: list[FailedCrashPoint] = []
+    requests: dict[str, RequestKindStats] = {}
 
     def add_run(self, run: SearchRunRecord) -> None:
         if run.fingerprint != self.fingerprint:
@@ -100,6 +110,10 @@ class SearchHistory(msgspec.Struct):
             stats.tries += attempt.took_effect
             stats.failures += attempt.failed
             stats.seconds = round(stats.seconds + attempt.seconds, 3)
+        for kind, tries in run.request_tries.items():
+            self.requests.setdefault(kind, RequestKindStats()).tries += tries
+        for kind in run.suspect_requests:
+            self.requests.setdefault(kind, RequestKindStats()).failures += 1
         for crash_attempt in run.crash_visits:
             self.crash_points.add_attempt(crash_attempt)
         for damaged_file in run.damaged_files:
@@ -118,6 +132,8 @@ class SearchHistory(msgspec.Struct):
         self.crash_points.forget_failures()
         for stats in self.kinds.values():
             stats.failures = 0
+        for request_stats in self.requests.values():
+            request_stats.failures = 0
 
     def attempts_by_kind(self) -> Counter[str]:
         return Counter({kind: stats.attempts for kind, stats in self.kinds.items()})

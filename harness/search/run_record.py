@@ -20,6 +20,7 @@ from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
 from splitbrain.harness.search.history import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
+from splitbrain.harness.search.request_coverage import count_request_tries, list_suspect_requests
 from splitbrain.harness.util.units import SECOND
 
 
@@ -61,7 +62,17 @@ def summarize_faults_tried_in_run(
         crash_attempts = _mark_failed_crash_attempts(log, suspect if is_disrupted else None)
     else:
         crash_attempts = _blame_last_crash_of_aborted_run(log)
-    return SearchRunRecord(totals, attempts, crash_attempts, failed_point, fingerprint, _list_damaged_files(log))
+    wrong_operations = [verdict.first_impossible for verdict in analysis.verdicts.values()]
+    return SearchRunRecord(
+        totals,
+        attempts,
+        crash_attempts,
+        failed_point,
+        fingerprint,
+        _list_damaged_files(log),
+        request_tries=count_request_tries(log.plan, log.history) if is_checked else {},
+        suspect_requests=list_suspect_requests(log.plan, log.history, wrong_operations),
+    )
 
 
 def _list_damaged_files(log: RunLog) -> list[DamagedFile]:

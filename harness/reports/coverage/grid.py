@@ -18,7 +18,7 @@ from enum import StrEnum
 import msgspec
 
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
-from splitbrain.harness.search.fault_coverage import SearchCoverage
+from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
 from splitbrain.harness.search.history import SearchTotals
 
 
@@ -107,6 +107,11 @@ class CoverageMap(msgspec.Struct, frozen=True):
     since_change: SearchTotals | None = None
     on_request: list[str] = []
     damaged_files: dict[str, int] = {}
+    requests: list[Tile] = []
+
+    @property
+    def untried_requests(self) -> list[str]:
+        return [tile.name for tile in self.requests if tile.state is TileState.UNTRIED]
 
     @property
     def untried_file_damage(self) -> list[str]:
@@ -143,7 +148,7 @@ class CoverageMap(msgspec.Struct, frozen=True):
         share = min(shares, default=0.0)
         if share < 0.5:
             return SearchDepth.BEGUN
-        if share == 1 and not self.untried_file_damage:
+        if share == 1 and not self.untried_file_damage and not self.untried_requests:
             return SearchDepth.COMPLETE
         return SearchDepth.PARTIAL
 
@@ -176,8 +181,7 @@ def build_fault_coverage_grid(coverage: SearchCoverage, crash_points: Sequence[P
         phases.setdefault((point.role, point.phase), []).append(tile)
     families: dict[str, list[Tile]] = {}
     for kind in coverage.kinds:
-        state = _classify_tile(kind.total_tries, has_failed=kind.failures > 0)
-        families.setdefault(kind.fault_type, []).append(Tile(kind.kind, state, kind.total_tries, kind.tries))
+        families.setdefault(kind.fault_type, []).append(_build_kind_tile(kind))
     return CoverageMap(
         recent=coverage.this_run,
         so_far=coverage.so_far,
@@ -187,7 +191,12 @@ def build_fault_coverage_grid(coverage: SearchCoverage, crash_points: Sequence[P
         since_change=coverage.since_change,
         on_request=coverage.on_request,
         damaged_files=coverage.damaged_files,
+        requests=[_build_kind_tile(kind) for kind in coverage.requests],
     )
+
+
+def _build_kind_tile(kind: FaultKindSummary) -> Tile:
+    return Tile(kind.kind, _classify_tile(kind.total_tries, has_failed=kind.failures > 0), kind.total_tries, kind.tries)
 
 
 def _classify_tile(tries: int, *, has_failed: bool) -> TileState:

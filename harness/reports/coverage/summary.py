@@ -43,12 +43,15 @@ def summarize_faults_tried_so_far(coverage: CoverageMap) -> list[str]:
         label = f"crash points of {role}" if role else "crash points"
         lines.append(f"{label}: {_describe_tries(role_coverage.points)}")
     lines.append(f"kinds of faults: {_describe_tries(coverage.kinds)}")
+    if coverage.requests:
+        lines.append(f"kinds of request: {_describe_tries(coverage.requests)}")
     if known_count := len(coverage.damaged_files):
         tried_count = known_count - len(coverage.untried_file_damage)
         lines.append(f"damage to kinds of file: {tried_count:,} of {known_count:,} tried")
     for label, names in (
         ("suspect in a violation", list_faults_preceding_violations(coverage)),
         ("never tried", _list_untried_names(coverage)),
+        ("requests never served", coverage.untried_requests),
         ("ruled out", coverage.ruled_out),
         ("only if added to --faults", coverage.on_request),
     ):

@@ -105,7 +105,7 @@ def test_list_prints_the_same_names_as_text_and_as_json(name: str, splitbrain: R
         (("run", "--colour", "red"), "--colour"),
         (("rnu",), "unknown command 'rnu'; did you mean run?"),
         (("list", "bug"), "unknown list 'bug'; did you mean bugs?"),
-        (("list",), "choose a list: systems, workloads, faults, bugs, models"),
+        (("list",), "choose a list: systems, workloads, requests, faults, bugs, models"),
         (("report", "nonsense"), "no run 'nonsense'"),
         (("check", "no-such-file.jsonl"), "no-such-file.jsonl"),
         (("check", "README.md", "--model", "regster"), "unknown model 'regster'; did you mean register"),

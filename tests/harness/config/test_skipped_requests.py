@@ -1,0 +1,86 @@
+"""Tests how users and adapters turn off kinds of request."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.__main__ import run_command_line
+from splitbrain.harness.adapters.api import System
+from splitbrain.harness.adapters.loader import read_capabilities
+from splitbrain.harness.campaigns.config import read_campaign
+from splitbrain.harness.campaigns.matrix import expand_campaign
+from splitbrain.harness.config.load_variation import list_flexible_workloads, list_optional_requests
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
+from splitbrain.harness.config.user_workloads import _source_files_by_workload
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.workloads.catalog import WORKLOADS
+
+
+class Store(System):
+    request_kinds = {"value:large": "pads values"}  # noqa: RUF012
+    skip_requests = ("cas:missing-key", "append")
+    read = write = cas = append = elements = lambda *_: None
+
+
+def test_a_run_without_a_kind_passes_and_says_so(tmp_path):
+    plan = Plan(cluster="sim", nodes=1, faults=(), seconds=10, rate=60, skip_requests=("cas",), out=str(tmp_path))
+    result = run_plan(plan, SilentProgress(), report=False)
+    assert result.outcome == Outcome.PASS
+    assert result.caveats == ["kinds of request not tested (skipped on request): cas"]
+    assert "--skip-requests cas" in result.command
+    assert '"cas"' not in next(tmp_path.rglob("history.jsonl")).read_text()
+
+
+def test_an_adapter_declares_and_skips_kinds():
+    plan = fit_plan_to_adapter(Plan(system="store.py"), read_capabilities(Store()))
+    assert plan.workloads == ("register",)
+    assert list_optional_requests(plan) == ["cas", "value:large"]
+
+
+def test_a_misspelled_kind_in_an_adapter_is_refused():
+    capabilities = replace(read_capabilities(Store()), skip_requests={"value:larg": ""})
+    with pytest.raises(UsageError, match=r"Store\.skip_requests: .* did you mean value:large"):
+        fit_plan_to_adapter(Plan(system="store.py"), capabilities)
+
+
+@pytest.mark.parametrize(
+    "plan,message",
+    [
+        (Plan(skip_requests=("cas:missing",)), "did you mean cas:missing-key"),
+        (Plan(skip_requests=("write",)), "'register' cannot do without"),
+        (Plan(faults=("chaos",), vary_load=("rat",)), "did you mean rate"),
+        (Plan(vary_load=("rate",)), "needs --faults chaos"),
+    ],
+)
+def test_bad_options_are_refused(plan, message):
+    with pytest.raises(UsageError, match=message):
+        validate_plan(plan)
+
+
+def test_chaos_leaves_a_users_copy_of_a_workload_alone(monkeypatch):
+    monkeypatch.setitem(WORKLOADS, "mine", replace(WORKLOADS["register"], name="mine"))
+    monkeypatch.setitem(_source_files_by_workload, "mine", "mine.py")
+    plan = Plan(workloads=("mine",))
+    assert list_optional_requests(plan) == list_flexible_workloads(plan) == []
+
+
+def test_a_campaign_has_both_options(tmp_path):
+    file = tmp_path / "night.toml"
+    file.write_text(
+        'name = "night"\n[[matrix]]\nseeds = [1]\nfaults = ["chaos"]\nskip_requests = ["cas"]\nvary_load = ["none"]\n'
+    )
+    (cell,) = expand_campaign(read_campaign(file), file, "night")
+    assert (cell.plan.skip_requests, cell.plan.vary_load) == (("cas",), ("none",))
+
+
+def test_the_kinds_are_listed_with_their_workloads(capsys):
+    run_command_line(["list", "requests", "--json"])
+    entries = {entry["name"]: entry for entry in json.loads(capsys.readouterr().out)["requests"]}
+    assert "register" in entries["cas:missing-key"]["optional_in"]
+    assert "register" in entries["write"]["needed_by"]

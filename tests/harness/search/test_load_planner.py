@@ -1,0 +1,102 @@
+"""Tests which load chaos draws, and how the search counts kinds of request."""
+
+from collections import Counter
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario, generate_scenario
+from splitbrain.harness.search.history import RequestKindStats, SearchHistory, SearchRunRecord, SearchTotals
+from splitbrain.harness.search.load_planner import choose_load_variation, plan_varied_load
+from splitbrain.harness.search.request_coverage import (
+    RunRequests,
+    count_request_tries,
+    list_suspect_requests,
+    rate_repeating_requests,
+)
+from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.generator import UNWRITTEN_VALUE
+
+PLAN = Plan(faults=("chaos",), nodes=3)
+BEGUN = SearchHistory(totals=SearchTotals(runs=1))
+
+
+def draw(plan, history=BEGUN, avoided=None, count=40):
+    plans = [replace(plan, seed=seed) for seed in range(count)]
+    return [plan_varied_load(plan, choose_load_variation(plan, history, avoided or {})) for plan in plans]
+
+
+def list_varied_fields(plan):
+    return {name for drawn in draw(plan) for period in drawn.load_periods for name in msgspec.to_builtins(period)}
+
+
+@pytest.mark.parametrize(
+    "option,fields",
+    [("rate", {"rate_scale", "idle_seconds"}), ("concurrency", {"clients"}), ("workloads", {"resting_workloads"})],
+)
+def test_a_given_option_stays_fixed(option, fields):
+    assert list_varied_fields(PLAN) - list_varied_fields(replace(PLAN, explicit_fields=(option,))) == fields
+
+
+def test_none_keeps_the_load_steady():
+    assert plan_varied_load(PLAN, ["none"]) == PLAN
+
+
+def test_only_a_new_search_opens_fast_and_without_faults():
+    (first,), (later,) = draw(PLAN, SearchHistory(), count=1), draw(PLAN, count=1)
+    assert first.load_periods[0].rate_scale > 1
+    assert generate_scenario(first).faults[0].at >= 3 * SECOND
+    assert generate_scenario(later).faults[0].at < SECOND
+
+
+def test_the_drawn_load_is_stored_and_is_not_what_the_user_requested():
+    plan = plan_varied_load(PLAN, ["all", "opening", "-cas"])
+    assert decode_scenario(encode_scenario(generate_scenario(plan))).plan == plan
+    assert plan.as_requested() == PLAN.as_requested()
+
+
+def test_the_most_tried_kinds_are_omitted_most_and_untried_ones_never():
+    plan = replace(PLAN, adapter_requests=("a", "b", "c", "d", "new"))
+    tries = {"a": 1, "b": 2, "c": 3, "d": 4, "cas": 1000}  # `cas` has an untried variant.
+    history = replace(BEGUN, requests={kind: RequestKindStats(count) for kind, count in tries.items()})
+    omitted = Counter(kind for drawn in draw(plan, history, count=200) for kind in drawn.omitted_requests)
+    assert omitted.keys() == set("abcd")
+    assert omitted["d"] > 1.3 * omitted["a"]
+
+
+def test_a_search_history_without_requests_continues():
+    history = msgspec.json.decode(b'{"version": 1, "totals": {"runs": 3}}', type=SearchHistory)
+    history.add_run(SearchRunRecord(SearchTotals(runs=1), [], request_tries={"cas": 7}, suspect_requests=["cas"]))
+    assert history.requests == {"cas": RequestKindStats(tries=7, failures=1)}
+
+
+def test_served_requests_are_counted_and_the_wrong_one_is_suspect():
+    events = []
+    for f, value, completion in [
+        ("cas", [UNWRITTEN_VALUE, 1], {"type": "ok"}),
+        ("cas", [5, 2], {"type": "fail", "error": ["cas-mismatch", 1]}),
+        ("write", 3, {"type": "info", "error": ["timeout", ""]}),
+        ("read", None, {"type": "ok", "request_kinds": ["read:cursor"]}),
+    ]:
+        shared = {"workload": "register", "f": f, "value": value, "op": str(len(events))}
+        events += [{**shared, "i": len(events), "type": "invoke"}, {**shared, "i": len(events) + 1, **completion}]
+    assert count_request_tries(PLAN, events) == {"cas": 2, "cas:missing-key": 1, "read": 1, "read:cursor": 1}
+    assert list_suspect_requests(PLAN, events, [None, {"invoke_index": 0}]) == ["cas:missing-key"]
+
+
+@pytest.mark.parametrize("suspects", [{"k3", "k7"}, set()], ids=["wrong response", "hidden damage"])
+def test_a_kind_that_always_fails_does_not_hide_the_others(suspects):
+    kinds = tuple(f"k{number}" for number in range(20))
+    runs = []
+    for seed in range(40):
+        plan = replace(PLAN, seed=seed, adapter_requests=kinds)
+        words = choose_load_variation(plan, BEGUN, rate_repeating_requests(runs, kinds))
+        tried = frozenset(kind for kind in kinds if f"-{kind}" not in words)
+        runs.append(
+            RunRequests(tried, tried & suspects, ["bug"]) if "k3" in tried else RunRequests(tried, frozenset(), [])
+        )
+    passes = [run for run in runs if not run.signatures]
+    assert len(passes) >= 20
+    assert {kind for run in passes for kind in run.tried} == set(kinds) - {"k3"}
