@@ -170,7 +170,7 @@ def _excuse_adapter(finding: AdapterFinding, adapter: PreparedAdapter) -> Adapte
     if protocol is None or finding.method not in protocol.inherited_methods:
         return finding
     explanation = finding.store_explanation or "the store has a bug"
-    problem = f"{finding.method}() {finding.problem}. This method is not the adapter's own, so probably {explanation}"
+    problem = f"{finding.method}() {finding.problem}. The adapter only inherits this method; perhaps {explanation}"
     return AdapterFinding("", "", problem, "", explanation)
 
 

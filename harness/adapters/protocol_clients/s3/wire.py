@@ -112,9 +112,12 @@ def _parse_response(operation: str, response: HttpResponse) -> dict[str, Any]:
         raise (S3Refusal if is_definite else S3Error)(operation, status, code, fields.get("Message", ""))
     if operation in RESULT_ELEMENTS:
         body = body.lstrip()  # Servers send white space to keep the connection open.
-    raw = {"status_code": status, "headers": HeadersDict(response.headers.items()), "body": body}
+    model = _find_operation(operation)
+    # The parser would decode an object's content as UTF-8.
+    content = {model.output_shape.serialization["payload"]: body} if model.has_streaming_output else {}
+    raw = {"status_code": status, "headers": HeadersDict(response.headers.items()), "body": b"" if content else body}
     try:
-        parsed: dict[str, Any] = _parser.parse(raw, _find_operation(operation).output_shape)
+        parsed: dict[str, Any] = _parser.parse(raw, model.output_shape)
     except (ResponseParserError, ValueError) as error:
         raise S3Error(operation, status, "", f"malformed response: {error}") from error
-    return parsed
+    return parsed | content

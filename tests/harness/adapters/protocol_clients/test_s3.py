@@ -1,0 +1,252 @@
+"""Tests the S3 client, and what all protocol clients share, against a small server on loopback."""
+
+import itertools
+import os
+import subprocess
+import sys
+import threading
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from splitbrain import protocols
+from splitbrain.harness.adapter_check.conformance import run_adapter_check
+from splitbrain.harness.adapter_check.step_catalog import list_steps, list_steps_before_run
+from splitbrain.harness.adapters.api import CasMismatch, Node, NotDone
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
+from splitbrain.harness.adapters.declarations.misspellings import describe_misspelled_attributes
+from splitbrain.harness.adapters.loader import AdapterError, read_capabilities
+from splitbrain.harness.adapters.preparation.dependencies import install_libraries
+from splitbrain.harness.adapters.preparation.protocol_libraries import list_protocol_libraries
+from splitbrain.harness.adapters.protocol_clients import base
+from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
+from splitbrain.harness.adapters.protocols.ordered import Condition, Get, Put
+from splitbrain.harness.clusters.local_cluster import open_local_cluster
+from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
+from tests.support.harness import s3_server
+from tests.support.harness.s3_server import FLAWS, S3Server, make_error
+
+LIBRARIES = list(PROTOCOLS["s3"].libraries)
+ADAPTER = "from splitbrain.protocols import S3\nclass Store(S3):\n    access_key = secret_key = 'given'\n"
+
+
+@contextmanager
+def serve():
+    with S3Server() as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+
+
+@pytest.fixture
+def server():
+    with serve() as server:
+        yield server
+
+
+@pytest.fixture
+def node(server):
+    return Node("n1", 1, *server.server_address, Path(), seconds=300)
+
+
+@pytest.fixture
+def store(monkeypatch):
+    monkeypatch.setattr(sys, "path", [*sys.path, install_libraries(LIBRARIES, "the tests", print)])
+    monkeypatch.setattr(base, "PROBE_RETRY_SECONDS", 0)
+
+    class Store(protocols.S3):
+        access_key = secret_key = "given"
+
+    store = Store()
+    store.settings = {"disabled_requests": list(store.request_kinds)}
+    return store
+
+
+@pytest.mark.parametrize("are_on", [True, False])
+def test_spellings_mean_the_same_and_can_be_turned_off(store, server, node, are_on):
+    if are_on:
+        store.settings = {}
+    server.page_size = 1
+    for number in range(12):
+        client, key = replace(node, operation=number), f"k{number} +%é<"
+        store.write(client, key, "1")
+        assert store.cas(client, key, "1", "2")
+        with pytest.raises(CasMismatch):
+            store.cas(client, key, "1", "3")
+        assert store.read(client, key) == b"2"
+        store.delete(client, key)
+        assert store.read(client, key) is None
+        store.add(client, key, "1")
+        store.add(client, key, "2")
+        assert store.members(client, key) == ["1", "2"]
+    sent = {word for request in server.requests for word in (request.bucket, *request.query, *request.headers)}
+    signs = {"splitbrain-versioned", "delete", "marker", "encoding-type", "Range", "x-amz-copy-source"}
+    assert sent & signs == (signs if are_on else set())
+
+
+@pytest.mark.parametrize("multipart", [True, False])
+def test_conditional_puts(store, node, multipart):
+    def put(value, **test):
+        return store.ordered_put(node, Put("k", value, Condition("k", **test), multipart=multipart))
+
+    store.settings = {}
+    assert not put("0", version="0").applied
+    version = put("1", exists=False).version
+    assert store.ordered_get(node, Get("k", keys_only=True)).entries == [("k", None, version)]
+    assert not put("2", exists=False).applied
+    assert put("3", version=version).applied
+    assert not put("4", version=version).applied
+
+
+def test_damaged_content_reaches_the_checker(store, server, node):
+    server.objects["splitbrain", "k"] = b"\xff"
+    assert store.read(node, "k") == b"\xff"
+
+
+@pytest.mark.parametrize(
+    "status, code, is_definite",
+    [
+        (403, "AccessDenied", True),
+        (409, "ConditionalRequestConflict", True),
+        (400, "RequestTimeout", False),
+        (499, "ClientDisconnected", False),
+        (500, "InternalError", False),
+        (503, "SlowDown", False),
+    ],
+)
+def test_only_documented_refusals_are_definite_and_none_is_retried(store, server, node, status, code, is_definite):
+    server.intercept = lambda request: make_error(status, code)
+    with pytest.raises(Exception, match=code) as caught:
+        store.write(node, "k", "1")
+    assert isinstance(caught.value, NotDone) == is_definite
+    assert len(server.requests) == 1
+
+
+@pytest.mark.parametrize("response", [make_error(200, "InternalError"), (200, {}, b"  ")])
+def test_status_200_without_a_result_is_no_success(store, server, node, response):
+    server.intercept = lambda request: (b"<Complete" in request.body or "prefix" in request.query) and response
+    for operation in (lambda: store.ordered_put(node, Put("k", "1", multipart=True)), lambda: store.members(node, "k")):
+        with pytest.raises(Exception, match=": 200") as caught:
+            operation()
+        assert not isinstance(caught.value, NotDone)
+
+
+@pytest.mark.parametrize("access_key", ["given", ""])
+def test_the_environment_and_redirects_are_not_used(server, tmp_path, access_key):
+    (tmp_path / ".aws").mkdir()
+    (tmp_path / ".aws/config").write_text("[malformed")
+    (tmp_path / ".aws/credentials").write_text("[default]\naws_access_key_id=leak\naws_secret_access_key=leak")
+    program = f"""{ADAPTER}    access_key = {access_key!r}
+from splitbrain.systems import Node
+Store().read(Node("n1", 1, *{server.server_address}, None, seconds=300), "k")"""
+    with serve() as decoy:
+        url = f"http://127.0.0.1:{decoy.server_port}"
+        server.intercept = lambda request: (307, {"Location": url}, b"")
+        addresses = ["AWS_ENDPOINT_URL", "AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_CONTAINER_CREDENTIALS_FULL_URI"]
+        secrets = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION"]
+        environment = dict.fromkeys([*addresses, "http_proxy", "https_proxy"], url) | dict.fromkeys(secrets, "leak")
+        environment["HOME"] = str(tmp_path)
+        environment["PYTHONPATH"] = os.pathsep.join([install_libraries(LIBRARIES, "the tests", print), *sys.path])
+        result = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, check=False)
+    assert b"GetObject: 307" in result.stderr
+    assert not decoy.requests
+    (request,) = server.requests
+    assert "leak" not in str(request.headers)
+    assert ("Credential=given/" in str(request.headers)) == bool(access_key)
+
+
+def test_wrong_credentials_are_explained(store, server, node):
+    server.intercept = lambda request: make_error(403, "InvalidAccessKeyId")
+    with pytest.raises(OSError, match=r"InvalidAccessKeyId.*access_key"):
+        store.begin([replace(node, seconds=0)])
+
+
+@pytest.mark.parametrize(
+    "pattern, is_left_out", [("i", True), ("r", True), ("h", False), ("iiih", False), ("e", False)]
+)
+def test_the_probe_does_not_take_a_bug_for_a_missing_feature(store, server, node, pattern, is_left_out):
+    """The server in turn ignores (i), rejects (r) or honours (h) the condition, or has an error (e)."""
+    reactions = itertools.cycle(pattern)
+
+    def intercept(request):
+        reaction = next(reactions) if "If-None-Match" in request.headers else "h"
+        if reaction == "i":
+            del request.headers["If-None-Match"]
+        return {"r": make_error(501, "NotImplemented"), "e": make_error(500, "InternalError")}.get(reaction)
+
+    server.intercept = intercept
+    assert list(store.probe_server(node, [node])) == ["put:if-absent"] * is_left_out
+    store.skip_probes = ["put:if-absent"]
+    assert not store.probe_server(node, [node])
+
+
+def test_the_set_up_of_an_external_cluster_stays_in_the_prefix(store, server, node):
+    store.settings = {"cluster": EXTERNAL_CLUSTER, "run": "1f"}
+    store.begin([node])
+    assert list(store.probe_server(node, [node])) == ["s3:versioned"]
+    assert {request.bucket for request in server.requests} == {"splitbrain"}
+    for request in server.requests[1:]:
+        assert (request.key or request.query.get("prefix", "")).startswith("sb1f") or b"<Key>sb1f" in request.body
+
+
+def test_attributes_change_the_assumptions_and_are_validated(store):
+    assert "scans_are_fresh" in read_capabilities(store).protocol.assumptions
+    store.scans_are_fresh = False
+    assert "scans_are_fresh" not in read_capabilities(store).protocol.assumptions
+    store.scans_are_fresh = "no"
+    with pytest.raises(AdapterError, match="scans_are_fresh must be True or False"):
+        read_capabilities(store)
+    store.acces_key = "x"
+    assert "did you mean access_key" in describe_misspelled_attributes(store, "acces_key = 'x'")[0]
+
+
+@pytest.mark.parametrize("method, is_checked", [("begin", False), ("read", True), ("connect", True), ("append", True)])
+def test_a_run_checks_only_a_changed_client(store, method, is_checked):
+    setattr(type(store), method, lambda *arguments: None)
+    assert any(step.tests_client for step in list_steps_before_run(read_capabilities(store))) == is_checked
+
+
+@pytest.mark.parametrize(
+    "source, libraries",
+    [
+        (ADAPTER, LIBRARIES),
+        ("from splitbrain import protocols as p\nclass Store(p.S3): pass", LIBRARIES),
+        ("from common import Store", LIBRARIES),
+        ("from other import S3  # splitbrain.protocols", []),
+        ("not Python at all", []),
+    ],
+)
+def test_libraries_follow_from_imports(tmp_path, source, libraries):
+    (tmp_path / "common.py").write_text(f"import adapter\n{ADAPTER}")
+    (tmp_path / "adapter.py").write_text(source)
+    assert list_protocol_libraries(tmp_path / "adapter.py") == libraries
+
+
+@pytest.mark.thorough
+def test_a_bug_of_the_store_is_not_blamed_on_the_adapter(tmp_path):
+    command = f"[{sys.executable!r}, '-P', {s3_server.__file__!r}, node.host, node.port, 'garbles-values']"
+    (tmp_path / "store.py").write_text(f"{ADAPTER}    def command(self, node, nodes): return {command}")
+    adapter = find_and_set_up_adapter(str(tmp_path / "store.py"), "", {"cluster": "local", "seed": 1}, print)
+    result = run_adapter_check(adapter, open_local_cluster, print, list_steps()[:1], node_count=1)
+    assert not result.findings
+    assert "only inherits" in result.warning_messages[0]
+
+
+@pytest.mark.thorough
+def test_a_run_leaves_out_what_an_external_server_lacks(server, node, tmp_path):
+    server.intercept = FLAWS["no-if-match"]
+    server.objects["splitbrain", "ord0-a"] = b"foreign"
+    (tmp_path / "store.py").write_text(ADAPTER)
+    options = f"--system store.py --cluster external --at {node.address} --i-own {node.host} --faults none --time 10"
+    command = [sys.executable, "-m", "splitbrain", "run", *options.split(), "--rate", "60", "--out", "results"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "assuming that listings are up to date" in result.stderr
+    assert "ordered, read-write and strings" in result.stderr
+    assert "the probe left out cas and put:if-version" in result.stdout
+    assert all((request.key or request.query.get("prefix", "sb")).startswith("sb") for request in server.requests)
+    assert all("probe" in request.key for request in server.requests if "If-Match" in request.headers)
