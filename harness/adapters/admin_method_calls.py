@@ -48,6 +48,7 @@ class OperatorCalls:
             self.recent_errors,
             maintenance_actions=capabilities.maintenance,
             has_local_state=capabilities.has_local_state,
+            removal_is_final=capabilities.removal_is_final,
             custom_faults=capabilities.custom_faults,
             call_adapter_or_raise=self.call_or_raise,
         )

@@ -245,6 +245,8 @@ class System:
     """How long the store may take to serve again after the last fault. None means 20 s times `time_scale`."""
     fails_fast: bool = False
     """Whether a node may exit when it cannot continue safely, and expects a restart. If not, an exit is a violation."""
+    removal_is_final: bool = False
+    """Whether a removed member cannot return with its data. It is wiped, and started with `join` once it is added."""
     events: bool = False
     """Whether nodes log Raft events, such as votes and commits, to standard output in the format of docs/node.md."""
     deduplicates_retries: bool = False

@@ -69,6 +69,7 @@ class ClusterOperator:
         *,
         maintenance_actions: Sequence[str] = (),
         has_local_state: bool = False,
+        removal_is_final: bool = False,
         custom_faults: Mapping[str, CustomFaultDeclaration] | None = None,
         call_adapter_or_raise: CallAdapter | None = None,
     ) -> None:
@@ -81,6 +82,7 @@ class ClusterOperator:
         self.nodes = tuple(nodes)
         self.maintenance_actions = tuple(maintenance_actions)
         self.has_local_state = has_local_state
+        self.removal_is_final = removal_is_final
         self.custom_faults = custom_faults or {}
         self.recent_errors = recent_errors
         # A membership fault holds this lock until it has restored the original members, so such faults never overlap.
@@ -111,7 +113,7 @@ class ClusterOperator:
         if leader_and_term is None:
             return None
         leader, _ = leader_and_term
-        members = self._call_adapter(leader, "cluster_members", (), STATUS_TIMEOUT_SECONDS)
+        members = self._call_adapter(leader, "cluster_members", (), CHANGE_TIMEOUT_SECONDS)
         # A deposed leader may not have noticed its replacement yet, and then reports an outdated configuration. So
         # ignore any configuration with a lower log index than one that is already known to be committed.
         if not members or members["index"] < self._committed_config_index:
@@ -128,24 +130,6 @@ class ClusterOperator:
         """Asks the leader to switch to these voters and learners, and waits briefly. The leader may refuse."""
         arguments = (sorted(voters), sorted(learners))
         self._call_adapter(current.leader, "change_members", arguments, CHANGE_TIMEOUT_SECONDS)
-
-    def reconcile_membership(
-        self, voters: Collection[str], learners: Collection[str], index: int
-    ) -> dict[str, Any] | None:
-        """Takes one step towards the given membership. Call this repeatedly until the result is not None.
-
-        The change is complete once a configuration with exactly these voters and learners is committed at a log index
-        above `index`. The result is then {"configured": that log index, "voters": the voters}.
-        """
-        current = self.fetch_membership()
-        if current is None or not current.settled:
-            return None
-        if (current.voters, current.learners) != (frozenset(voters), frozenset(learners)):
-            self.request_membership_change(current, voters, learners)
-            return None
-        if current.index <= index:
-            return None
-        return {"configured": current.index, "voters": sorted(voters)}
 
     def transfer_leadership(self, leader: str, transferee: str) -> str:
         """Asks `leader` to hand over to `transferee`. Returns the new leader, or "" if the response names none."""

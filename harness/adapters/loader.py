@@ -36,7 +36,11 @@ from splitbrain.harness.adapters.declarations.aliases import (
 from splitbrain.harness.adapters.declarations.compose import ComposeDeclaration, read_compose_declaration
 from splitbrain.harness.adapters.declarations.custom_faults import CustomFaultDeclaration
 from splitbrain.harness.adapters.declarations.misspellings import describe_misspelled_attributes
-from splitbrain.harness.adapters.declarations.protocol_client import ProtocolDeclaration, read_protocol_declaration
+from splitbrain.harness.adapters.declarations.protocol_client import (
+    CLIENTS_PACKAGE,
+    ProtocolDeclaration,
+    read_protocol_declaration,
+)
 from splitbrain.harness.adapters.declarations.roles import (
     RoleDefaults,
     RoleError,
@@ -170,6 +174,7 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     survives_first_start_crash: bool = True
     recovery_timeout_seconds: float | None = None
     client_is_tested: bool = False
+    removal_is_final: bool = False
     roles: tuple[RoleLayout, ...] = ()
     """The declared roles, with the nodes that they have in this run. It is empty if the adapter declares none."""
     default_faults: str | None = None
@@ -385,7 +390,8 @@ def _has_outdated_delete(adapter_class: type[System]) -> bool:
 
     def is_shipped(method: str) -> bool:
         owner = next(base for base in adapter_class.__mro__ if method in vars(base))
-        return Path(inspect.getfile(owner)).resolve().parent in SHIPPED_FOLDERS
+        is_shared = owner.__module__.startswith(CLIENTS_PACKAGE)
+        return is_shared or Path(inspect.getfile(owner)).resolve().parent in SHIPPED_FOLDERS
 
     has_both_methods = hasattr(adapter_class, "delete") and hasattr(adapter_class, "write")
     return has_both_methods and is_shipped("delete") and not is_shipped("write")

@@ -8,6 +8,7 @@ from splitbrain.harness.analysis.run_log import (
 )
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.admin.reconfiguration import LEAVING
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.util.units import SECOND
@@ -38,13 +39,14 @@ def is_exit_justified_by_fault(log: RunLog, node: str, at_ns: int) -> bool:
 
 
 def _can_excuse_exit(fault: Fault, steps: list[FaultProgress], node: str) -> bool:
+    if any(node in step.resolved.get(LEAVING, ()) for step in steps):
+        return True
     if fault.family != COMPOUND.name:
         return FAULT_TYPES[fault.family].excuses_exit and any(_step_targets_node(step, node) for step in steps)
     if not steps or fault.kind not in COMPOUND_FAULTS:
         return False
-    # A compound fault is a sequence of simpler faults. It excuses the node's exit if one of those faults can make a
-    # correct node exit. Assume that they hit this node, because their targets are not known in advance.
-    return any(FAULT_TYPES[name].excuses_exit for name in COMPOUND_FAULTS[fault.kind].fault_types)
+    # A compound fault does not record whose clock it skews, so assume that it is this node's.
+    return any(FAULT_TYPES[name].skews_clocks for name in COMPOUND_FAULTS[fault.kind].fault_types)
 
 
 def _fault_steps_until(log: RunLog, fault: Fault, at_ns: int) -> list[FaultProgress]:

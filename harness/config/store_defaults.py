@@ -28,6 +28,9 @@ from splitbrain.harness.faults.catalog import (
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.compound.catalog import (
+    COMPOUND,
+    COMPOUND_FAULTS,
+    OPERATOR_TYPES,
     expand_compound_fault_name,
     list_compound_faults_needing_leader,
 )
@@ -282,9 +285,15 @@ def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: A
         raise UsageError(
             f"the adapter of {plan.system} has no method `is_leader`, which {join_with_and(names)} faults need"
         )
+    for move in COMPOUND_FAULTS.values():
+        if f"{COMPOUND.name}:{move.name}" in faults:
+            for fault_type in move.fault_types & OPERATOR_TYPES:
+                _require_adapter_supports_fault(plan, fault_type, capabilities)
     if plan.roles:
         return faults  # The store has several kinds of node. The faults for each kind are chosen later.
     unsuitable_types = _list_unsuitable_fault_types(plan.cluster, capabilities)
+    if plan.cluster == "sim" or CHAOS in faults:  # Recorded seeds keep their runs, and chaos adds these moves itself.
+        unsuitable_types += OPERATOR_TYPES
     return expand_compound_fault_name(
         faults, unsuitable_types, node_count=plan.nodes, has_leader=capabilities.has_leader
     )
@@ -304,12 +313,12 @@ def _is_suitable_fault(fault_type: str, cluster: str, capabilities: AdapterCapab
         return bool(capabilities.maintenance)
     if FAULT_TYPES[fault_type].needs_durable_store and not capabilities.durable:
         return False
-    required_methods = _required_adapter_methods(fault_type, cluster)
+    required_methods = _required_adapter_methods(fault_type, cluster, capabilities)
     return required_methods is not None and required_methods <= set(capabilities.methods)
 
 
 def _require_adapter_supports_fault(plan: Plan, name: str, capabilities: AdapterCapabilities) -> None:
-    required_methods = _required_adapter_methods(parse_fault_type_from_name(name), plan.cluster)
+    required_methods = _required_adapter_methods(parse_fault_type_from_name(name), plan.cluster, capabilities)
     if required_methods is None:
         raise UsageError(f"{name} faults are not available on an external cluster")
     if missing := sorted(required_methods - set(capabilities.methods)):
@@ -318,9 +327,13 @@ def _require_adapter_supports_fault(plan: Plan, name: str, capabilities: Adapter
         raise UsageError(f"{plan.system} cannot have {name} faults: {NO_MAINTENANCE_ACTIONS} (docs/systems.md)")
 
 
-def _required_adapter_methods(fault_type: str, cluster: str) -> frozenset[str] | None:
+def _required_adapter_methods(
+    fault_type: str, cluster: str, capabilities: AdapterCapabilities
+) -> frozenset[str] | None:
     """Returns the adapter methods that a fault type needs, or None if this type of cluster never supports the fault."""
     implementation = FAULT_TYPES[fault_type].real
     if implementation is None:
         return frozenset()
+    if FAULT_TYPES[fault_type].changes_membership and capabilities.removal_is_final:
+        return None if cluster == EXTERNAL_CLUSTER else implementation.adapter_methods | {"join"}
     return implementation.external_methods if cluster == EXTERNAL_CLUSTER else implementation.adapter_methods

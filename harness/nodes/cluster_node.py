@@ -127,6 +127,8 @@ class ClusterNode:
         self.output = NodeOutput(folder)
         # True from the moment that the node is killed, terminated or found dead, until it is started again.
         self.is_down = True
+        # A retired node has left the cluster, and stays down whoever tries to start it.
+        self.is_retired = False
         self.program_variant = PRIMARY_BUILD
         self.start_count = 0
         # This is the `time.monotonic()` value at which the node last exited unexpectedly.
@@ -212,7 +214,7 @@ class ClusterNode:
         with self._lock:
             if self._is_closing:
                 raise ClusterError(f"{self.name} is not started: the cluster is being closed")
-            if self.is_down:
+            if self.is_down and not self.is_retired:
                 preparation_start_ns = time.clock_gettime_ns(CLOCK_REALTIME_COARSE) if self.start_count else 0
                 self._before_start()
                 self._preparation_periods_ns.append((preparation_start_ns, time.time_ns()))
@@ -287,6 +289,13 @@ class ClusterNode:
                 yield
             finally:
                 self.start()
+
+    def retire(self) -> None:
+        """Kills the node, and keeps it down until `is_retired` is cleared."""
+        with self._lock:
+            self.is_retired = True
+            self.kill()
+            self.await_exit()
 
     def wipe_data(self) -> int:
         """Deletes all of the node's data files, and returns how many there were. The node must be down."""

@@ -152,7 +152,8 @@ def list_opt_in_faults_not_enabled(plan: Plan, unavailable_types: Collection[str
             continue
         if fault_type == COMPOUND.name:
             compound = COMPOUND_FAULTS[variant]
-            if not compound.is_possible(excluded, node_count=plan.nodes, has_leader=plan.has_leader):
+            is_possible = compound.is_possible(excluded, node_count=plan.nodes, has_leader=plan.has_leader)
+            if not compound.opt_in or not is_possible:
                 continue
         kinds.append(kind)
     return kinds

@@ -18,6 +18,7 @@ module runs in the adapter's environment, so it uses only the standard library a
 from __future__ import annotations
 
 import faulthandler
+import inspect
 import os
 import socket
 import sys
@@ -70,6 +71,8 @@ LEADER_POLL_TIMEOUT_SECONDS = 0.5
 START_CALL_ID = 0
 # The fault injector polls these adapter methods many times a second, and tolerates failed calls.
 POLLED_METHODS = frozenset({"is_leader", "ready"})
+# These methods get all nodes if they have the keyword-only parameter `nodes`.
+METHODS_WITH_NODE_NAMES = frozenset({"cluster_members", "change_members", "transfer_leadership"})
 COMMAND_LINE_METHODS = frozenset({"command", "join"})
 
 
@@ -252,6 +255,8 @@ class ClientDaemon:
         if call.method in {"begin", "probe_server"} or call.method in COMMAND_LINE_METHODS:
             node_arguments.append(self._copy_nodes(call))
         method = get_member_by_any_alias(self._other_system if call.other else self._system, call.method)
+        if call.method in METHODS_WITH_NODE_NAMES and "nodes" in inspect.getfullargspec(method).kwonlyargs:
+            method = partial(method, nodes=self._copy_nodes(call))
         result = self._group.await_result(method(*node_arguments, *call.arguments), call.timeout_seconds)
         if call.method in COMMAND_LINE_METHODS:
             return _validate_command_line(result, call.method, locate_method_definition(method))

@@ -1,6 +1,7 @@
 """The methods with which the harness injects faults and inspects nodes.
 
 Arguments are passed by position. A method has `node.seconds` to return, and raises if the node does not respond.
+The methods for members and transfers also get all nodes if they have the keyword-only parameter `nodes`.
 `SupportsLeader` is declared with `System`.
 """
 
@@ -21,7 +22,10 @@ class SupportsMembership(Protocol):
         """Returns the configuration as the node knows it."""
 
     def change_members(self, node: Node, voters: list[str], learners: list[str], /) -> object:
-        """Asks the leader, `node`, to change the configuration to the nodes with these names."""
+        """Asks the leader, `node`, to change the configuration to the nodes with these names.
+
+        It is called again until the change is complete, so it may take just one step.
+        """
 
 
 @declaration_only
@@ -29,7 +33,10 @@ class SupportsJoin(Protocol):
     """New nodes, for the fault `replace`."""
 
     def join(self, node: Node, nodes: AllNodes, /) -> MaybeAwaitable[Sequence[object]]:
-        """Returns the command line for an empty node that waits to be added."""
+        """Returns the command line for an empty node that waits to be added.
+
+        With `removal_is_final`, the node has been added already.
+        """
 
 
 @declaration_only

@@ -23,6 +23,7 @@ from splitbrain.harness.adapters.cluster_admin_actions import (
 )
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.admin.reconfiguration import Reconfiguration, would_wipe_second_node
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.descriptions import choose_is_or_are_by_count, format_nodes
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
@@ -36,6 +37,7 @@ from splitbrain.harness.faults.fault_type import (
     format_fault_type_and_targets,
     shuffled_copy,
 )
+from splitbrain.harness.faults.storage.data_loss_limit import ONLY_ONE_DAMAGED_NODE
 from splitbrain.harness.simenv.admin_requests import (
     ADMIN_RETRY_INTERVAL_NS,
     is_leader,
@@ -58,9 +60,6 @@ MEMBERSHIP_METHODS = frozenset({"cluster_members", "change_members"})
 MEMBERSHIP_CONTRACT = (
     "after change_members, cluster_members must return the new members as settled, with a higher index"
 )
-# `reconcile_membership` waits until the cluster has committed a membership at a log index above a given one. Pass this
-# value if the index does not matter. It is lower than any real log index.
-ANY_CONFIGURATION_INDEX = -1
 
 
 def explain_why_membership_changes_are_unsupported(ctx: FaultContext) -> str | None:
@@ -72,15 +71,15 @@ def explain_why_membership_changes_are_unsupported(ctx: FaultContext) -> str | N
 
 
 @contextmanager
-def lock_membership_and_restore_on_exit(lifecycle: FaultLifecycle, admin: ClusterOperator) -> Iterator[None]:
+def lock_membership_and_restore_on_exit(lifecycle: FaultLifecycle, ctx: FaultContext) -> Iterator[Reconfiguration]:
     """Holds the lock on membership changes during the `with` block, and afterwards makes all nodes voters again."""
-    restore_all_voters = partial(admin.reconcile_membership, admin.nodes, (), ANY_CONFIGURATION_INDEX)
+    admin, reconfiguration = ctx.admin, Reconfiguration(lifecycle, ctx)
     while not admin.membership_lock.acquire(timeout=OPERATOR_POLL_SECONDS):
         lifecycle.raise_if_abandoned()
     try:
-        with lifecycle.heal_on_exit(restore_all_voters):
-            yield
-        lifecycle.await_recovery(restore_all_voters, lambda: {"membership": admin.fetch_membership()})
+        with lifecycle.heal_on_exit(reconfiguration.restore):
+            yield reconfiguration
+        lifecycle.await_recovery(reconfiguration.restore, reconfiguration.describe_state)
     finally:
         admin.membership_lock.release()
 
@@ -97,9 +96,12 @@ def _run_real_membership_change(lifecycle: FaultLifecycle, ctx: FaultContext, ta
     def change_one_node_at_a_time(removed_counts: Iterable[int]) -> None:
         for removed_count in removed_counts:
             remaining = [node for node in admin.nodes if node not in targets.nodes[:removed_count]]
-            lifecycle.poll_for_result(partial(admin.reconcile_membership, remaining, (), ANY_CONFIGURATION_INDEX), 0)
+            lifecycle.poll_for_result(partial(reconfiguration.advance, remaining), 0)
 
-    with lock_membership_and_restore_on_exit(lifecycle, admin):
+    with lock_membership_and_restore_on_exit(lifecycle, ctx) as reconfiguration:
+        if would_wipe_second_node(ctx, set(admin.nodes).difference(voters)):
+            lifecycle.report_phase(FaultPhase.NO_EFFECT, reason=ONLY_ONE_DAMAGED_NODE)
+            return
         old_membership = admin.fetch_membership()
         old_index = old_membership.index if old_membership else 0
         lifecycle.report_phase(
@@ -109,11 +111,11 @@ def _run_real_membership_change(lifecycle: FaultLifecycle, ctx: FaultContext, ta
             configured_before=old_index,
         )
         if fault.kind == HASTY:
-            _request_overlapping_changes(admin, voters)
+            _request_overlapping_changes(admin, reconfiguration, voters)
         if fault.kind == SHRINK:
             change_one_node_at_a_time(range(1, len(targets.nodes)))
         lifecycle.await_effect_and_heal_request(
-            partial(admin.reconcile_membership, voters, learners, old_index),
+            partial(reconfiguration.advance, voters, learners, old_index),
             OPERATOR_TIMEOUT_SECONDS,
             reason=MEMBERSHIP_CONTRACT,
         )
@@ -121,7 +123,9 @@ def _run_real_membership_change(lifecycle: FaultLifecycle, ctx: FaultContext, ta
             change_one_node_at_a_time(range(len(targets.nodes) - 1, 0, -1))
 
 
-def _request_overlapping_changes(admin: ClusterOperator, voters: Sequence[str]) -> None:
+def _request_overlapping_changes(
+    admin: ClusterOperator, reconfiguration: Reconfiguration, voters: Sequence[str]
+) -> None:
     """Tests whether a new leader copes with a membership change that arrives while another is in progress.
 
     Transfers the leadership, and at once sends the new leader two changes a few milliseconds apart. Then it repeats
@@ -139,7 +143,9 @@ def _request_overlapping_changes(admin: ClusterOperator, voters: Sequence[str]) 
         FaultLifecycle.sleep_ns(delay_ns)
         admin.request_membership_change(membership, new_voters, ())
 
-    for _ in range(2):
+    reconfiguration.announce_voters(fewer_voters)
+    # Repeated, the first request could add a node that the second has just removed, and that still has its data.
+    for _ in range(1 if admin.removal_is_final else 2):
         map_in_threads(request_change_after_delay, [(0, voters), (SECOND_CHANGE_DELAY_NS, fewer_voters)])
 
 

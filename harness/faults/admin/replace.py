@@ -9,7 +9,6 @@ from __future__ import annotations
 from splitbrain.harness.adapters.cluster_admin_actions import OPERATOR_TIMEOUT_SECONDS
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.members import (
-    ANY_CONFIGURATION_INDEX,
     MEMBERSHIP_CONTRACT,
     MEMBERSHIP_METHODS,
     explain_why_membership_changes_are_unsupported,
@@ -50,7 +49,7 @@ def _run_real_replacement(lifecycle: FaultLifecycle, ctx: FaultContext, targets:
     If the removal is not committed in time, the data is kept, and the fault is reported as having had no effect.
     """
     admin = ctx.admin
-    with lock_membership_and_restore_on_exit(lifecycle, admin):
+    with lock_membership_and_restore_on_exit(lifecycle, ctx) as reconfiguration:
         node = select_node_to_lose_data(lifecycle, ctx, targets.nodes[0])
         if node is None:
             lifecycle.report_phase(FaultPhase.NO_EFFECT, reason=ONLY_ONE_DAMAGED_NODE)
@@ -59,12 +58,14 @@ def _run_real_replacement(lifecycle: FaultLifecycle, ctx: FaultContext, targets:
         mechanism = "the node is removed from the configuration, and restarts with an empty data folder"
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism)
         removal_evidence = lifecycle.poll_for_result(
-            lambda: admin.reconcile_membership(other_nodes, (), ANY_CONFIGURATION_INDEX), OPERATOR_TIMEOUT_SECONDS
+            lambda: reconfiguration.advance(other_nodes), OPERATOR_TIMEOUT_SECONDS
         )
         if removal_evidence is None:
             lifecycle.report_phase(FaultPhase.NO_EFFECT, reason=MEMBERSHIP_CONTRACT)
         else:
-            deleted_file_count = _restart_with_empty_disk(ctx, node)
+            deleted_file_count = reconfiguration.deleted_file_count
+            if not node.is_retired:
+                deleted_file_count = _restart_with_empty_disk(ctx, node)
             lifecycle.report_phase(FaultPhase.TOOK_EFFECT, **removal_evidence, files_gone=deleted_file_count)
         lifecycle.wait_for_heal_request()
 

@@ -8,6 +8,7 @@ from random import Random
 from splitbrain.harness.faults.compound import (
     blocked_fsync_scenarios,
     leader_election_scenarios,
+    operator_scenarios,
     restart_scenarios,
     stale_leader_scenarios,
 )
@@ -34,9 +35,15 @@ COMPOUND_FAULTS = {
         *stale_leader_scenarios.MOVES,
         *restart_scenarios.MOVES,
         *blocked_fsync_scenarios.MOVES,
+        *operator_scenarios.MOVES,
     )
 }
 DEFAULT_COMPOUND_FAULTS = tuple(name for name, compound in COMPOUND_FAULTS.items() if not compound.opt_in)
+# These types need adapter methods. The plain name `compound` gets their moves only by `expand_compound_fault_name`.
+OPERATOR_TYPES = frozenset({"members", "transfer"})
+BASIC_COMPOUND_FAULTS = tuple(
+    name for name in DEFAULT_COMPOUND_FAULTS if COMPOUND_FAULTS[name].fault_types.isdisjoint(OPERATOR_TYPES)
+)
 
 MAX_SEED = 2**31
 
@@ -61,10 +68,10 @@ def expand_compound_fault_name(
     """Replaces `compound` in a list of fault names with the multi-step faults that this cluster can run.
 
     The name `compound` stands for all default multi-step faults, such as `compound:handover`. The list stays unchanged
-    if the cluster can run all of these, or none.
+    if the cluster can run just `BASIC_COMPOUND_FAULTS`, or none.
     """
     kinds = list_supported_compound_faults(excluded_types, node_count=node_count, has_leader=has_leader)
-    if COMPOUND.name not in names or len(kinds) in {0, len(DEFAULT_COMPOUND_FAULTS)}:
+    if COMPOUND.name not in names or kinds in ([], [f"{COMPOUND.name}:{name}" for name in BASIC_COMPOUND_FAULTS]):
         return tuple(names)
     expanded: list[str] = []
     for name in names:
@@ -103,11 +110,11 @@ COMPOUND = FaultType(
     ),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(duration_seconds=(2.0, 2.4), gap_seconds=(0.2, 0.4)),
-        variants=DEFAULT_COMPOUND_FAULTS,
+        variants=BASIC_COMPOUND_FAULTS,
         sample_variant=_sample_compound_variant,
         opening_variants=(),
         leader_variant="handover",
-        opt_in_variants=tuple(name for name, compound in COMPOUND_FAULTS.items() if compound.opt_in),
+        opt_in_variants=tuple(name for name in COMPOUND_FAULTS if name not in BASIC_COMPOUND_FAULTS),
     ),
     valid_kinds=tuple(COMPOUND_FAULTS),
     parameters=(NumberParameter("seed", 0, MAX_SEED),),

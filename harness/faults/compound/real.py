@@ -8,15 +8,18 @@ from functools import partial
 
 from splitbrain.harness.cluster import Edge
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.admin.reconfiguration import LEAVING, would_wipe_second_node
+from splitbrain.harness.faults.compound.background_operator import BackgroundOperator
 from splitbrain.harness.faults.compound.compound_fault_definition import MIN_NODES, CompoundFault
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 from splitbrain.harness.faults.context import FaultContext
-from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle, wait_until_nodes_serve_again
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.network.packets import add_impairment_or_roll_back
 from splitbrain.harness.faults.network.partition import select_initially_reachable_pairs
 from splitbrain.harness.faults.process.clock import FROZEN_RATE_PPM, call_on_each_process_clock
 from splitbrain.harness.faults.process.kill import await_exit_of_killed_nodes, kill_nodes_and_log_event
+from splitbrain.harness.faults.storage.data_loss_limit import ONLY_ONE_DAMAGED_NODE
 from splitbrain.harness.faults.storage.power import mark_all_data_durable
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
 from splitbrain.harness.nodes.cluster_node import ClusterNode
@@ -49,6 +52,10 @@ class RealControls:
         self.is_under_load = ctx.is_under_load
         self.await_progress = ctx.waiters.wait_for
         self.leader_term = ctx.admin.fetch_leader_term
+        self.operator = BackgroundOperator(lifecycle, ctx)
+        self.request_transfer = self.operator.request_transfer
+        self.remove_member = self.operator.remove_member
+        self.has_voters = self.operator.has_voters
         self.has_killed_nodes = False
         self._prepared_for_power_cut: set[str] = set()
 
@@ -225,13 +232,15 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
 
     def undo_remaining_faults() -> None:
         try:
-            script.undo_all()
+            with closing(controls.operator):
+                script.undo_all()
         finally:
             controls.cancel_power_cuts()
 
     with lifecycle.heal_on_exit(undo_remaining_faults):
         ran_to_end = _run_script_in_real_time(compound, script, lifecycle)
-    if not script.verified and not controls.has_killed_nodes:
+    has_changed_members = LEAVING in lifecycle.resolved
+    if not script.verified and not controls.has_killed_nodes and not has_changed_members:
         reason = "the cluster did not reach the state that the compound fault needs"
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason, steps=script.steps)
         return
@@ -239,7 +248,16 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
     # the later steps never ran.
     phase = FaultPhase.TOOK_EFFECT if all(script.verified.values()) else FaultPhase.NO_EFFECT
     lifecycle.report_phase(phase, effective=script.verified, completed=ran_to_end and bool(script.verified))
-    wait_until_nodes_serve_again(lifecycle, list(ctx.nodes.values()), steps=script.steps)
+    if has_changed_members:
+        reconfiguration = controls.operator.reconfiguration
+
+        def probe_recovery() -> Evidence | None:
+            evidence = reconfiguration.restore()
+            return evidence if all(map(controls.is_serving, ctx.nodes)) else None
+
+        lifecycle.await_recovery(probe_recovery, reconfiguration.describe_state, steps=script.steps)
+    else:
+        wait_until_nodes_serve_again(lifecycle, list(ctx.nodes.values()), steps=script.steps)
 
 
 def _compound_unsupported_reason(compound: CompoundFault, controls: RealControls) -> str | None:
@@ -255,6 +273,8 @@ def _compound_unsupported_reason(compound: CompoundFault, controls: RealControls
         return "the compound fault needs a leader"
     if ctx.optional_partitions is None:
         return ctx.no_network_reason
+    if "members" in compound.fault_types and would_wipe_second_node(ctx, ()):
+        return ONLY_ONE_DAMAGED_NODE
     node = next(iter(ctx.nodes.values()))
     try:
         if compound.fault_types & DISK_FAULT_TYPES:

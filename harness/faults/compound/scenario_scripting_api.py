@@ -394,6 +394,23 @@ class Script:
         step = f"set the wall clock of {node} back by {seconds:g} s"
         return self.track_injection(injection, step, f"corrected the clock of {node}")
 
+    def request_transfer(self, leader: str, heir: str) -> None:
+        injection = self.controls.request_transfer(leader, heir)
+        self.track_injection(injection, f"asked {leader} to hand over to {heir}", "stopped waiting for the transfer")
+
+    def remove_member(self, node: str) -> ActiveInjection:
+        return self.track_injection(
+            self.controls.remove_member(node), f"began to remove {node}", f"began to add {node}"
+        )
+
+    async def wait_for_voters(self, voters: Sequence[str]) -> None:
+        """Waits for the end of a change of members. Raises `ScriptAbortedError` after a timeout."""
+        is_complete = partial(self.controls.has_voters, voters)
+        if not await self.wait_until(is_complete, self.election_timeout_seconds, LEADER_POLL_SECONDS):
+            self.record_step("the change of members was not completed in time")
+            raise ScriptAbortedError
+        self.record_step(f"the voters are {join_with_and(sorted(voters))}")
+
     def _describe_edges(self, edges: Sequence[Edge]) -> str:
         if set(edges) == set(self.all_edges()):
             return "between all nodes"

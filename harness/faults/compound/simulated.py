@@ -10,6 +10,8 @@ from functools import cache
 from typing import Any
 
 from splitbrain.harness.cluster import Edge, Fault
+from splitbrain.harness.faults.admin.members import MEMBERS
+from splitbrain.harness.faults.admin.transfer import TRANSFER
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
@@ -96,6 +98,17 @@ class SimulatedControls:
     def set_wall_clock_back(self, node: str, seconds: float) -> Injection:
         """Changes nothing, since simulated nodes have no wall clock."""
         return Injection("wall clock", lambda: None, lambda: None)
+
+    def request_transfer(self, leader: str, heir: str) -> Injection:
+        return self._inject_simple_fault(TRANSFER, [leader], heir=heir)
+
+    def remove_member(self, node: str) -> Injection:
+        return self._inject_simple_fault(MEMBERS, [node])
+
+    def has_voters(self, voters: Sequence[str]) -> bool:
+        cores = [host.core for host in self._ctx.hosts.values() if is_leader(host)]
+        committed = [core.configuration for core in cores if core.configured_at <= core.commit]
+        return any(set(configuration.voters) == set(voters) and not configuration.old for configuration in committed)
 
     def _inject_simple_fault(
         self, fault_type: FaultType, nodes: Sequence[str] = (), edges: Sequence[Edge] = (), **parameters: Any
