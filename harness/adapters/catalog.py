@@ -96,9 +96,9 @@ SHIPPED_ADAPTERS = {
     BUILTIN: ShippedAdapter(
         "builtin/adapter.py", "Splitbrain", "the built-in Raft store: registers, lists and pairs, and planted bugs"
     ),
-    "etcd": ShippedAdapter("stores/etcd.py", "Etcd", "registers and lists"),
+    "etcd": ShippedAdapter("stores/etcd.py", "EtcdExtended", "registers, lists, ordered keys, leases and watches"),
     "etcd-serializable": ShippedAdapter(
-        "stores/etcd.py", "EtcdSerializable", "as etcd, with serializable reads: each node serves its own state"
+        "stores/etcd.py", "EtcdSerializable", "registers and lists; each node serves reads from its own state"
     ),
     "etcd-lock": ShippedAdapter("stores/etcd.py", "EtcdLock", "lists written under etcd's lock, without fencing"),
     "mariadb": ShippedAdapter("stores/mariadb.py", "MariaDB", "registers, lists and transactions, with Galera"),

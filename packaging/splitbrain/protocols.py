@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
 
-__all__ = ["S3"]
+__all__ = ["S3", "Etcd"]
 
 if TYPE_CHECKING:
+    from splitbrain.harness.adapters.protocol_clients.etcd.client import Etcd
     from splitbrain.harness.adapters.protocol_clients.s3.client import S3
 else:
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 __all__ = [
     "Etcd",
+    "EtcdExtended",
     "EtcdLock",
     "EtcdSerializable",
     "Maelstrom",
@@ -30,6 +31,7 @@ __all__ = [
 
 _MODULES = {
     "Etcd": "stores.etcd",
+    "EtcdExtended": "stores.etcd",
     "EtcdLock": "stores.etcd",
     "EtcdSerializable": "stores.etcd",
     "Maelstrom": "maelstrom.adapter",
@@ -53,7 +55,7 @@ _MODULES = {
 if TYPE_CHECKING:
     from splitbrain.harness.adapters.builtin.adapter import Splitbrain
     from splitbrain.harness.adapters.maelstrom.adapter import Maelstrom
-    from splitbrain.harness.adapters.stores.etcd import Etcd, EtcdLock, EtcdSerializable
+    from splitbrain.harness.adapters.stores.etcd import Etcd, EtcdExtended, EtcdLock, EtcdSerializable
     from splitbrain.harness.adapters.stores.mariadb import MariaDB
     from splitbrain.harness.adapters.stores.nats_jetstream import NatsKv, NatsStream
     from splitbrain.harness.adapters.stores.ovsdb import Ovsdb

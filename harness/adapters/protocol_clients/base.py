@@ -34,6 +34,14 @@ class Unsupported(Exception):
     """Raised by a probe if the server lacks a feature. The message is the evidence, such as the server's error."""
 
 
+def is_external_cluster(settings: Mapping[str, Any]) -> bool:
+    return settings.get("cluster") == "elsewhere"  # the stored name of `--cluster external`
+
+
+def get_run_prefix(settings: Mapping[str, Any]) -> str:
+    return f"sb{settings['run']}" if is_external_cluster(settings) else ""
+
+
 class ProtocolClient(System):
     """What the classes of `splitbrain.protocols` share. docs/protocols.md is the guide."""
 
@@ -45,12 +53,12 @@ class ProtocolClient(System):
     @property
     def is_external(self) -> bool:
         """Whether the user runs the cluster, which may then hold other data."""
-        return self.settings.get("cluster") == "elsewhere"  # the stored name of `--cluster external`
+        return is_external_cluster(self.settings)
 
     @property
     def run_prefix(self) -> str:
         """The prefix outside which nothing may be read or changed. The keys of operations already have it."""
-        return f"sb{self.settings['run']}" if self.is_external else ""
+        return get_run_prefix(self.settings)
 
     def describe_assumptions(self) -> dict[str, str]:
         """Returns each guarantee that the run assumes, by the name of the attribute that changes it."""

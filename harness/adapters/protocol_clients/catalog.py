@@ -22,6 +22,7 @@ class ProtocolEntry:
 
 
 PROTOCOLS: dict[str, ProtocolEntry] = {
+    "etcd": ProtocolEntry("Etcd", "etcd.client", ("aetcd>=1,<2",), (2379,), {"password": ("ETCD_ROOT_PASSWORD",)}),
     "s3": ProtocolEntry(
         "S3",
         "s3.client",

@@ -1,4 +1,4 @@
-"""The adapter for etcd, through its JSON gateway: registers, lists built on transactions, and watches.
+"""The adapter for etcd, through its JSON gateway, which needs no library.
 
 Two variants test common uses with weaker guarantees: serializable reads, and etcd's lock without fencing.
 """
@@ -8,19 +8,29 @@ from __future__ import annotations
 import json
 import threading
 import time
-from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
+from http.client import HTTPException
 from typing import Any
+from urllib.parse import urlsplit
 
-from splitbrain.harness.adapters.api import HttpResponse, Node, NotDone, System, http_request
+from splitbrain.harness.adapters.api import HttpResponse, Members, Node, NotDone, http_request
 from splitbrain.harness.adapters.preparation.executable import resolve_store_executable_path
-from splitbrain.harness.adapters.protocols.administration import SupportsLocalState
-from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, SupportsWatch, http_stream
+from splitbrain.harness.adapters.protocol_clients.base import is_external_cluster
+from splitbrain.harness.adapters.protocol_clients.etcd.basic import BasicOperations
+from splitbrain.harness.adapters.protocol_clients.etcd.extended import POLL_TIMEOUT_SECONDS, ExtendedOperations
+from splitbrain.harness.adapters.protocol_clients.etcd.messages import (
+    Message,
+    build_watch_requests,
+    raise_if_definite,
+    read_watch_events,
+    to_base64,
+)
+from splitbrain.harness.adapters.protocols.administration import SupportsJoin, SupportsMembership
+from splitbrain.harness.adapters.watch_api import Change, Progress, SupportsWatch, http_stream
 
 PEER_PORT = 2380
-TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
 LEASE_SECONDS = 2
 # The timeout for operations that use etcd's lock. The test aims to show that the lock is unsafe without a fencing
 # token: the holder's node is paused, the lock expires, and the holder then finishes its update anyway. So the timeout
@@ -51,11 +61,6 @@ VARIABLES = {
 }
 
 
-def to_base64(word: str) -> str:
-    """Encodes a key or a value in base64, as etcd's JSON API requires."""
-    return b64encode(word.encode()).decode()
-
-
 def error_message(response: HttpResponse) -> str:
     """Returns the message of an error response. etcd 3.6 has only `message`; older versions also have `error`."""
     try:
@@ -66,34 +71,21 @@ def error_message(response: HttpResponse) -> str:
 
 
 def parse_watch_responses(lines: Iterable[bytes]) -> Iterator[Change | Progress]:
-    """Yields the events in the responses of one watch. Raises an exception if a response ends the watch."""
-    is_created = False
-    for response in map(json.loads, lines):
-        if "result" not in response:
-            raise OSError(response.get("error", response).get("message"))
-        result = response["result"]
-        if "compact_revision" in result:
-            raise Compacted(int(result["compact_revision"]))
-        if result.get("canceled"):
-            raise OSError(result.get("cancel_reason", "the watch was canceled"))
-        for event in result.get("events", ()):
-            value = None if event.get("type") == "DELETE" else b64decode(event["kv"].get("value", ""))
-            yield Change(int(event["kv"]["mod_revision"]), b64decode(event["kv"]["key"]), value)
-        # Ignore progress notifications until etcd has confirmed the watch with `created`, as etcd's own client does.
-        # Before that confirmation, a notification can overtake the watch's first events, which would then seem to be
-        # lost.
-        if is_created and not result.get("events"):
-            yield Progress(int(result["header"]["revision"]))
-        is_created = is_created or "created" in result
+    return read_watch_events(read_stream_result(json.loads(line)) for line in lines)
 
 
-class Etcd(System, SupportsWatch, SupportsLocalState):
-    """etcd with its default, linearizable reads."""
+def read_stream_result(response: Message) -> Message:
+    """Unwraps one response of a streaming method. The gateway reports its errors with status 200."""
+    if "result" not in response:
+        raise OSError(response.get("error", response).get("message"))
+    return dict(response["result"])
 
-    port = 2379
+
+class Etcd(BasicOperations, SupportsWatch):
+    """etcd with its default, linearizable reads. Users subclass it, so new operations go into `EtcdExtended`."""
+
     packages: Sequence[str] = ("etcd-server",)
     environment: Mapping[str, str] = {"ETCD_UNSUPPORTED_ARCH": "arm64"}
-    serializable = False
     settings = DEFAULTS
     varied: Mapping[str, Sequence[Any]] = {
         "snapshot_count": (10, 20, 50, 100, 1000),
@@ -121,6 +113,8 @@ class Etcd(System, SupportsWatch, SupportsLocalState):
             raise TypeError(f"the method `environment` of {type(self).__name__} has to set {', '.join(variables)}")
         if variables:
             self.environment = {**self.environment, **variables}
+        if is_external_cluster(self.settings) and self.maintenance is Etcd.maintenance:
+            self.maintenance = ("defragment", "move_leader")  # The others discard or read data that is not the run's.
         return resolve_store_executable_path(self.settings)
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
@@ -141,72 +135,11 @@ class Etcd(System, SupportsWatch, SupportsLocalState):
     def version(self) -> Sequence[object]:
         return [self.settings.get("program", "etcd"), "--version"]
 
-    def is_leader(self, node: Node) -> int:
-        status = self.call(node, "maintenance/status", {})
-        return int(status["raftTerm"]) if status.get("leader") == status["header"]["member_id"] else 0
-
-    def read(self, node: Node, key: str) -> str | None:
-        entries = self.call(node, "kv/range", {"key": to_base64(key), "serializable": self.serializable}).get("kvs")
-        return b64decode(entries[0].get("value", "")).decode() if entries else None
-
-    def write(self, node: Node, key: str, value: str) -> int | None:
-        return int(self.call(node, "kv/put", {"key": to_base64(key), "value": to_base64(value)})["header"]["revision"])
-
-    def delete(self, node: Node, key: str) -> int | None:
-        response = self.call(node, "kv/deleterange", {"key": to_base64(key)})
-        return int(response["header"]["revision"]) if response.get("deleted") else None
-
     def watch_changes(self, node: Node, prefix: str, revision: int) -> Iterator[Change | Progress]:
-        keys = {"key": to_base64(prefix), "range_end": to_base64(prefix[:-1] + chr(ord(prefix[-1]) + 1))}
-        requests: list[Any] = [{"create_request": {**keys, "start_revision": revision, "progress_notify": True}}]
-        if self.settings.get("request_progress") == "true":
-            requests.append({"progress_request": {}})
+        request_progress = self.settings.get("request_progress") == "true"
+        requests = build_watch_requests(prefix, revision, request_progress=request_progress)
         body = "".join(map(json.dumps, requests)).encode()
         yield from parse_watch_responses(http_stream(node, "POST", "/v3/watch", body))
-
-    def cas(self, node: Node, key: str, expected: str, value: str) -> bool:
-        return self.swap(node, key, {"target": "VALUE", "value": to_base64(expected)}, value)
-
-    def append(self, node: Node, key: str, element: str) -> None:
-        """Reads the list and writes it back with the new element. Starts over after a conflicting update."""
-        for _ in range(TRIES):
-            entries = self.call(node, "kv/range", {"key": to_base64(key)}).get("kvs")
-            elements = json.loads(b64decode(entries[0]["value"])) if entries else []
-            revision = entries[0]["mod_revision"] if entries else "0"
-            if self.swap(node, key, {"target": "MOD", "mod_revision": revision}, json.dumps([*elements, element])):
-                return
-        raise NotDone("too many conflicting updates", final=True)
-
-    def elements(self, node: Node, key: str) -> list[str]:
-        value = self.read(node, key)
-        return list(json.loads(value)) if value else []
-
-    def local_state(self, node: Node) -> dict[str, Any]:
-        """Returns the keys and values that one node holds.
-
-        Keys with a lease are left out, because they may expire between the reads of two nodes.
-        """
-        everything = {"key": to_base64("\0"), "range_end": to_base64("\0"), "serializable": True}
-        state = {}
-        for entry in self.call(node, "kv/range", everything).get("kvs", ()):
-            if "lease" not in entry:
-                value = b64decode(entry.get("value", "")).decode()
-                state[b64decode(entry["key"]).decode()] = json.loads(value) if value.startswith("[") else value
-        return state
-
-    def compact(self, node: Node) -> bool:
-        """Discards all revisions before the current one, on all members, unless that has been done already."""
-        revision = self.call(node, "maintenance/status", {})["header"]["revision"]
-        try:
-            self.call(node, "kv/compaction", {"revision": revision, "physical": True})
-        except OSError as error:
-            if "has been compacted" in str(error):
-                return False
-            raise
-        return True
-
-    def defragment(self, node: Node) -> None:
-        self.call(node, "maintenance/defragment", {})
 
     def download_snapshot(self, node: Node) -> None:
         """Streams the database file, as `etcdctl snapshot save` does."""
@@ -214,31 +147,68 @@ class Etcd(System, SupportsWatch, SupportsLocalState):
         if response.status != 200:
             raise OSError(error_message(response))
 
-    def move_leader(self, node: Node) -> bool:
-        """Transfers the leadership to the next member, if this node is the leader."""
-        status = self.call(node, "maintenance/status", {})
-        members = sorted(member["ID"] for member in self.call(node, "cluster/member/list", {})["members"])
-        if status.get("leader") != status["header"]["member_id"] or len(members) == 1:
-            return False
-        successor = members[(members.index(status["leader"]) + 1) % len(members)]
-        self.call(node, "maintenance/transfer-leadership", {"targetID": successor})
-        return True
-
-    def swap(self, node: Node, key: str, met: Mapping[str, str], value: str) -> bool:
-        """Writes `value` to the key if a condition holds, and returns whether the write happened.
-
-        `met` is the condition, given as the fields of a `compare` clause in an etcd transaction.
-        """
-        compare = {"key": to_base64(key), "result": "EQUAL", **met}
-        put = {"requestPut": {"key": to_base64(key), "value": to_base64(value)}}
-        return bool(self.call(node, "kv/txn", {"compare": [compare], "success": [put]}).get("succeeded"))
-
     def call(self, node: Node, path: str, body: Any) -> Any:
         """Calls etcd's JSON API and returns the response. An error status raises OSError (outcome unknown)."""
         response = http_request(node, "POST", f"/v3/{path}", body)
         if response.status != 200:
             raise OSError(error_message(response))
         return response.json
+
+
+class EtcdExtended(Etcd, ExtendedOperations, SupportsMembership, SupportsJoin):
+    """`--system etcd`: adds ordered keys, leases, leadership transfers and changes of members."""
+
+    removal_is_final = True
+    # The check refuses changes for five seconds after any member has reconnected, which is most of a run.
+    environment: Mapping[str, str] = {**Etcd.environment, "ETCD_STRICT_RECONFIG_CHECK": "false"}
+
+    def call(self, node: Node, path: str, body: Any) -> Any:
+        try:
+            response = super().call(node, path, body)
+            return read_stream_result(response) if path == "lease/keepalive" else response
+        except OSError as error:
+            raise_if_definite(str(error))
+            raise
+
+    def cluster_members(self, node: Node, *, nodes: Sequence[Node] = ()) -> Members:
+        # Listing the alarms goes through the log, so every change that was proposed before it has been applied.
+        self.call(node, "maintenance/alarm", {"action": "GET"})
+        index = int(self.call(node, "maintenance/status", {})["raftIndex"])
+        members = self._list_members(node, nodes)
+        learners = [name for name, member in members.items() if member.get("isLearner")]
+        return Members(index, settled=True, voters=sorted(members.keys() - learners), learners=learners)
+
+    def change_members(self, node: Node, voters: list[str], learners: list[str], *, nodes: Sequence[Node] = ()) -> None:
+        """Makes the next change of one member. A new voter begins as a learner, and no voter becomes one."""
+        members = self._list_members(node, nodes)
+        current_learners = {name for name, member in members.items() if member.get("isLearner")}
+        leaving = sorted(members.keys() - voters - current_learners.intersection(learners))
+        missing = [other for other in nodes if other.name in (*voters, *learners) and other.name not in members]
+        if node.name in leaving and len(members) - len(current_learners) == 2:
+            # The leader exits once it is removed. If the other voter missed the commit, it could never be elected.
+            self.transfer_leadership(node, "", nodes=nodes)
+        elif leaving:
+            self.call(node, "cluster/member/remove", {"ID": members[leaving[0]]["ID"]})
+        elif promoted := current_learners.intersection(voters):
+            self.call(node, "cluster/member/promote", {"ID": members[min(promoted)]["ID"]})
+        elif missing:
+            peer_url = f"http://{missing[0].host}:{PEER_PORT}"
+            self.call(node, "cluster/member/add", {"peerURLs": [peer_url], "isLearner": True})
+
+    def join(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
+        """Returns the command of a node that has just been added. It has to name exactly the current members."""
+        for peer in (replace(other, seconds=POLL_TIMEOUT_SECONDS) for other in nodes):
+            with suppress(OSError, HTTPException, NotDone):
+                if self.is_leader(peer) and node.name in (names := self._list_members(peer, nodes)):
+                    members = [other for other in nodes if other.name in names]
+                    return [*self.command(node, members), "--initial-cluster-state", "existing"]
+        raise OSError(f"no leader lists {node.name} as a member")
+
+    def _list_members(self, node: Node, nodes: Sequence[Node]) -> dict[str, Message]:
+        # A member has no name until it has started.
+        names = {other.host: other.name for other in nodes}
+        members = self.call(node, "cluster/member/list", {})["members"]
+        return {names[urlsplit(member["peerURLs"][0]).hostname]: member for member in members}
 
 
 class EtcdSerializable(Etcd):
