@@ -1,7 +1,13 @@
 """Users' subclasses of shipped adapters keep working when those gain features."""
 
+from pathlib import Path
+from unittest.mock import Mock
+
+from splitbrain.harness.adapters.api import Node, System
 from splitbrain.harness.adapters.loader import read_capabilities
-from splitbrain.harness.adapters.stores.etcd import Etcd
+from splitbrain.harness.adapters.stores.etcd import Etcd, EtcdExtended
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 
 
 def test_a_subclass_that_writes_elsewhere_does_not_inherit_delete():
@@ -35,3 +41,31 @@ def test_settings_are_not_varied_if_a_subclass_keeps_them_from_etcd():
 
     assert not read_capabilities(Debugging()).varied
     assert read_capabilities(Slower()).varied
+
+
+def test_a_subclass_of_etcd_gets_new_operations_only_if_it_opts_in(monkeypatch):
+    class Released(Etcd):
+        def command(self, node, nodes):
+            return [*super().command(node, nodes), "--snapshot-count", 20]
+
+        def read(self, node, key):
+            return super().read(node, key.lower())
+
+    class OptedIn(Released, EtcdExtended):
+        pass
+
+    released, opted_in = (
+        fit_plan_to_adapter(Plan(system="mine.py", faults=("chaos",)), read_capabilities(adapter))
+        for adapter in (Released(), OptedIn())
+    )
+    exclusions = {"-members", "-replace", "-transfer"}
+    assert released.workloads == ("register", "append", "kv")
+    assert exclusions.issubset(released.faults)
+    assert "ordered" in opted_in.workloads
+    assert exclusions.isdisjoint(opted_in.faults)
+
+    assert Released.connect is System.connect  # Its methods still get a `Node`.
+    node = Node("n1", 1, "127.0.0.1", 2379, Path())
+    monkeypatch.setattr(Etcd, "call", call := Mock(return_value={"kvs": [{"value": "WyIxIl0="}]}))
+    assert Released().elements(node, "A") == ["1"]
+    call.assert_called_once_with(node, "kv/range", {"key": "YQ==", "serializable": False})

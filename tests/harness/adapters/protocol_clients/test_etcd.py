@@ -1,0 +1,144 @@
+"""The etcd client's requests, its errors and its probe. Tests that need gRPC are thorough."""
+
+import socket
+from base64 import b64decode
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from splitbrain import protocols
+from splitbrain.harness.adapters.api import Node, NotDone, Unreachable
+from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
+from splitbrain.harness.adapters.protocol_clients.etcd.ordered import encode_transaction
+from splitbrain.harness.adapters.protocols.ordered import Condition, Get, Transaction
+from splitbrain.harness.adapters.stores.etcd import Etcd, EtcdExtended
+from splitbrain.harness.adapters.watch_api import Compacted
+
+EXAMPLE = Path(__file__).parents[4] / "examples/etcd/etcd_grpc.py"
+NODES = [Node(f"n{number}", number, f"127.0.0.{number}", 2379, Path(), seconds=60) for number in (1, 2, 3)]
+EXTERNAL = {"cluster": "elsewhere", "run": "7"}
+
+
+@pytest.fixture
+def gateway(monkeypatch):
+    monkeypatch.setattr(Etcd, "call", call := Mock(return_value={}))
+    return call
+
+
+@pytest.mark.parametrize(
+    ("message", "error"),
+    [
+        ("too many requests", NotDone),
+        ("rpc not supported for learner", NotDone),
+        ("request timed out", OSError),
+        ("leader changed", OSError),
+        ("mvcc: database space exceeded", OSError),
+        ("mvcc: required revision has been compacted", Compacted),
+    ],
+)
+def test_only_refusals_are_definite(gateway, message, error):
+    gateway.side_effect = OSError(f"etcdserver: {message}")
+    with pytest.raises(error):
+        EtcdExtended().ordered_transaction(NODES[0], Transaction([], [Get("a", 3)], []))
+
+
+def test_a_failed_renewal_does_not_mean_that_the_lease_is_gone(gateway):
+    gateway.side_effect = [{"result": {"TTL": "5"}}, {"result": {"ID": "1"}}, {"error": {"message": "timed out"}}]
+    assert [EtcdExtended().lease_renew(NODES[0], "a") for _ in range(2)] == [5, None]
+    with pytest.raises(OSError, match="timed out"):
+        EtcdExtended().lease_renew(NODES[0], "a")
+
+
+def test_guards_without_steps_get_a_linearizable_read():
+    message = encode_transaction(Transaction([Condition("a", exists=True)], [], []), ())
+    assert message["success"] == [{"request_range": {"key": "YQ=="}}]
+
+
+def test_other_data_of_an_external_cluster_is_left_alone(gateway):
+    adapter = EtcdExtended()
+    adapter.settings = EXTERNAL
+    adapter.prepare()
+    assert not {"compact", "download_snapshot"} & set(adapter.maintenance)
+    adapter.local_state(NODES[0])
+    assert [b64decode(gateway.call_args.args[2][name]) for name in ("key", "range_end")] == [b"sb7", b"sb8"]
+
+
+@pytest.mark.parametrize(
+    ("voters", "learners", "wanted", "expected"),
+    [
+        ("123", "", "12", ("cluster/member/remove", {"ID": "3"})),
+        ("12", "", "123", ("cluster/member/add", {"peerURLs": ["http://127.0.0.3:2380"], "isLearner": True})),
+        ("1", "2", "123", ("cluster/member/promote", {"ID": "2"})),
+        ("12", "", "2", ("maintenance/transfer-leadership", {"targetID": "2"})),
+    ],
+)
+def test_members_change_one_step_at_a_time(gateway, voters, learners, wanted, expected):
+    members = [
+        {"ID": n, "peerURLs": [f"http://127.0.0.{n}:2380"], "isLearner": n in learners} for n in voters + learners
+    ]
+    gateway.side_effect = lambda node, *_: {"members": members, "header": {"member_id": str(node.number)}}
+    EtcdExtended().change_members(NODES[0], [f"n{n}" for n in wanted], [], nodes=NODES)
+    assert gateway.call_args.args[1:] == expected
+
+
+@pytest.fixture
+def small_server(monkeypatch):
+    """Serves only Put and Range. A put of the key `lost` fails."""
+    monkeypatch.syspath_prepend(install_adapter_libraries(EXAMPLE, print))
+    import grpc
+    from aetcd.rpc import rpc_pb2, rpc_pb2_grpc
+
+    keys = []
+
+    def put(request, context):
+        keys.append(request.key)
+        if request.key == b"lost":
+            context.abort(grpc.StatusCode.UNAVAILABLE, "failed to connect to all addresses")
+        return rpc_pb2.PutResponse(header={"revision": 2})
+
+    def read_range(request, context):
+        keys.append(request.key)
+        if request.keys_only:
+            context.abort(grpc.StatusCode.UNKNOWN, "keysOnly is unsupported")
+        if request.count_only:
+            context.abort(grpc.StatusCode.INTERNAL, "index out of range")
+        return rpc_pb2.RangeResponse(header={"revision": 2})
+
+    servicer = rpc_pb2_grpc.KVServicer()
+    servicer.Put, servicer.Range = put, read_range
+    server = grpc.server(ThreadPoolExecutor(2))
+    rpc_pb2_grpc.add_KVServicer_to_server(servicer, server)
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    yield SimpleNamespace(node=replace(NODES[0], port=port, seconds=600), keys=keys)
+    server.stop(0).wait()
+
+
+@pytest.mark.thorough
+def test_probe_leaves_out_only_what_the_server_refuses(small_server):
+    adapter = protocols.Etcd()
+    adapter.settings = EXTERNAL
+    missing = adapter.probe_server(small_server.node, [small_server.node]).keys()
+    assert missing >= {"transaction", "cas", "delete", "scan:keys-only", "watch_changes", "lease_grant", "is_leader"}
+    assert not missing & {"scan", "scan:count", "get:old", "compact"}
+    assert all(key.startswith(b"sb7") for key in small_server.keys)
+
+
+@pytest.mark.thorough
+def test_grpc_sends_a_request_once_and_without_a_proxy(small_server, monkeypatch):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        port = closed.getsockname()[1]
+        monkeypatch.setenv("grpc_proxy", f"http://127.0.0.1:{port}")
+        monkeypatch.setenv("no_grpc_proxy", "none.invalid")
+        adapter = protocols.Etcd()
+        with pytest.raises(OSError, match="UNAVAILABLE"):
+            adapter.write(small_server.node, "lost", "1")
+        assert adapter.write(small_server.node, "next", "1") == 2
+        assert small_server.keys == [b"lost", b"next"]
+        with pytest.raises(Unreachable):
+            adapter.write(replace(small_server.node, port=port), "a", "1")

@@ -1,0 +1,76 @@
+"""A node whose removal is final is wiped only after the commit, and starts only after it has been added."""
+
+from unittest.mock import Mock
+
+import msgspec
+import pytest
+
+from splitbrain.harness.adapters.cluster_admin_actions import Membership
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.faults.admin.reconfiguration import (
+    LEAVING,
+    MAX_JOIN_STARTS,
+    Reconfiguration,
+    would_wipe_second_node,
+)
+
+
+class Cluster:
+    def __init__(self, fake_nodes):
+        self.admin = Mock(nodes=("n1", "n2"), removal_is_final=True)
+        self.ctx = msgspec.structs.replace(fake_nodes.context, admin=self.admin, get_program=Mock())
+        self.lifecycle = Mock(resolved={})
+        self.reconfiguration = Reconfiguration(self.lifecycle, self.ctx)
+        self.node = fake_nodes.nodes["n2"]
+        self.node.wipe_data = Mock(return_value=3)
+        self.node.runtime.set_program = Mock()
+
+    def advance(self, wanted, voters, learners=(), *, settled=True):
+        self.admin.fetch_membership.return_value = Membership("n1", 5, settled, frozenset(voters), frozenset(learners))
+        return self.reconfiguration.advance(wanted)
+
+
+ONE, BOTH = {"n1"}, {"n1", "n2"}
+
+
+@pytest.fixture
+def cluster(fake_nodes):
+    return Cluster(fake_nodes)
+
+
+@pytest.mark.parametrize("is_final", [True, False])
+def test_node_is_wiped_once_a_final_removal_is_committed(cluster, is_final):
+    cluster.admin.removal_is_final = is_final
+    assert cluster.advance(ONE, BOTH) is None
+    assert cluster.lifecycle.resolved[LEAVING] == ["n2"]
+    assert cluster.advance(ONE, ONE, settled=False) is None
+    assert not cluster.node.wipe_data.called
+    assert cluster.advance(ONE, ONE)
+    assert cluster.node.wipe_data.called == cluster.node.is_down == is_final
+
+
+def test_retired_node_stays_down_until_it_can_join(cluster):
+    cluster.advance(BOTH, ONE)
+    cluster.node.start()  # as at the end of an overlapping kill
+    cluster.ctx.get_program.side_effect = [ClusterError("no leader"), "join"]
+    assert cluster.advance(BOTH, BOTH) is None
+    assert cluster.node.is_down
+    assert cluster.reconfiguration.describe_state()["reason"] == "no leader"
+    assert cluster.advance(BOTH, BOTH)
+    assert not cluster.node.is_down
+    cluster.node.runtime.set_program.assert_called_once_with("join")
+
+
+def test_learner_that_cannot_start_is_removed_again(cluster):
+    cluster.advance(BOTH, ONE)
+    cluster.advance(BOTH, ONE, ["n2"])
+    cluster.node.start_count += MAX_JOIN_STARTS
+    cluster.advance(BOTH, ONE, ["n2"])
+    cluster.advance(BOTH, ONE)
+    assert [call.args[1] for call in cluster.admin.request_membership_change.mock_calls] == [BOTH, BOTH, ONE, BOTH]
+
+
+def test_no_healthy_node_is_wiped_beside_a_damaged_one(cluster):
+    cluster.node.was_damaged = True
+    assert would_wipe_second_node(cluster.ctx, ["n1"])
+    assert not would_wipe_second_node(cluster.ctx, ["n2"])
