@@ -40,7 +40,7 @@ REVISION_REUSED = "revision-reused"
 
 _HEADLINES = {
     CONDITION_IGNORED: "Condition ignored: {node} applied a {kind} whose condition did not hold",
-    MISSING_KEY_MATCHED: "Condition ignored: {node} applied a {kind} to a key that was missing or did not match",
+    MISSING_KEY_MATCHED: "Condition ignored: {node} applied a {kind} although the key was missing or different",
     rules.REFUSED_WRONGLY: "Wrong refusal: {node} refused a {kind} whose condition held",
     KEY_OMITTED: "Key omitted: {node} responded to a {kind} without a key that existed",
     WRONG_ENTRY: "Wrong entry: {node} responded to a {kind} with an entry that the key did not have then",
@@ -96,10 +96,8 @@ class Anomalies:
     def blame(
         self, rule: str, call: Call, key: str, explain: Callable[[], Evidence], cause: Call | None = None
     ) -> None:
-        cause = cause or call
-        self.add(
-            Anomaly(rule, tuple(list_request_kinds(cause.f, cause.request)), call.row, call.returned, key, explain)
-        )
+        """`call` has the wrong response. The kinds of request are those of `cause`, if another call is to blame."""
+        self.add(Anomaly(rule, _select_kinds(rule, cause or call, key), call.row, call.returned, key, explain))
 
     def fill_verdict(self, verdict: Verdict) -> None:
         """Explains the worst anomaly, and lists an example for each rule and kind of request in `anomalies`."""
@@ -144,6 +142,17 @@ class Anomalies:
             if other.rule == REVISION_REUSED and other.returned < anomaly.returned and not is_independent:
                 return True
         return False
+
+
+def _select_kinds(rule: str, call: Call, key: str) -> tuple[str, ...]:
+    """Returns the kinds of a request that can matter for the rule."""
+    kinds = list_request_kinds(call.f, call.request)
+    if rule in {CONDITION_IGNORED, MISSING_KEY_MATCHED, rules.REFUSED_WRONGLY}:
+        tests = [test for test in (call.request.condition, *call.request.guards) if test]
+        return (*(f"{call.f}:{test.kind}" for test in tests if not key or test.key in {None, key}), call.f)
+    if rule == rules.REFUSED:
+        return tuple(kinds)
+    return tuple(kind for kind in kinds if ":if-" not in kind and not kind.endswith(":else"))
 
 
 def quote(item: object) -> str:

@@ -14,9 +14,9 @@ from ..budget import BudgetMeter, OutOfBudgetError
 from ..history import History, HistoryError, Op
 from ..models.base import BuiltInModel
 from ..verdict import UNKNOWN, VALID, Verdict
-from .accesses import BEFORE_HISTORY, RoundAccesses
+from .accesses import BEFORE_HISTORY, Access, RoundAccesses
 from .anomalies import ALGORITHM, Anomalies, quote
-from .blame import Mismatch
+from .blame import Mismatch, blame_mismatch
 from .calls import decode_calls, split_into_rounds
 from .fates import report_wrong_gets
 from .real_time import RealTimeCheck
@@ -99,10 +99,8 @@ class _HistoryCheck:
                 misfits = list(replay_round(round_))
             if not misfits and all(access.revision is not None for access in round_.current):
                 replayed.add(prefix)
-                continue
-            invalid_keys = self._search_round(prefix, round_)
-            for access, possible in misfits:
-                blame_misfit(access, possible, round_, invalid_keys, self.anomalies)
+            else:
+                self._search_round(prefix, round_, misfits)
         for row in clock.check(self.anomalies):
             self._meter.check_deadline()
             if (prefix := self._history.operations[row].key) in replayed:
@@ -124,12 +122,19 @@ class _HistoryCheck:
                     access.invoked = BEFORE_HISTORY
         return round_
 
-    def _search_round(self, prefix: Hashable, round_: RoundAccesses) -> int:
-        """Returns the bits of the keys that are invalid."""
+    def _search_round(
+        self, prefix: Hashable, round_: RoundAccesses, misfits: Sequence[tuple[Access, int]] = ()
+    ) -> None:
+        """Explains each key by the first of: a wrong get, the misfits of the replay, the rest of the search."""
         check = RealTimeCheck(round_, self.anomalies, self._meter)
         check.run()
         if check.is_undecided:
             self.undecided.append(f"round {quote(prefix)} has too many concurrent requests or unknown outcomes")
         self._wrong_gets += [(mismatch, round_) for mismatch in check.wrong_gets]
         del self._wrong_gets[_MAX_TRACED_KEYS:-_MAX_TRACED_KEYS]
-        return check.invalid_keys
+        explained = damaged = sum(mismatch.key.all for mismatch in check.wrong_gets)
+        for access, possible in misfits:
+            explained |= blame_misfit(access, possible, round_, damaged, self.anomalies)
+        for mismatch in check.mismatches:
+            if not mismatch.key.all & explained:
+                blame_mismatch(mismatch, round_, self.anomalies)

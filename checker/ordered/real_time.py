@@ -17,7 +17,7 @@ from ..history_columns import NEVER
 from ..verdict import INVALID, UNKNOWN
 from .accesses import Access, RoundAccesses
 from .anomalies import NOT_ATOMIC, Anomalies, Evidence
-from .blame import Mismatch, blame_count, blame_mismatch
+from .blame import Mismatch, blame_count
 from .linearization import can_guess_order, check_accesses
 from .records import GET, list_request_kinds
 from .states import KeyBits
@@ -27,8 +27,8 @@ _MOMENT = "During the request"
 
 class RealTimeCheck:
     def __init__(self, round_: RoundAccesses, anomalies: Anomalies, meter: BudgetMeter) -> None:
-        self.invalid_keys = 0
         self.wrong_gets: list[Mismatch] = []  # not yet reported, since other rounds help to tell their fate
+        self.mismatches: list[Mismatch] = []  # not yet reported, since revisions may tell more
         self.is_undecided = False
         self._round = round_
         self._anomalies = anomalies
@@ -45,7 +45,7 @@ class RealTimeCheck:
                 return
         for key in states.keys.values():
             self._check_key(key, restrict_to_key(accesses, key))
-        if whole is not None and not self.invalid_keys:
+        if whole is not None and not self.wrong_gets and not self.mismatches:
             self._check_whole(whole)
 
     def _needs_whole_search(self, access: Access) -> bool:
@@ -57,13 +57,12 @@ class RealTimeCheck:
     def _check_key(self, key: KeyBits, accesses: list[Access]) -> None:
         while found := self._find_culprit(accesses, key.missing):
             culprit, others = found
-            self.invalid_keys |= key.all
             mismatch = Mismatch(culprit, key, partial(self._could_hold, culprit, others, key), _MOMENT)
             kind = _name_kind(culprit)
             if kind == GET:
                 self.wrong_gets.append(mismatch)
                 return
-            blame_mismatch(mismatch, self._round, self._anomalies)
+            self.mismatches.append(mismatch)
             accesses = [access.drop_requirements() if _name_kind(access) == kind else access for access in accesses]
 
     def _check_whole(self, accesses: list[Access]) -> None:
@@ -71,7 +70,6 @@ class RealTimeCheck:
         if (found := self._find_culprit(accesses, initial)) is None:
             return
         culprit, others = found
-        self.invalid_keys = sum(key.all for key in self._round.states.keys.values())
         if culprit.counts and not self._is_invalid([*others, replace(culprit, counts=())], initial):
             blame_count(culprit, _MOMENT, self._anomalies)
             return

@@ -14,7 +14,6 @@ from functools import partial
 import numpy as np
 from msgspec.structs import replace
 
-from ..history_columns import NEVER
 from .accesses import Access, Count, RoundAccesses
 from .anomalies import REVISION_REUSED, REVISION_WENT_BACK, Anomalies, Anomaly, Evidence
 from .blame import Mismatch, blame_count, blame_mismatch
@@ -40,14 +39,16 @@ def replay_round(round_: RoundAccesses) -> Iterator[tuple[Access, int]]:
         possible = narrowed & ~access.clears | access.sets
 
 
-def blame_misfit(access: Access, possible: int, round_: RoundAccesses, ignored: int, anomalies: Anomalies) -> None:
-    """Reports a result of `replay_round`, unless it concerns the `ignored` keys."""
+def blame_misfit(access: Access, possible: int, round_: RoundAccesses, ignored: int, anomalies: Anomalies) -> int:
+    """Reports a result of `replay_round`, unless it concerns the `ignored` keys. Returns the keys that it concerns."""
     moment = f"{'Just before' if access.is_change else 'At'} revision {access.revision}"
     keys = [key for key in round_.states.keys.values() if not key.all & possible & ~access.forbidden]
+    bits = sum(key.all for key in keys)
     if not keys and not ignored:
         blame_count(access, moment, anomalies)
-    elif keys and not any(key.all & ignored for key in keys):
-        blame_mismatch(Mismatch(access, keys[0], lambda bits: bool(bits & possible), moment), round_, anomalies)
+    elif keys and not bits & ignored:
+        blame_mismatch(Mismatch(access, keys[0], lambda mask: bool(mask & possible), moment), round_, anomalies)
+    return bits
 
 
 def _place_accesses(round_: RoundAccesses) -> tuple[list[Access], list[tuple[int, int]]]:

@@ -11,7 +11,10 @@ import pytest
 
 from splitbrain.checker import Budget, check
 from splitbrain.harness.adapters.api import CONSISTENCY_MODELS
-from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
+from splitbrain.harness.adapters.declarations.consistency_levels import (
+    explain_why_workload_is_unsupported,
+    parse_consistency_model,
+)
 from splitbrain.harness.analysis.consistency import check_workload_history
 from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.workloads.catalog import WORKLOADS
@@ -74,7 +77,8 @@ def is_cell_true(workload: str, model: str, anomaly: Anomaly, cell: str) -> bool
 
 def test_every_workload_has_a_row_for_every_consistency_model() -> None:
     builtin = [name for name in WORKLOADS if not workload_source_file(name)]
-    assert [(name, model) for name in builtin for model in CONSISTENCY_MODELS if (name, model) not in TABLE] == []
+    missing = [(name, model) for name in builtin for model in CONSISTENCY_MODELS if (name, model) not in TABLE]
+    assert [row for row in missing if not explain_why_workload_is_unsupported(WORKLOADS[row[0]], row[1])] == []
 
 
 @pytest.mark.parametrize("workload, model", TABLE)

@@ -46,7 +46,8 @@ def test_generator_depends_only_on_its_seed_and_observations(name: str) -> None:
 
 @pytest.mark.parametrize("name", WORKLOADS)
 def test_every_declared_function_is_generated_early(name: str) -> None:
-    assert {op.f for op in generate_ops(name, 1, 300)} == set(WORKLOADS[name].kinds)
+    count = 3000 if WORKLOADS[name].optional_operations else 300  # A pass does not wait for optional ones.
+    assert {op.f for op in generate_ops(name, 1, count)} == set(WORKLOADS[name].kinds)
 
 
 @pytest.mark.parametrize("name", [*KEYED, "g-set", "broadcast"])

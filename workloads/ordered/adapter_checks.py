@@ -41,7 +41,8 @@ def check_requests(client: CheckClient, findings: CheckFindings) -> None:
     findings.notes += [f"no {kind} request succeeded: {error}" for kind, error in errors.items() if error]
     verdict = check(History.from_events(events), Ordered(allows_stale_reads=not client.expects_fresh_reads))
     if verdict.first_impossible is not None:
-        problem = f"gives a wrong response without any fault: {' '.join(verdict.explanation.splitlines()).rstrip('.')}"
+        lines = verdict.explanation.splitlines()
+        problem = f"gives a wrong response without any fault: {' '.join(lines[:2] + lines[2:][-1:]).rstrip('.')}"
         findings.add_finding(f"ordered-{verdict.first_impossible['f']}", problem, ADVICE, "the store has a bug")
 
 

@@ -82,7 +82,7 @@ def _describe_violation(run: RunFiles, finding: Finding, fate: Fate | None) -> l
     if fate:
         return [fate.headline, *filter(None, [fate.reason])]
     proof = split_explanation_into_short_lines("\n".join(explain_outcome(run)))
-    return [_name_violation(finding), *proof[:MAX_PROOF_LINES]]
+    return [finding.headline or _name_violation(finding), *proof[:MAX_PROOF_LINES]]
 
 
 def _name_violation(finding: Finding) -> str:

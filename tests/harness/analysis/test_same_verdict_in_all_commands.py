@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from benchmarks.ordered_histories import Simulation
 from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.campaigns import seed_search
@@ -46,6 +47,8 @@ def make_valid_history(workload: str) -> Events:
     """Returns a history of a correct store. Under eventual consistency, all reads before the final ones are stale."""
     if {WORKLOADS[workload].asked(f) for f in WORKLOADS[workload].kinds} <= OPERATIONS:
         events = simulate(generate_scenario(make_plan(workload))).history
+    elif workload == "ordered":
+        events = [{**event, "node": "n1", "op": str(event["i"])} for event in Simulation().iter_events(40)]
     elif workload == "watch":
         events = make_watch_history([[2, "k1", 1], [3, "k2", 2]])
     else:
@@ -119,6 +122,9 @@ def make_invalid_history(workload: str) -> Events:
         return make_watch_history([[3, "k2", 2]])
     events, operations_with_result = make_valid_history(workload), WORKLOADS[workload].answers - {"generate"}
     successes = [event for event in events if event["type"] == "ok"]
+    if workload == "ordered":
+        successes[-1]["value"] = {"entries": [["a", -1, None]]}
+        return events
     if workload == "long-fork":  # Two clients read two writes, and each of them sees only one.
         read = next(
             event["value"] for event in reversed(successes) if sum(step[2] is not None for step in event["value"]) > 1

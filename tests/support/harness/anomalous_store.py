@@ -13,6 +13,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from benchmarks.ordered_histories import MemoryStore
+from splitbrain.harness.adapters.clients.ordered_calls import OrderedOperation
+from splitbrain.harness.adapters.protocols.ordered import Condition, Entry, OrderedGuarantees
 from splitbrain.harness.cluster import STATUS_OK, STATUS_REJECTED, Completion, OperationAttempt
 from splitbrain.harness.driver.worker import Worker, classify_completion
 from splitbrain.workloads.bank import ACCOUNTS, OPENING_BALANCE
@@ -81,8 +84,9 @@ class AnomalousStore:
         self._before_own_update[op.process] = len(self.states) - 1
         self._seen[op.process] = len(self.states)
         self.states.append(state)
-        if op.f in REMOVALS and op.key in before and self._misbehaves(Anomaly.RESURRECTED_DELETE, 0.9):
-            self.states.append(self._resurrect(state, op.key, before[op.key]))
+        key = op.key + op.value.get("key", "") if self.workload.model == "ordered" else op.key
+        if op.f in REMOVALS and key in before and self._misbehaves(Anomaly.RESURRECTED_DELETE, 0.9):
+            self.states.append(self._resurrect(state, key, before[key]))
         self._apply_duplicate(op)
         if self._misbehaves(Anomaly.FAILED_UPDATE):
             raise RefusedError
@@ -118,6 +122,8 @@ class AnomalousStore:
         return self.states[self._seen[process]]
 
     def _read(self, state: State, op: Op) -> Any:
+        if self.workload.model == "ordered":
+            return OrderedView(self, state).run(op)
         match op.f:
             case "txn":
                 return [[f, key, self._read_key(state, key)] for f, key, _ in op.value]
@@ -156,6 +162,8 @@ class AnomalousStore:
         return [event for event in events if not self._misbehaves(Anomaly.SKIPPED_EVENT)]
 
     def _update(self, state: State, op: Op) -> Any:
+        if self.workload.model == "ordered":
+            return OrderedView(self, state).run(op)
         key, result = op.key, None
         match op.f:
             case "write" | "put" | "delete":
@@ -216,6 +224,33 @@ class AnomalousStore:
         return len(self.states)
 
 
+class OrderedView(MemoryStore):
+    """Serves the workload `ordered` from one state of an `AnomalousStore`. A value is its own version."""
+
+    def __init__(self, store: AnomalousStore, state: State) -> None:
+        super().__init__()
+        self._store, self._state = store, state
+
+    def run(self, op: Op) -> Any:
+        operation = OrderedOperation(op.f, op.key, op.value, OrderedGuarantees())
+        return operation.run(lambda call: replace(self.execute(call), version=getattr(call, "value", None)))
+
+    def read(self, key: str, at: int | None = None) -> list[Entry]:
+        value = self._store._read_key(self._state, key)
+        return [] if value is None else [Entry(key, value, value)]
+
+    def read_range(self, step: Any, at: int | None = None) -> list[Entry]:
+        self.keys = sorted(self._state)
+        return self._store._list(super().read_range(step))
+
+    def holds(self, condition: Condition) -> bool:
+        is_missing = self._state.get(condition.key) is None
+        return super().holds(condition) or (is_missing and self._store._misbehaves(Anomaly.CAS_ON_MISSING_KEY, 1))
+
+    def write(self, key: str, value: str | None) -> None:
+        self._state[key] = value
+
+
 def _require(condition: object) -> None:
     if not condition:
         raise RefusedError
@@ -238,6 +273,7 @@ class Clients:
     def __init__(self, store: AnomalousStore, seed: int) -> None:
         self._store = store
         self._mix = WorkloadMix([store.workload], seed)
+        self._binder = store.workload.binder and store.workload.binder()
         self._rng = Random(f"{seed}/clients")
         self._workers = [Worker(number, CLIENTS) for number in range(CLIENTS)]
         self._responses: dict[Worker, OperationAttempt] = {}
@@ -249,7 +285,7 @@ class Clients:
             worker = self._rng.choice(self._workers)
             if worker.open_op is not None:
                 self._advance(worker)
-            elif (op := self._mix.next_op(self._now_ns, 1)) and op.process in {ASKED_BY_ANYBODY, worker.process}:
+            elif (op := self._draw_op()) and op.process in {ASKED_BY_ANYBODY, worker.process}:
                 self._record(worker.begin_operation(op))
         for worker in self._workers:
             self._finish(worker)
@@ -267,6 +303,10 @@ class Clients:
     def _now_ns(self) -> int:
         return len(self._events) * 1_000_000
 
+    def _draw_op(self) -> Op | None:
+        op = self._mix.next_op(self._now_ns, 1)
+        return self._binder.bind(op) if op and self._binder else op
+
     def _finish(self, worker: Worker) -> None:
         while worker.open_op is not None:
             self._advance(worker)
@@ -281,6 +321,8 @@ class Clients:
         op, error = classify_completion(worker.open_op, completion)
         self._record(op, node=f"n{worker.number + 1}", error=error)
         self._mix.observe(op)
+        if self._binder:
+            self._binder.observe(worker.open_op, op)
         worker.end_operation(op)
 
     def _send(self, op: Op) -> OperationAttempt:

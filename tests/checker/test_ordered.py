@@ -1,0 +1,212 @@
+"""Tests the model `ordered`: correct stores pass, and each broken one gets its own signature."""
+
+import json
+from itertools import permutations
+from random import Random
+
+import pytest
+
+from benchmarks.ordered_histories import WITH_REVISIONS, Simulation
+from splitbrain.checker import Budget, History, HistoryError, check, make_model
+from splitbrain.checker.budget import BudgetMeter
+from splitbrain.checker.history_columns import NEVER
+from splitbrain.checker.models.catalog import infer_model_name
+from splitbrain.checker.ordered import linearization
+from splitbrain.checker.ordered.accesses import Access
+from splitbrain.checker.ordered.model import Ordered
+from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
+from tests.support.checker import ordered_stores as stores
+from tests.support.sampling import seeds
+
+BY_KEY, ATOMIC = OrderedGuarantees(), OrderedGuarantees(scans_are_atomic=True)
+NO_TIME_LIMIT = Budget(seconds=None)
+
+
+def simulate(store, guarantees, seed=1, operations=1500, clients=4, skipped=(), **options):
+    simulation = Simulation(seed, guarantees, store=store(), skipped=("value:large", *skipped), **options)
+    return History.from_events(simulation.iter_events(operations, clients))
+
+
+def list_signatures(history, model=None):
+    verdict = check(history, model or make_model("ordered"), NO_TIME_LIMIT)
+    assert verdict.verdict == ("invalid" if verdict.anomalies else "valid"), verdict.reason
+    assert not verdict.warnings
+    return {f"{rule}/{kind}".rstrip("/") for rule, row in verdict.anomalies.items() for kind in row["examples"]}
+
+
+def build_history(*operations):
+    """Each operation is (start, end, f, request, response), and perhaps a node. Without a response, it is unknown."""
+    events = []
+    for process, (start, end, f, request, response, *node) in enumerate(operations):
+        common = {"process": process, "f": f, "key": "r/", "node": next(iter(node), "n1")}
+        events.append({**common, "type": "invoke", "i": start, "value": request, "final": start >= 100})
+        events.append({**common, "type": "info" if response is None else "ok", "i": end, "value": response})
+    return History.from_events(sorted(events, key=lambda event: event["i"]))
+
+
+def put(start, key, value, **response):
+    return start, start + 1, "put", {"key": key, "value": value}, response
+
+
+def get(start, key, value, node="n1", version=None, **response):
+    entries = [] if value is None else [[key, value, version]]
+    return start, start + 1, "get", {"key": key}, {"entries": entries, **response}, node
+
+
+@pytest.mark.parametrize(
+    "store, guarantees",
+    [
+        *((store, each) for store in (stores.MemoryStore, stores.Terse) for each in (WITH_REVISIONS, ATOMIC, BY_KEY)),
+        (stores.MemoryStore, OrderedGuarantees(has_revisions=True)),
+        (stores.CountsVersionsByKey, ATOMIC),
+        (stores.LagsInScans, OrderedGuarantees(scans_are_fresh=False)),
+        (stores.LagsInScans, WITH_REVISIONS._replace(scans_are_fresh=False)),
+        (stores.ShufflesPages, OrderedGuarantees(scans_are_sorted=False)),
+        (stores.RepeatsKeys, OrderedGuarantees(scans_are_distinct=False)),
+    ],
+)
+def test_store_that_keeps_its_guarantees_passes(store, guarantees):
+    for seed in seeds(30):
+        timeouts, clients = (0, 0.02, 0.3)[seed % 3], (3, 30)[seed % 2]
+        history = simulate(store, guarantees, seed, 400, clients, timeout_probability=timeouts)
+        assert list_signatures(history) == set(), seed
+
+
+@pytest.mark.parametrize("guarantees", [WITH_REVISIONS, BY_KEY], ids=["revisions", "by key"])
+@pytest.mark.parametrize(
+    "store, skipped, signature",
+    [
+        (stores.CreatesTwice, (), "condition-ignored/put:if-absent"),
+        (stores.MatchesMissingKeys, ("delete:if-version",), "missing-key-matched/put:if-version"),
+        (stores.RefusesRightVersions, ("delete:if-version",), "wrong-refusal/put:if-version"),
+        (stores.SkipsKeysBetweenPages, ("scan:after",), "key-omitted/scan:paged"),
+        (stores.IncludesEnd, (), "key-out-of-range/scan:range"),
+        (stores.IgnoresLimits, (), "limit-exceeded/scan:limit"),
+        (stores.ShufflesPages, (), "keys-unsorted/scan"),
+        (stores.RepeatsKeys, (), "key-repeated/scan"),
+        (stores.ListsWrongVersions, ("scan:keys-only",), "wrong-version/scan"),
+    ],
+)
+def test_bug_has_one_signature(store, skipped, signature, guarantees):
+    assert list_signatures(simulate(store, guarantees, skipped=("transaction", *skipped))) == {signature}
+
+
+@pytest.mark.parametrize(
+    "store, guarantees, signature",
+    [
+        (stores.AppliesHalfOfCompactedTransactions, WITH_REVISIONS, "refused-update-happened/transaction:old"),
+        (stores.HidesOwnWrites, BY_KEY, "own-write-missed/transaction"),
+        (stores.IgnoresOldRevisions, WITH_REVISIONS, "wrong-entry/get:old"),
+        (stores.ReusesRevisions, WITH_REVISIONS, "revision-reused"),
+        (stores.CountsPagesOnly, WITH_REVISIONS, "wrong-count/scan:limit"),
+        (stores.CountsPagesOnly, ATOMIC, "wrong-count/scan:limit"),
+        (stores.TruncatesValues, BY_KEY, "value-from-nowhere/get"),
+        (stores.LosesWrites, BY_KEY, "lost-update"),
+        (stores.LagsInGets, WITH_REVISIONS, "stale-read"),
+        (stores.LagsInScans, WITH_REVISIONS, "key-omitted/scan"),
+    ],
+)
+def test_bug_is_found(store, guarantees, signature):
+    assert any(signature in list_signatures(simulate(store, guarantees, seed, 300)) for seed in range(30))
+
+
+def test_one_bug_does_not_hide_another():
+    class Store(stores.CreatesTwice, stores.MatchesMissingKeys, stores.SkipsKeysBetweenPages):
+        pass
+
+    rules = {signature.partition("/")[0] for signature in list_signatures(simulate(Store, BY_KEY))}
+    assert rules >= {"condition-ignored", "missing-key-matched", "key-omitted"}
+
+
+def test_turning_off_a_kind_avoids_its_bug():
+    assert list_signatures(simulate(stores.MatchesMissingKeys, BY_KEY, skipped=["key:missing"])) == set()
+
+
+@pytest.mark.parametrize("is_atomic, expected", [(False, set()), (True, {"not-atomic/scan"})])
+def test_only_an_atomic_scan_has_to_be_a_snapshot(is_atomic, expected):
+    scan = 0, 9, "scan", {}, {"entries": [["b", 2, None]], "atomic": is_atomic}
+    assert list_signatures(build_history(scan, put(1, "a", 1), put(3, "b", 2))) == expected
+
+
+@pytest.mark.parametrize("revision, expected", [(5, {"key-omitted/get"}), (6, set()), (1000, set())])
+def test_unknown_update_needs_a_gap(revision, expected):
+    unknown = 2, 3, "delete", {"key": "a"}, None
+    history = build_history(put(0, "a", 1, revision=5), unknown, get(4, "a", None, revision=revision))
+    assert list_signatures(history) == expected
+
+
+def test_unknown_transaction_that_was_seen_has_to_be_complete():
+    unknown = 2, 3, "transaction", {"then": [{"f": "put", "key": key, "value": 1} for key in "ab"]}, None
+    reads = get(4, "a", 1, version=7, revision=9), get(6, "b", None, revision=9)
+    assert list_signatures(build_history(put(0, "c", 1, revision=2), unknown, *reads)) == {"key-omitted/get"}
+
+
+@pytest.mark.parametrize(
+    "reads, rule, is_allowed_to_lag",
+    [
+        ([get(4, "a", None), get(100, "a", 1)], "stale-read", True),
+        ([get(100, "a", None)], "lost-update", False),
+        ([get(100, "b", 2, "n2"), get(102, "a", None, "n2"), get(104, "a", 1)], "updates-diverged", False),
+    ],
+)
+def test_wrong_get_has_a_fate(reads, rule, is_allowed_to_lag):
+    history = build_history(put(0, "a", 1), put(2, "b", 2), *reads)
+    verdict = check(history, make_model("ordered"))
+    assert (verdict.rule, verdict.fate.key) == (rule, "r/a")
+    assert list_signatures(history, Ordered(allows_stale_reads=True)) == (set() if is_allowed_to_lag else {rule})
+
+
+def test_search_that_reaches_its_limit_is_undecided(monkeypatch):
+    monkeypatch.setattr(linearization, "MAX_SEARCH_STEPS", 1)
+    puts = [(index, 50 + index, "put", {"key": "a", "value": index}, {}) for index in range(20)]
+    assert check(build_history(*puts, get(90, "a", None)), make_model("ordered")).verdict == "unknown"
+
+
+def test_search_agrees_with_trying_all_orders():
+    def is_legal(order):
+        state, now = 0b001_001, 0
+        for access in order:
+            now = max(now, access.invoked)
+            if access.returned < now or not access.allows(state):
+                return all(later.returned == NEVER for later in order[order.index(access) :])
+            state = state & ~access.clears | access.sets
+        return True
+
+    for seed in seeds(1500):
+        draw = Random(seed)
+        times, accesses = draw.sample(range(10), 10), []
+        for start, end in map(sorted, zip(times[::2], times[1::2], strict=True)):
+            access = Access(None, start, end, 1 << draw.randrange(8) & 63)
+            if draw.random() < 0.6:
+                shift = draw.choice((0, 3))
+                access.clears, access.sets = 7 << shift, 1 << draw.randrange(3) + shift
+                access.returned = draw.choice((end, end, NEVER))
+            elif draw.random() < 0.3:
+                access.counts = ((0b110_110, 1, 1),)
+            accesses.append(access)
+        expected = "valid" if any(map(is_legal, permutations(accesses))) else "invalid"
+        assert linearization.check_accesses(accesses, 0b001_001, BudgetMeter(NO_TIME_LIMIT)) == expected, seed
+
+
+def test_file_needs_no_options(tmp_path):
+    events = list(Simulation(store=stores.LagsInGets()).iter_events(150))
+    path = tmp_path / "history.jsonl"
+    path.write_text("\n".join(map(json.dumps, events)))
+    history = History.open(path)
+    assert infer_model_name(history) == "ordered"
+    assert list_signatures(history) == list_signatures(History.from_events(events)) != set()
+
+
+@pytest.mark.parametrize(
+    "f, request_, response, message",
+    [
+        ("get", None, {}, "Expected `object`"),
+        ("get", {}, {}, "`key` belongs"),
+        ("get", {"key": "a"}, {"entrys": []}, "unknown field `entrys`"),
+        ("put", {"key": "a", "value": 1, "if": {}}, {}, "needs one of"),
+        ("transaction", {"then": [{"f": "get", "key": "a"}]}, {}, "one response for each step"),
+    ],
+)
+def test_malformed_operation_is_rejected(f, request_, response, message):
+    with pytest.raises(HistoryError, match=message):
+        check(build_history((0, 1, f, request_, response)), make_model("ordered"))

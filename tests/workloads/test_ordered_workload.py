@@ -1,0 +1,88 @@
+"""Tests the requests of the workload `ordered`, their way to an adapter, and its adapter check."""
+
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from benchmarks.ordered_histories import WITH_REVISIONS, MemoryStore, Simulation
+from splitbrain.harness.adapters.clients.ordered_calls import ORDERED_OPERATIONS, OrderedOperation, ReplyError
+from splitbrain.harness.adapters.loader import AdapterError, read_capabilities
+from splitbrain.systems import Entry, Reply, System
+from splitbrain.workloads.generator import Op
+from splitbrain.workloads.ordered.adapter_checks import check_requests
+from splitbrain.workloads.ordered.generator import classify_request
+from splitbrain.workloads.ordered.kinds import OPT_IN_KINDS, REQUEST_KINDS
+from splitbrain.workloads.ordered.versions import SeenVersions
+from tests.support.checker.ordered_stores import IgnoresLimits
+
+
+@pytest.mark.parametrize("skipped", [(), OPT_IN_KINDS, ("scan", "transaction", "key", "value")])
+def test_exactly_the_kinds_that_are_on_are_sent(skipped):
+    events = [event for event in Simulation(skipped=skipped).iter_events(4000) if event["type"] == "invoke"]
+    sent = {kind for event in events for kind in classify_request(event["f"], event["value"])}
+    expected = {kind for kind in REQUEST_KINDS if kind not in skipped and kind.partition(":")[0] not in skipped}
+    assert sent | {"key:missing"} == expected | {"key:missing"}
+
+
+def test_ranges_stay_inside_the_prefix():
+    class Store(MemoryStore):
+        def read_range(self, step, at=None):
+            prefix = step.prefix[: len(step.prefix) - len(step.prefix[3:].lstrip("0123456789")) + 1]
+            assert prefix <= step.start < step.end <= prefix[:-1] + chr(ord(prefix[-1]) + 1)
+            return super().read_range(step, at)
+
+    assert any(event["f"] == "delete-range" for event in Simulation(store=Store()).iter_events(2000))
+
+
+def test_replay_uses_the_versions_of_its_own_run():
+    versions, put = SeenVersions(), Op("ordered", "put", "r/", {"key": "a", "value": 1})
+    for revision in (70, 80):
+        versions.observe(put, replace(put, type="ok", value={"revision": revision}))
+    recorded = replace(put, value={"key": "a", "value": 2, "if": {"version": 3, "age": 1}})
+    assert versions.bind(recorded).value["if"]["version"] == 70
+    assert versions.bind(Op("ordered", "get", "r/", {"key": "a", "at": 9999, "age": 0})).value["at"] == 80
+
+
+def test_scan_with_a_stuck_cursor_ends():
+    operation = OrderedOperation("scan", "r/", {"limit": 1, "paged": True}, WITH_REVISIONS)
+    assert operation.run(lambda _: Reply([Entry("r/a")], cursor="same"))["more"]
+
+
+@pytest.mark.parametrize("reply", [None, Reply(["a"]), Reply(revision="5"), Reply(applied=False)])
+def test_malformed_reply_is_blamed_on_the_adapter(reply):
+    with pytest.raises(ReplyError):
+        OrderedOperation("get", "r/", {"key": "a"}, WITH_REVISIONS).run(lambda _: reply)
+
+
+def test_adapter_gets_only_the_options_that_it_names():
+    class Store(System):
+        ordered_requests = ("scan:limit",)
+
+    assert set(read_capabilities(Store()).skip_requests) == OPT_IN_KINDS.keys() - {"scan:limit"}
+    Store.ordered_requests = ("scan:limt",)
+    with pytest.raises(AdapterError, match="scan:limt"):
+        read_capabilities(Store())
+
+
+@pytest.mark.parametrize("store_class, expected", [(MemoryStore, []), (IgnoresLimits, ["ordered-scan"])])
+def test_adapter_check_finds_an_ignored_option(store_class, expected):
+    store, numbers, methods = store_class(), count(), []
+
+    def run(f, key, value):
+        result = OrderedOperation(ORDERED_OPERATIONS[f], key, value, WITH_REVISIONS).run(store.execute)
+        return SimpleNamespace(is_ok=True, value=result)
+
+    client = SimpleNamespace(
+        run_operation=run,
+        run_or_raise=run,
+        new_key=lambda: f"t{next(numbers)}",
+        now_seconds=lambda: 0,
+        has_methods=lambda *_: True,
+        skipped_requests=(),
+        expects_fresh_reads=True,
+    )
+    check_requests(client, SimpleNamespace(notes=[], add_finding=lambda method, *_: methods.append(method)))
+    assert methods == expected
+    assert not store.compacted
