@@ -25,6 +25,7 @@ from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSummary
 from splitbrain.harness.disk.disk_fault_interface import DiskObservations
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.admin.reconfiguration import LEAVING
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     describe_fault,
@@ -408,10 +409,11 @@ def is_membership_restored(log: RunLog) -> bool:
     Until then, it is unknown which nodes form a majority.
     """
     phases = phases_reached_by_each_fault(log)
+    removing_faults = {step.fault for step in log.fault_steps if LEAVING in step.resolved}
     for fault in log.schedule:
         reached = phases.get(fault.id, set())
         was_installed = FAULT_TYPES[fault.family].changes_membership and FaultPhase.INSTALLED in reached
-        if was_installed and FaultPhase.HEAL_CONFIRMED not in reached:
+        if (was_installed or fault.id in removing_faults) and FaultPhase.HEAL_CONFIRMED not in reached:
             return False
     return True
 

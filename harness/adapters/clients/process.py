@@ -255,7 +255,10 @@ class ClientDaemon:
         if call.method in {"begin", "probe_server"} or call.method in COMMAND_LINE_METHODS:
             node_arguments.append(self._copy_nodes(call))
         method = get_member_by_any_alias(self._other_system if call.other else self._system, call.method)
-        if call.method in METHODS_WITH_NODE_NAMES and "nodes" in inspect.getfullargspec(method).kwonlyargs:
+        if (
+            call.method in METHODS_WITH_NODE_NAMES
+            and "nodes" in inspect.getfullargspec(inspect.unwrap(method)).kwonlyargs
+        ):
             method = partial(method, nodes=self._copy_nodes(call))
         result = self._group.await_result(method(*node_arguments, *call.arguments), call.timeout_seconds)
         if call.method in COMMAND_LINE_METHODS:

@@ -18,8 +18,9 @@ from splitbrain.harness.nodes.cluster_node import JOINING_NODE, PRIMARY_BUILD, C
 ANY_CONFIGURATION_INDEX = -1
 LEAVING = "leaving"
 """The key in a fault's `resolved` for the nodes that it has asked the cluster to remove. These may exit."""
-# A fault can ruin a node's attempt to join. After this many starts, the node is removed and added once more.
-MAX_JOIN_STARTS = 4
+# A fault can ruin a node's first start. A learner that has been restarted gets this long to become a voter, times
+# `time_scale`. Then it is removed and added once more.
+REJOIN_AFTER_SECONDS = 6.0
 
 
 class Reconfiguration:
@@ -28,6 +29,8 @@ class Reconfiguration:
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
         self._lifecycle, self._ctx = lifecycle, ctx
         self._start_counts_before_join: dict[str, int] = {}
+        self._restart_seconds: dict[str, float] = {}
+        self._repeated_joins: set[str] = set()
         self._join_error: str | None = None
         self.request_count = 0
         self.deleted_file_count = 0
@@ -40,15 +43,21 @@ class Reconfiguration:
         current = admin.fetch_membership()
         if current is None or not current.settled:
             return None
-        stuck = self._retire_and_start_nodes(current) if admin.removal_is_final else set()
+        if admin.removal_is_final:
+            self._retire_and_start_nodes(current)
         if (current.voters, current.learners) != (frozenset(voters), frozenset(learners)):
             self.announce_voters(voters)
+            stuck = set(filter(self._is_join_stuck, current.learners))
+            self._repeated_joins |= stuck
             self.request_count += 1
             admin.request_membership_change(current, set(voters) - stuck, learners)
             return None
         if current.index <= after_index or any(self._ctx.nodes[name].is_retired for name in voters):
             return None
-        return {"configured": current.index, "voters": sorted(voters)}
+        evidence: Evidence = {"configured": current.index, "voters": sorted(voters)}
+        if self._repeated_joins:
+            evidence["joined_again"] = sorted(self._repeated_joins)
+        return evidence
 
     def restore(self) -> Evidence | None:
         return self.advance(self._ctx.admin.nodes)
@@ -68,8 +77,7 @@ class Reconfiguration:
             evidence["reason"] = self._join_error
         return evidence
 
-    def _retire_and_start_nodes(self, current: Membership) -> set[str]:
-        """Returns the learners that keep failing to start."""
+    def _retire_and_start_nodes(self, current: Membership) -> None:
         for name in self._ctx.admin.nodes:
             node = self._ctx.nodes[name]
             is_member = name in current.voters | current.learners
@@ -79,11 +87,14 @@ class Reconfiguration:
                 node.retire()
                 self.deleted_file_count += node.wipe_data()
                 self._start_counts_before_join[name] = node.start_count
-        return {
-            name
-            for name, count in self._start_counts_before_join.items()
-            if name in current.learners and self._ctx.nodes[name].start_count - count >= MAX_JOIN_STARTS
-        }
+                self._restart_seconds.pop(name, None)
+
+    def _is_join_stuck(self, name: str) -> bool:
+        start_count = self._ctx.nodes[name].start_count
+        if start_count - self._start_counts_before_join.get(name, start_count) < 2:
+            return False
+        now = self._lifecycle.now_seconds()
+        return now - self._restart_seconds.setdefault(name, now) > REJOIN_AFTER_SECONDS * self._lifecycle.time_scale
 
     def _start_as_new_member(self, node: ClusterNode) -> None:
         try:

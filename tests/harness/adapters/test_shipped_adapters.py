@@ -167,3 +167,23 @@ def test_a_purge_of_nats_removes_nothing_but_its_filler(tmp_path):
         assert clients.run_operation("n1", "append", "a", "after").status == 200
         assert clients.run_operation("n1", "elements", "a").body["value"] == ["before", "after"]
         assert clients.run_operation("n1", "elements", "filler").body["value"] == []
+
+
+@pytest.mark.thorough
+def test_etcd_keeps_its_data_through_transfers_and_changes_of_members(tmp_path: Path) -> None:
+    with contextlib.closing(open_cluster_in(tmp_path, prepare_or_skip("etcd"))) as cluster:
+        cluster.enable_automatic_restarts()
+        observer = ClusterObserver(cluster)
+        observer.await_event("leader-elected")
+        clients = NodeClients(observer)
+        assert clients.run_operation("n1", "write", "r", 1).status == 200
+        for arguments in (
+            ("transfer", "transfer", "leader"),
+            ("replace", "replace", "one"),
+            ("members", "shrink", "followers"),
+        ):
+            observer.inject(fault := make_fault(*arguments))
+            observer.await_phase(fault, FaultPhase.TOOK_EFFECT)
+            observer.heal(fault)
+            observer.await_phase(fault, FaultPhase.HEAL_CONFIRMED)
+        assert clients.read_at_all_nodes("read", "r") == dict.fromkeys(NODES, 1)

@@ -126,6 +126,14 @@ def test_node_may_panic_while_a_compound_fault_changes_a_clock(run, changes_cloc
     assert [finding.node for finding in run.analyze_findings()] == ([] if changes_clock else ["n1", "n2"])
 
 
+def test_only_the_node_that_a_compound_fault_removes_may_exit(run):
+    run.add_fault("compound", "n3", 3, 5, "interrupted-removal")
+    run.log.fault_steps[0].resolved["leaving"] = ["n1"]
+    for node in ("n1", "n2"):
+        run.exit_node(node, 4, PANIC, crashed=True)
+    assert [finding.node for finding in run.analyze_findings()] == ["n2"]
+
+
 def test_failed_start_gives_its_first_error_and_blames_no_fault(run):
     parameters = {"phase": "catch-up", "method": "kill before", "point": "create snap/*.snap"}
     run.log.schedule = (Fault("crash-1", "crash", "kill", ("one",), parameters, 0, 1),)

@@ -9,7 +9,6 @@ from splitbrain.harness.adapters.cluster_admin_actions import Membership
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.faults.admin.reconfiguration import (
     LEAVING,
-    MAX_JOIN_STARTS,
     Reconfiguration,
     would_wipe_second_node,
 )
@@ -19,7 +18,7 @@ class Cluster:
     def __init__(self, fake_nodes):
         self.admin = Mock(nodes=("n1", "n2"), removal_is_final=True)
         self.ctx = msgspec.structs.replace(fake_nodes.context, admin=self.admin, get_program=Mock())
-        self.lifecycle = Mock(resolved={})
+        self.lifecycle = Mock(resolved={}, time_scale=1, now_seconds=Mock(side_effect=[0, 60]))
         self.reconfiguration = Reconfiguration(self.lifecycle, self.ctx)
         self.node = fake_nodes.nodes["n2"]
         self.node.wipe_data = Mock(return_value=3)
@@ -64,10 +63,12 @@ def test_retired_node_stays_down_until_it_can_join(cluster):
 def test_learner_that_cannot_start_is_removed_again(cluster):
     cluster.advance(BOTH, ONE)
     cluster.advance(BOTH, ONE, ["n2"])
-    cluster.node.start_count += MAX_JOIN_STARTS
+    cluster.node.start_count += 1
+    cluster.advance(BOTH, ONE, ["n2"])
     cluster.advance(BOTH, ONE, ["n2"])
     cluster.advance(BOTH, ONE)
-    assert [call.args[1] for call in cluster.admin.request_membership_change.mock_calls] == [BOTH, BOTH, ONE, BOTH]
+    assert [call.args[1] for call in cluster.admin.request_membership_change.mock_calls] == [BOTH] * 3 + [ONE, BOTH]
+    assert cluster.advance(BOTH, BOTH)["joined_again"] == ["n2"]
 
 
 def test_no_healthy_node_is_wiped_beside_a_damaged_one(cluster):

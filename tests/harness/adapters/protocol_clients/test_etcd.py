@@ -30,7 +30,7 @@ def gateway(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("message", "error"),
+    "message, error",
     [
         ("too many requests", NotDone),
         ("rpc not supported for learner", NotDone),
@@ -68,7 +68,7 @@ def test_other_data_of_an_external_cluster_is_left_alone(gateway):
 
 
 @pytest.mark.parametrize(
-    ("voters", "learners", "wanted", "expected"),
+    "voters, learners, wanted, expected",
     [
         ("123", "", "12", ("cluster/member/remove", {"ID": "3"})),
         ("12", "", "123", ("cluster/member/add", {"peerURLs": ["http://127.0.0.3:2380"], "isLearner": True})),
