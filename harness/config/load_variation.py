@@ -70,11 +70,19 @@ def list_disabled_requests_of_workload(plan: Plan, name: str) -> list[str]:
     return [*plan.skip_requests, *dict(plan.unsupported_requests), *omitted]
 
 
+def list_enabled_requests(plan: Plan) -> list[str]:
+    kinds = set(plan.adapter_requests).intersection(list_optional_requests(plan))
+    for name in plan.workloads:
+        skipped = WORKLOADS[name].select_skipped_kinds(list_disabled_requests_of_workload(plan, name))
+        kinds |= set(WORKLOADS[name].list_request_kinds()) - skipped
+    return sorted(kinds)
+
+
 def describe_varied_load(plan: Plan) -> str | None:
     """Returns one line about the periods of the load, or None if it is steady."""
     periods, parts = plan.load_periods, []
     if plan.opening_seconds:
-        parts.append(f"{plan.opening_seconds:.2g} s without faults first")
+        parts.append(f"an opening of {plan.opening_seconds:.2g} s")
     if plan.rate and any(period.rate_scale != 1 for period in periods):
         parts.append(f"{_format_range(plan.rate * period.rate_scale for period in periods)} operations/s")
     if any(period.clients for period in periods):

@@ -12,6 +12,7 @@ from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.analysis.failure_signature import compute_finding_signature
 from splitbrain.harness.analysis.findings import Finding, find_primary_violation
+from splitbrain.harness.config.load_variation import list_enabled_requests
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay import render_html_report_if_missing
@@ -174,4 +175,6 @@ def _describe_setup(scenario: Scenario) -> str:
     parts = [nodes, format_count(plan.concurrency, "client"), faults, f"{plan.seconds:g} s"]
     if plan.varied_options:
         parts.append(f"with {join_with_and(plan.varied_options)}")
+    if plan.omitted_requests:
+        parts.append(f"only {join_with_and(list_enabled_requests(plan))} requests")
     return ", ".join(parts)

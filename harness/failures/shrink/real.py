@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import itertools
 import shutil
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.findings import find_primary_violation
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.config.load_variation import describe_varied_load, list_enabled_requests, list_optional_requests
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.episodes import Episode
@@ -140,7 +141,7 @@ def shrink_real_cluster_run(
 
 
 def describe_scenario_settings_and_faults(scenario: Scenario) -> tuple[str, ...]:
-    """Describes a scenario in a few lines: its randomly chosen store settings, and its faults if there are few."""
+    """Describes a scenario in a few lines: its randomly chosen store settings, its faults if few, and its load."""
     plan = scenario.plan
     lines = []
     if plan.varied_options:
@@ -149,6 +150,10 @@ def describe_scenario_settings_and_faults(scenario: Scenario) -> tuple[str, ...]
         lines += [f"{fault.family}: {describe_fault(fault, has_leader=plan.has_leader)}" for fault in scenario.faults]
     if len(unroll_rounds(scenario).faults) > len(scenario.faults):
         lines.append(f"the faults repeat every {scenario.round_ns / SECOND:.1f} s")
+    if description := describe_varied_load(plan):
+        lines.append(f"varied load: {description}")
+    if plan.omitted_requests or list_optional_requests(plan):
+        lines.append(f"kinds of request left: {', '.join(list_enabled_requests(plan))}")
     return tuple(lines)
 
 
@@ -211,20 +216,33 @@ class _RealShrinker:
         self._reduce_to_few_episodes()
         if self.best.faults:
             self._accept_first_candidate([real_passes.keep_faults(self.best, [])])
-        passes: list[Callable[[Scenario], Iterable[Scenario]]] = [
+        self._run_passes(
             lambda best: real_passes.remove_episodes(best, self._rank_episodes()),
             lambda best: real_passes.remove_single_faults(best, self._rank_episodes()),
             lambda best: real_passes.simplify_scripted_faults(best, self._best_run),
             real_passes.reset_varied_settings,
+            real_passes.flatten_load,
             real_passes.shorten_run,
+        )
+        for kinds in real_passes.group_optional_requests(self.best, self._best_run):
+            self._remove_requests(kinds)
+        self._run_passes(
             real_passes.remove_nodes_and_clients,
             lambda best: real_passes.reduce_load(best, self._violation, self._best_run),
-        ]
+        )
+
+    def _run_passes(self, *passes: Callable[[Scenario], Iterable[Scenario]]) -> None:
         for generate_candidates in passes:
             is_shorter = generate_candidates is real_passes.shorten_run
             required_failures = REQUIRED_FAILURES_WHEN_SHORTER if is_shorter else REQUIRED_FAILURES
             while self._accept_first_candidate(generate_candidates(self.best), required_failures):
                 pass
+
+    def _remove_requests(self, kinds: Sequence[str]) -> None:
+        """Omits all of these kinds of request, or else what it can of each half."""
+        if not self._accept_first_candidate(real_passes.omit_requests(self.best, kinds)) and len(kinds) > 1:
+            self._remove_requests(kinds[: len(kinds) // 2])
+            self._remove_requests(kinds[len(kinds) // 2 :])
 
     def describe_cost(self) -> str:
         minutes = self._series.budget_seconds / 60
@@ -301,6 +319,8 @@ class _RealShrinker:
             self._tried_digests.add(digest)
             self.candidate_count += 1
             label = f"candidate {self.candidate_count} ({scenario_size(candidate)})"
+            if omitted := set(candidate.plan.omitted_requests).difference(self.best.plan.omitted_requests):
+                label += f" without {format_count(len(omitted), 'kind')} of request"
             quick_candidate = self._shorten_recovery_timeout(candidate)
             failed = tried = 0
             while failed == tried < required_failures:

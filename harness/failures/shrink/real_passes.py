@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.load_variation import list_optional_requests
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
@@ -21,6 +22,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.rounds import FORMER_LEADER_PARAMETER, LeaderExchange
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.search.request_coverage import list_suspect_requests
 from splitbrain.workloads.scripted_load import extract_operations_to_replay
 
 SMALL_CLIENT_COUNT = 6
@@ -64,6 +66,33 @@ def reset_varied_settings(scenario: Scenario) -> Iterator[Scenario]:
         yield replace_scenario_fields(scenario, varied_options=())
     for removed in options:
         yield replace_scenario_fields(scenario, varied_options=tuple(other for other in options if other != removed))
+
+
+def flatten_load(scenario: Scenario) -> Iterator[Scenario]:
+    """Replaces a varied load with a steady one: at the usual rate, or else at the highest."""
+    plan = scenario.plan
+    if plan.load_periods:
+        for scale in (1, max(period.rate_scale for period in plan.load_periods)):
+            yield replace_scenario_fields(scenario, load_periods=(), rate=plan.rate * scale)
+
+
+def group_optional_requests(scenario: Scenario, failed_run: RunFiles) -> list[list[str]]:
+    """Returns the kinds of request to remove: the innocent ones, and then the suspects. Variants precede operations."""
+    history = read_json_lines(failed_run.folder / "history.jsonl")
+    wrong_operations = [verdict.get("first_impossible") for verdict in failed_run.checks]
+    suspects = list_suspect_requests(scenario.plan, history, wrong_operations)
+    suspects += [kind.partition(":")[0] for kind in suspects]
+    kinds = list_optional_requests(scenario.plan)[::-1]
+    return [[kind for kind in kinds if kind not in suspects], [kind for kind in kinds if kind in suspects]]
+
+
+def omit_requests(scenario: Scenario, kinds: Collection[str]) -> Iterator[Scenario]:
+    """Omits these kinds of request, except for an operation of which a variant remains."""
+    needed = {kind.partition(":")[0] for kind in list_optional_requests(scenario.plan) if kind not in kinds}
+    if omitted := set(kinds) - needed:
+        yield replace_scenario_fields(
+            scenario, omitted_requests=tuple(sorted(omitted.union(scenario.plan.omitted_requests)))
+        )
 
 
 def shorten_run(scenario: Scenario) -> Iterator[Scenario]:

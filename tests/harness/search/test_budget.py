@@ -42,7 +42,7 @@ def spend_budget(monkeypatch, outcome, operations):
     """Spends a budget of 100 s on runs of 30 s by a fake clock, and returns the report mode of each run."""
     report_modes = []
 
-    def fake_run(plan, *_, report):
+    def fake_run(plan, *_, report, **__):
         report_modes.append(report)
         return msgspec.structs.replace(make_run_result(plan, outcome, []), operations={"ok": operations})
 

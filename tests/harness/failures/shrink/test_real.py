@@ -42,6 +42,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.scripted_load import PlannedOp
+from splitbrain.workloads.varied_load import LoadPeriod
 from tests.support.harness.nested_pytest import run_pytest_with_plugin
 from tests.support.harness.sample_run_folder import FAULTS, write_run_folder
 
@@ -74,7 +75,7 @@ def shrink_with_fake_store(
     """Shrinks the run as if the store failed whenever the given function returns True."""
     run_numbers = itertools.count(1)
 
-    def run_shrinker(fails: FailurePredicate, budget: float = 3600.0) -> ShrinkResult:
+    def run_shrinker(fails: FailurePredicate, budget: float = 3600.0, original: Scenario = SCENARIO) -> ShrinkResult:
         def run_scenario(scenario: Scenario, *_: object, **__: object) -> RunResult:
             folder = tmp_path / f"run-{next(run_numbers)}"
             has_failed = fails(scenario)
@@ -83,7 +84,7 @@ def shrink_with_fake_store(
             return replace(run_result, run=str(folder), findings=read_run(failed_run).findings if has_failed else [])
 
         monkeypatch.setattr(real, "run_scenario", run_scenario)
-        return shrink_real_cluster_run(SCENARIO, failed_run, failed_run / "t", budget, SilentProgress())[0]
+        return shrink_real_cluster_run(original, failed_run, failed_run / "t", budget, SilentProgress())[0]
 
     return run_shrinker
 
@@ -104,6 +105,17 @@ def test_result_has_only_the_faults_clients_and_keys_that_the_failure_needs(
         1.0,
         (real.MEASUREMENT_RUNS, real.MEASUREMENT_RUNS),
     )
+
+
+def test_result_has_a_steady_load_and_only_the_kinds_of_request_that_the_failure_needs(
+    shrink_with_fake_store: Callable[..., ShrinkResult],
+) -> None:
+    plan = replace(PLAN, adapter_requests=("sql:a", "sql:b", "sql:c"), load_periods=(LoadPeriod(2, 3),))
+    result = shrink_with_fake_store(
+        lambda scenario: {"cas", "cas:missing-key", "sql:b"}.isdisjoint(scenario.plan.omitted_requests),
+        original=replace(SCENARIO, plan=plan),
+    )
+    assert result.scenario.summary == ("kinds of request left: cas, cas:missing-key, read, sql:b, write",)
 
 
 def test_fault_that_was_active_during_the_violation_is_removed_if_the_failure_does_not_need_it(
