@@ -64,10 +64,10 @@ def check_adapter_unless_cached(
 ) -> AdapterCheckResult | None:
     """Returns the result of the adapter check, and runs the check only if no result is cached.
 
-    Returns None for the adapters that come with Splitbrain, which need no check. Raises `ClusterError` if the nodes do
-    not start.
+    Returns None if all of the adapter's code comes with Splitbrain. Raises `ClusterError` if the nodes do not start.
     """
-    if adapter.name.partition(":")[0] in SHIPPED_ADAPTERS:
+    steps = list_steps_before_run(adapter.capabilities)
+    if adapter.name.partition(":")[0] in SHIPPED_ADAPTERS or not steps:
         return None
     for scope in CacheScope:
         if cached := _read_cache_entry(_cache_file_path(adapter, node_count, scope)):
@@ -75,7 +75,6 @@ def check_adapter_unless_cached(
             notes = [] if result.is_complete else result.notes
             break
     else:
-        steps = list_steps_before_run(adapter.capabilities)
         result = check_adapter_and_cache_result(adapter, open_cluster, print_message, node_count, steps)
         notes = result.notes
     for message in result.warning_messages:

@@ -55,6 +55,10 @@ def list_steps_before_run(capabilities: AdapterCapabilities) -> list[CheckStep]:
     operations = {workload.asked(kind).replace("-", "_") for workload in WORKLOADS.values() for kind in workload.kinds}
     if not inherited or not operations.intersection(capabilities.methods).issubset(inherited):
         return list_steps()
+    if capabilities.compose and not (
+        capabilities.has_leader or capabilities.has_local_state or capabilities.maintenance
+    ):
+        return []  # Not even `command` is the adapter's own.
     # As one group, the steps need only one cluster.
     return [msgspec.structs.replace(step, is_disruptive=True) for step in list_steps() if not step.tests_client]
 
