@@ -553,6 +553,12 @@ def http_request(
     return trace.last_response
 
 
+def close_http_connection(node: Node) -> None:
+    """Makes this thread's next `http_request` to the node use a new connection."""
+    if connection := getattr(_thread_state, "connections", {}).pop((node.host, node.port), None):
+        connection.close()
+
+
 # These aliases exist so that adapters written for earlier releases keep working.
 Answer = HttpResponse
 Differs = CasMismatch

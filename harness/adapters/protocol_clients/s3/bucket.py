@@ -10,7 +10,7 @@ from http.client import HTTPException
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_plus
 
-from splitbrain.harness.adapters.api import Node, NotDone
+from splitbrain.harness.adapters.api import Node, NotDone, Unreachable
 from splitbrain.harness.adapters.protocol_clients.s3.wire import S3Error, S3Sender
 from splitbrain.harness.adapters.protocols.ordered import Condition, Entry, Reply, Scan
 
@@ -28,10 +28,10 @@ def preparing_update() -> Iterator[None]:
     """Surrounds requests that do not change the operation's key, so that the operation certainly fails with them."""
     try:
         yield
-    except NotDone:
-        raise
-    except REQUEST_ERRORS as error:
-        raise NotDone(f"before the update: {error}", final=True) from error
+    except S3Error as error:
+        raise NotDone(error, final=True) from error
+    except (OSError, HTTPException) as error:
+        raise Unreachable(f"before the update: {error}") from error
 
 
 @dataclass(frozen=True)

@@ -22,7 +22,7 @@ from botocore.parsers import ResponseParserError, RestXMLParser
 from botocore.serialize import create_serializer
 from botocore.utils import percent_encode_sequence
 
-from splitbrain.harness.adapters.api import HttpResponse, Node, NotDone, http_request
+from splitbrain.harness.adapters.api import HttpResponse, Node, NotDone, close_http_connection, http_request
 
 # The errors of the S3 API reference that reject a request before it changes anything. All others leave the outcome
 # open: InternalError, SlowDown and ServiceUnavailable may follow a partial write, and NoSuchUpload a completed one.
@@ -100,7 +100,12 @@ class S3Sender:
             signed = AWSRequest(method, f"http://{node.address}{path}", headers, body)
             self._signer.add_auth(signed)
             headers = dict(signed.headers.items())
-        return _parse_response(operation, http_request(node, method, path, body or None, headers))
+        response = http_request(node, method, path, body or None, headers)
+        if body and response.status >= 300:
+            # A server that has not read the body may close the connection unannounced, which would leave the outcome of
+            # the next request unknown.
+            close_http_connection(node)
+        return _parse_response(operation, response)
 
 
 def _parse_response(operation: str, response: HttpResponse) -> dict[str, Any]:
