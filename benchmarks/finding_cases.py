@@ -62,6 +62,8 @@ ANY_PLANTED_BUG = Signature(not_evidence="the disk failed: ")
 
 # A node that was killed while it received a snapshot has a commit index beyond its log.
 ETCD_10219 = Signature(checks=frozenset({"exit", "liveness", "log"}), log=r"state\.commit \d+ is out of range")
+# A leader that hangs in a sync revokes the leases that its successor has renewed.
+ETCD_15247 = Signature(checks=frozenset({"history"}), evidence=r"^Gone early: ")
 # The two bugs that lose acknowledged writes leave no trace in a log. Only their controls show that the loss is theirs.
 ETCD_14370 = Signature(checks=frozenset({"history"}))
 ZOOKEEPER_4643 = Signature(checks=frozenset({"history", "replicas"}))
@@ -101,6 +103,13 @@ CASES = (
         faulty=Release("etcd", "3.4.16", Origin.CONDA_FORGE),
         fixed=Release("etcd", "3.4.23", Origin.DEBIAN_12),
         bugs={"etcd-14370": ETCD_14370},
+    ),
+    *known_cases(
+        str(Path(__file__).parents[1] / "examples" / "etcd" / "etcd_grpc.py"),
+        nodes=3,
+        faulty=Release("etcd", "3.4.23", Origin.DEBIAN_12),
+        fixed=Release("etcd", "3.5.16", Origin.DEBIAN_13),
+        bugs={"etcd-15247": ETCD_15247},
     ),
     *known_cases(
         "zookeeper",

@@ -21,6 +21,7 @@ from .explain import explanation
 from .fate.classifier import Classifier
 from .fate.verdicts import add_fate
 from .history import History, Op, require_history_instance
+from .leases import anomalies as lease_anomalies
 from .models.base import Model, ModelError, format_frozen_value, validate_operations
 from .models.embedded_keys import (
     reject_reads_with_key_in_value_field,
@@ -441,7 +442,7 @@ def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> 
         verdict.rule = next((kind for kind, row in verdict.anomalies.items() if row["forbidden"]), model.name)
         # Warn if clients seem to write one type and read another, such as "6" and 6. Skip this for tests of watches
         # (change notifications). There, writes return revision numbers, which could be mistaken for stored values.
-        if verdict.way not in {watch_anomalies.ALGORITHM, ordered_anomalies.ALGORITHM}:
+        if verdict.way not in {watch_anomalies.ALGORITHM, ordered_anomalies.ALGORITHM, lease_anomalies.ALGORITHM}:
             verdict.warnings = [*verdict.warnings, *collect_type_mismatch_warnings(history)]
     return verdict
 

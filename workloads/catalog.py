@@ -5,6 +5,7 @@ from __future__ import annotations
 from splitbrain.workloads.append import APPEND, SESSIONS
 from splitbrain.workloads.bank import BANK
 from splitbrain.workloads.counters import COUNTER, G_COUNTER, PN_COUNTER
+from splitbrain.workloads.leases.workload import EXPIRY, LEASE
 from splitbrain.workloads.locks import FENCED_LOCK, LOCK, OWNED_LOCK, REENTRANT_LOCK
 from splitbrain.workloads.ordered.workload import ORDERED
 from splitbrain.workloads.queues import KAFKA, QUEUE, STACK, UNORDERED_WORK_QUEUE, WORK_QUEUE
@@ -26,5 +27,6 @@ WORKLOADS: dict[str, Workload] = {
         *(G_SET, BROADCAST, G_COUNTER, PN_COUNTER, UNIQUE_IDS, ECHO, KAFKA, LIN_KV),
         WATCH,
         ORDERED,
+        *(LEASE, EXPIRY),
     )
 }

@@ -26,6 +26,11 @@ class HealedCluster(Protocol):
     def has_node_failure(self) -> bool:
         """Returns whether a node has failed in a way that ends the run."""
 
+    def has_had_clock_fault(self) -> bool: ...
+
+    def count_disruptions(self) -> int:
+        """Returns a number that grows with each election and each crash of a node."""
+
     def wait_before_retry(self, deadline_ns: int) -> None:
         """Pauses briefly, but not beyond the deadline."""
 

@@ -104,6 +104,9 @@ class Workload(EarlierKeywords, frozen=True):
     sample_updates: Callable[[int], Iterable[UpdateProbe]] = lambda _marker: ()
     """Returns updates that write the given number, for the adapter check of lost responses."""
     binder: Callable[[], Binder] | None = None
+    timer_seconds: float = 0.0
+    """The length of the store's timers under test, if any. Chaos then plans faults that outlast them, and the generator
+    sets its own pace, with clients of its own (`timed_load.py`)."""
 
     def __post_init__(self) -> None:
         self._merge_earlier_keywords(_DEFAULTS)

@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Any
 
 from ..history import History, HistoryError
+from ..leases.model import TIMER_FUNCTIONS, Leases
 from ..ordered.model import Ordered
 from ..questions import make_model_answer
 from .base import Model, ModelError, Start, needs_whole_history, validate_operations
@@ -69,6 +70,7 @@ MODELS: dict[str, type[Model]] = {
     "etcd": EtcdModel,
     "kafka": Kafka,
     "watch": Watch,
+    "lease": Leases,
     "long-fork": LongFork,
     "comments": Comments,
     "sequential": Sequential,
@@ -162,6 +164,8 @@ def find_models_supporting_functions(functions: Collection[str]) -> list[str]:
     models = {name: model for name, model in MODELS.items() if model not in {Versioned, Ordered}}
     if "watch" not in functions:
         del models[Watch.name]
+    if TIMER_FUNCTIONS.isdisjoint(functions):
+        del models[Leases.name]
     # Prefer models that use exactly these function names. Try aliases only if there is no such model.
     names = [name for name, model in models.items() if (model.functions | model.unfolds).issuperset(functions)]
     if not names:

@@ -15,6 +15,7 @@ from splitbrain.checker import History, Verdict, rules
 from splitbrain.checker.fate.classifier import Classifier
 from splitbrain.checker.fate.record import Anomaly
 from splitbrain.checker.fate.verdicts import RULE_BY_ANOMALY
+from splitbrain.checker.leases import anomalies as lease_anomalies
 from splitbrain.checker.ordered.anomalies import ALGORITHM as ORDERED_ALGORITHM
 from splitbrain.checker.subhistories import split_into_independent_objects
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
@@ -67,6 +68,8 @@ def convert_verdict_to_findings(log: RunLog, workload: str, verdict: Verdict) ->
         yield from _watch_findings(workload, verdict)
     elif verdict.way == ORDERED_ALGORITHM:
         yield from _ordered_findings(log, workload, verdict)
+    elif verdict.way == lease_anomalies.ALGORITHM:
+        yield from _lease_findings(workload, verdict)
     elif verdict.verdict == "invalid":
         yield from _anomaly_findings(log, workload, verdict)
 
@@ -127,6 +130,23 @@ def _ordered_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
                 headline=example["headline"],
             )
             yield _add_role(finding, example["invoke_time"], example["return_index"], NodeRoles(log))
+
+
+def _lease_findings(workload: str, verdict: Verdict) -> Iterator[Finding]:
+    for rule, summary in verdict.anomalies.items():
+        example = summary["example"]
+        yield Finding(
+            Outcome.VIOLATION,
+            Check.LIVENESS if rule == lease_anomalies.NEVER_EXPIRED else Check.HISTORY,
+            rule=rule,
+            subject=workload,
+            promise=WORKLOADS[workload].promise,
+            node=example["node"] or "",
+            evidence=example["explanation"],
+            at_ns=example["time"],
+            key=example["key"],
+            headline=example["headline"],
+        )
 
 
 def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:

@@ -112,6 +112,8 @@ def _validate_builtin_store_requests(workload: Workload) -> None:
         request_name = workload.asked(kind)
         if request_name == "watch-changes":
             raise UsageError("the built-in Raft store has no watches; choose a store with them, such as --system etcd")
+        if workload.model == "lease":
+            raise UsageError("the keys of the built-in Raft store never expire; choose another store with --system")
         if request_name not in OPERATIONS:
             raise UsageError(
                 f"workload {workload.name!r} has the operation {kind!r}, but the built-in Raft store has no request for"

@@ -59,6 +59,8 @@ DEFAULT_WORKLOAD_GROUPS = (
     ("counter",),
     ("elements",),
     ("unique-ids",),
+    ("lease",),
+    ("expiry",),
     ("ordered",),
 )
 WORKLOADS_WITH_DELETES = ("kv", "strings")

@@ -28,7 +28,7 @@ from splitbrain.workloads.workload import FinalPhase, Workload
 
 # The built-in workloads that a user may replace by defining a workload with the same name. Normally such a name clash
 # is an error. These are exempt because users may have chosen the names before the built-in workloads existed.
-REPLACEABLE_BUILT_IN_WORKLOADS = frozenset({"ordered", "watch"})
+REPLACEABLE_BUILT_IN_WORKLOADS = frozenset({"expiry", "lease", "ordered", "watch"})
 
 _source_files_by_workload: dict[str, str] = {}
 _adapter_files: set[str] = set()

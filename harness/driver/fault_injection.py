@@ -23,6 +23,7 @@ from splitbrain.harness.faults.scheduling.triggers import (
     SchedulerAction,
     StartFault,
 )
+from splitbrain.workloads.timed_load import TimedLoad
 from splitbrain.workloads.varied_load import VariedLoad
 
 
@@ -37,10 +38,11 @@ def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
         for fault in loop.kills_awaiting_leader.values():
             loop.cluster.inject(fault)
         loop.kills_awaiting_leader.clear()
+    load = loop.load.other_load if isinstance(loop.load, TimedLoad) else loop.load
     if (
         not loop.unrecovered_faults
-        and isinstance(loop.load, VariedLoad)
-        and (idle_end_ns := loop.load.begin_pending_idle_period(now_ns))
+        and isinstance(load, VariedLoad)
+        and (idle_end_ns := load.begin_pending_idle_period(now_ns))
     ):
         scheduler.suspend_schedule(scheduler.next_due_ns, idle_end_ns)
         loop.log.faults_delayed = True

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
+from splitbrain.harness.driver.clock_faults import measure_seconds_since_clock_fault
 from splitbrain.harness.driver.final_reads import send_to_every_node
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.operations import invoke_operation
@@ -50,6 +51,13 @@ class LoopCluster:
 
     def has_node_failure(self) -> bool:
         return self._loop.log.has_node_failure
+
+    def has_had_clock_fault(self) -> bool:
+        return measure_seconds_since_clock_fault(self._loop.log, (), self._loop.elapsed_ns()) is not None
+
+    def count_disruptions(self) -> int:
+        log = self._loop.log
+        return len(log.elections) + sum(map(len, log.crash_times.values()))
 
     def wait_before_retry(self, deadline_ns: int) -> None:
         wait_before_retry(self._loop, deadline_ns)

@@ -86,7 +86,7 @@ def may_return_stale_state(op: Op, store_consistency: str) -> bool:
     workload = WORKLOADS[op.workload]
     if not workload.is_read(op.f, op.value):
         return False
-    if workload.invariants is not None:
+    if workload.invariants is not None or workload.timer_seconds:
         return store_consistency != LINEARIZABLE
     return get_required_consistency_model(op.workload, store_consistency) != LINEARIZABLE
 

@@ -56,6 +56,7 @@ from splitbrain.workloads.generator import GENERATOR_VERSION
 from splitbrain.workloads.load import LONG_TIMEOUT_CLIENT_STRIDE, GeneratedLoad, Load, TimeoutSampler
 from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.scripted_load import PlannedOp, ScriptedLoad
+from splitbrain.workloads.timed_load import TimedLoad, choose_reserved_workers
 from splitbrain.workloads.varied_load import VariedLoad
 
 # The number of clients per node when the performance of two builds is compared. It is small because with more clients,
@@ -117,9 +118,31 @@ def _create_timeout_sampler(plan: Plan, timing: ClusterTiming) -> TimeoutSampler
 def _create_generated_load(
     plan: Plan, timing: ClusterTiming, timeouts: TimeoutSampler, generator_version: int, faults_end_ns: int
 ) -> Load:
-    workloads = [WORKLOADS[name] for name in plan.workloads]
-    disabled_requests = {name: list_disabled_requests_of_workload(plan, name) for name in plan.workloads}
-    mix = WorkloadMix(workloads, plan.seed, generator_version, disabled_requests, list_flexible_workloads(plan))
+    def create_mix(names: Sequence[str]) -> WorkloadMix:
+        disabled_requests = {name: list_disabled_requests_of_workload(plan, name) for name in names}
+        workloads = [WORKLOADS[name] for name in names]
+        return WorkloadMix(workloads, plan.seed, generator_version, disabled_requests, list_flexible_workloads(plan))
+
+    timed_mixes = {name: create_mix([name]) for name in plan.workloads if WORKLOADS[name].timer_seconds}
+    if not timed_mixes:
+        return _create_paced_load(plan, create_mix(plan.workloads), timing, timeouts, faults_end_ns)
+    node_count = len(plan.topology.client_nodes)
+    paced_load, reserved = None, range(0)
+    if others := [name for name in plan.workloads if name not in timed_mixes]:
+        reserved = choose_reserved_workers(max(0, plan.concurrency - node_count), node_count)
+        paced_load = _create_paced_load(plan, create_mix(others), timing, timeouts, faults_end_ns, len(reserved))
+    short_timeouts = TimeoutSampler(plan.seed, plan.operation_timeout_ms, plan.attempt_timeout_ms)
+    return TimedLoad(timed_mixes, paced_load, reserved, node_count, short_timeouts, plan.seed)
+
+
+def _create_paced_load(
+    plan: Plan,
+    mix: WorkloadMix,
+    timing: ClusterTiming,
+    timeouts: TimeoutSampler,
+    faults_end_ns: int,
+    reserved_workers: int = 0,
+) -> Load:
     has_reads = any(WORKLOADS[name].is_read(f, ()) for name in plan.workloads for f in WORKLOADS[name].kinds)
     read_only_clients = range(0)
     node_count = len(plan.topology.client_nodes)
@@ -129,7 +152,7 @@ def _create_generated_load(
         read_only_clients = range(plan.concurrency - node_count, plan.concurrency)
     load = GeneratedLoad(mix, timeouts, plan.rate, plan.seed, plan.concurrency, read_only_clients)
     if plan.load_periods:
-        return VariedLoad(load, mix, plan.load_periods, plan.concurrency, faults_end_ns)
+        return VariedLoad(load, mix, plan.load_periods, plan.concurrency - reserved_workers, faults_end_ns)
     if not plan.side:
         return load
     # This is one of two simultaneous runs that compare the speed of two builds of the store. Before the first fault,

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.checker.leases.timers import CLOCK_FAULT_FIELD
 from splitbrain.harness.adapters.clients.responders import (
     RESPONDERS_FILE,
     get_actual_responding_node,
@@ -15,6 +16,7 @@ from splitbrain.harness.analysis.consistency import SESSION_CONSISTENCY_LEVELS
 from splitbrain.harness.analysis.final_state import order_independent_repr
 from splitbrain.harness.analysis.recovery import track_recovery
 from splitbrain.harness.cluster import ANY_NODE, Completion
+from splitbrain.harness.driver.clock_faults import measure_seconds_since_clock_fault
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, ReadId
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.event_kinds import EventKind
@@ -100,6 +102,10 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     workload = WORKLOADS[invoked.workload]
     completed, error = classify_completion(invoked, completion)
     details = _completion_details(completion, error)
+    if workload.timer_seconds:
+        seconds = measure_seconds_since_clock_fault(loop.log, loop.unrecovered_faults, at_ns)
+        if seconds is not None:
+            details[CLOCK_FAULT_FIELD] = seconds
     session_lost = _has_lost_session(loop, invoked, completion)
     if session_lost and completed.type == "ok" and workload.is_read(invoked.f, invoked.value):
         # The client reconnected during this read. Guarantees such as read-your-writes hold only within one connection,

@@ -39,6 +39,7 @@ from splitbrain.harness.search.allowed_faults import (
     list_enabled_opt_in_faults,
 )
 from splitbrain.harness.search.history import SearchHistory
+from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFaults
 from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"
@@ -148,6 +149,7 @@ class _EpisodePlanner:
     def __init__(self, plan: Plan, search_history: SearchHistory, kinds_by_type: Mapping[str, Sequence[str]]) -> None:
         self._plan, self._search_history, self._kinds_by_type = plan, search_history, kinds_by_type
         self._rng = Random(f"{plan.seed}/nemesis/search")  # noqa: S311 - not used for security
+        self._timer_faults = TimerFaults(plan, kinds_by_type)
         self._attempts_by_kind = search_history.attempts_by_kind()
         self._planned_count_by_type: Counter[str] = Counter()
         self._weighted_time_used = _compute_weighted_time_used(
@@ -161,8 +163,12 @@ class _EpisodePlanner:
         start_ns = round(max(WARM_UP_SECONDS, self._plan.opening_seconds) * SECOND)
         planned_seconds = 0.0
         while self._weighted_time_used and planned_seconds < OVERBOOKING_FACTOR * self._plan.seconds:
+            gap_seconds = GAP_AFTER_MIXTURE_SECONDS
             if pending_opt_in_kinds and planned_seconds >= OPT_IN_KINDS_AFTER_SHARE * self._plan.seconds:
                 episode_type, episode = MIXTURE, [self._plan_fault_of_kind(pending_opt_in_kinds.pop(0), start_ns)]
+            elif kind := self._timer_faults.take_due_kind(planned_seconds):
+                fault = self._timer_faults.prolong(self._plan_fault_of_kind(kind, start_ns), start_ns)
+                episode_type, episode, gap_seconds = MIXTURE, [fault], AFTERMATH_SECONDS
             else:
                 episode_type, episode = self._plan_least_used_episode(start_ns)
             end_ns = max((fault.until for fault in episode if isinstance(fault.until, int)), default=start_ns)
@@ -170,7 +176,7 @@ class _EpisodePlanner:
                 return faults or self._truncate_episode(episode)
             faults += episode
             if episode_type == MIXTURE:
-                end_ns += self._to_scaled_ns(GAP_AFTER_MIXTURE_SECONDS)
+                end_ns += self._to_scaled_ns(gap_seconds)
                 episode_seconds = (end_ns - start_ns) / SECOND
             else:
                 episode_seconds = max((end_ns - start_ns) / SECOND, self._estimate_script_seconds(episode_type))

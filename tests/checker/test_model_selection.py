@@ -220,7 +220,7 @@ def rename_fields(event: dict[str, Any], new_names: dict[str, str]) -> dict[str,
 
 
 def test_every_model_has_an_example() -> None:
-    assert {name for name, _, _ in EXAMPLES} == MODELS.keys()
+    assert {name for name, _, _ in EXAMPLES} == MODELS.keys() - {"lease"}  # It needs times: test_lease_model.py
 
 
 @pytest.mark.parametrize("name,inferred,steps", EXAMPLES)

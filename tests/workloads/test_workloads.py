@@ -18,8 +18,10 @@ def generate_ops(name: str, seed: int, count: int) -> list[Op]:
     generator = WORKLOADS[name].generator(seed)
     state: dict[str, object] = {}
     ops = []
+    idle_ns = 0
     for now in range(count):
-        op = generator.next_op(now, 1)
+        while (op := generator.next_op(now + idle_ns, 1)) is None and WORKLOADS[name].timer_seconds:
+            idle_ns += 50_000_000
         assert op is not None
         ops.append(op)
         completion = msgspec.structs.replace(op, type="ok")
@@ -161,7 +163,6 @@ def test_mix_uses_every_workload_and_routes_completions_back() -> None:
     keys = {name: {op.key for op in ops if op is not None and op.workload == name} for name in WORKLOADS}
     assert all(keys.values())
     assert not keys["register"] & keys["append"]
-    for op in ops:
-        assert op is not None
+    for op in filter(None, ops):
         mix.observe(msgspec.structs.replace(op, type="ok"))
     assert any(op is not None and op.f == "cas" for op in (mix.next_op(now, 1) for now in range(100)))

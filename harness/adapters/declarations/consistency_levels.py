@@ -72,6 +72,8 @@ def explain_why_workload_is_unsupported(workload: Workload, consistency: str) ->
     """Returns the reason why `workload` cannot test the given consistency model, or None if it can."""
     if workload.model == "ordered" and consistency == SESSIONS:
         return "needs a store whose updates are linearizable, which session guarantees do not promise"
+    if workload.model == "lease" and SINGLE_OBJECT_GUARANTEES.get(consistency, consistency) != LINEARIZABLE:
+        return "needs linearizable reads: a stale read would look like a key that has gone early"
     if consistency in CONSISTENCY_MODELS:
         return None
     allows_torn_reads = workload.name in MULTI_KEY_WORKLOADS and not consistency.endswith(SNAPSHOT_LEVEL_SUFFIXES)

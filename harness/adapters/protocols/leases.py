@@ -49,4 +49,4 @@ class SupportsExpiry(Protocol):
 @declaration_only
 class SupportsExpiryRenewal(Protocol):
     def expiry_renew(self, client: Any, key: str, ttl: int | None, /) -> MaybeAwaitable[bool]:
-        """Replaces the key's time to live, or removes it for None. Returns whether the key exists."""
+        """Replaces the key's time to live, or removes it for None. Returns False if there was nothing to change."""

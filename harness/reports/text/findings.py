@@ -22,6 +22,7 @@ from splitbrain.harness.reports.text.sentences import (
     capitalize_sentence,
     split_outside_quotes_and_brackets,
 )
+from splitbrain.workloads.leases.workload import TIMELY_EXPIRY
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 # The length above which a line of a verdict is split. It leaves room for a label such as "violation" on a terminal with
@@ -165,7 +166,7 @@ def split_explanation_into_short_lines(explanation: str) -> list[str]:
 
 
 def _summarize_invalid_history(finding: Finding) -> str:
-    if finding.promise == WATCH_GUARANTEES:
+    if finding.promise in {WATCH_GUARANTEES, TIMELY_EXPIRY}:
         # A watch (a stream of changes, as in etcd) has several guarantees, and one run often breaks more than one. Name
         # the one that this finding is about, so that the reader can look it up in the manual.
         return f"safety: {finding.subject} is not as promised ({finding.rule})"

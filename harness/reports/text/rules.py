@@ -16,6 +16,7 @@ from splitbrain.checker import rules as history_rules
 from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding, find_primary_violation
 from splitbrain.harness.outcome import Check
+from splitbrain.workloads.leases.workload import TIMELY_EXPIRY
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 
@@ -162,6 +163,10 @@ RULE_DESCRIPTIONS = {
         " that. If it cannot, it ends with an error.",
         "after etcd's API guarantees",
     ),
+    TIMELY_EXPIRY: RuleDescription(
+        "A key stays for as long as its lease or time to live was granted, and is gone for good some time after that.",
+        "after etcd's API guarantees",
+    ),
     "live": RuleDescription("Once the faults are over, the store responds again.", "what every run requires"),
     "stays-up": RuleDescription(
         "A node does not exit unexpectedly under faults that the store must survive.",
@@ -226,7 +231,7 @@ def find_violated_rule(findings: Sequence[Finding]) -> RuleDescription | None:
 def _find_specific_rule_name(finding: Finding) -> str | None:
     if finding.check == Check.ASSERTION:
         return finding.part or "asserted"
-    if finding.check != Check.HISTORY:
+    if finding.check != Check.HISTORY and finding.promise != TIMELY_EXPIRY:
         return RULE_BY_CHECK.get(finding.check, finding.rule)
     if common_name_for_related_violations(finding.rule) == MISSED_UPDATE:
         return "isolated"

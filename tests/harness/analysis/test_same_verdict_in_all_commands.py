@@ -27,6 +27,7 @@ from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import is_read
 from splitbrain.workloads.mix import WorkloadMix
 from tests.support.harness.cli import RunCli
+from tests.support.harness.timer_store import TimerRun
 
 Events = list[dict[str, Any]]
 IMPOSSIBLE_VALUE_BY_TYPE: dict[type, Any] = {
@@ -49,6 +50,8 @@ def make_valid_history(workload: str) -> Events:
         events = simulate(generate_scenario(make_plan(workload))).history
     elif workload == "ordered":
         events = [{**event, "node": "n1", "op": str(event["i"])} for event in Simulation().iter_events(40)]
+    elif WORKLOADS[workload].timer_seconds:
+        events = TimerRun(workload, 1).record_history(3)
     elif workload == "watch":
         events = make_watch_history([[2, "k1", 1], [3, "k2", 2]])
     else:

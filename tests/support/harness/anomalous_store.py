@@ -164,6 +164,8 @@ class AnomalousStore:
     def _update(self, state: State, op: Op) -> Any:
         if self.workload.model == "ordered":
             return OrderedView(self, state).run(op)
+        if self.workload.model == "lease":
+            return _update_without_expiry(state, op)
         key, result = op.key, None
         match op.f:
             case "write" | "put" | "delete":
@@ -251,6 +253,14 @@ class OrderedView(MemoryStore):
         self._state[key] = value
 
 
+def _update_without_expiry(state: State, op: Op) -> Any:
+    """No timer runs out in so short a history; `timer_store.py` tests that."""
+    _require(op.f != "revoke")
+    if op.f == "write":
+        state[op.key] = op.value["value"]
+    return op.key in state if op.f in {"expire", "persist"} else 60
+
+
 def _require(condition: object) -> None:
     if not condition:
         raise RefusedError
@@ -279,6 +289,7 @@ class Clients:
         self._responses: dict[Worker, OperationAttempt] = {}
         self._events: list[dict[str, Any]] = []
         self._is_healed = False
+        self._idle_ns = 0
 
     def record_history(self, operations: int) -> list[dict[str, Any]]:
         while len(self._events) < 2 * operations:
@@ -301,10 +312,12 @@ class Clients:
 
     @property
     def _now_ns(self) -> int:
-        return len(self._events) * 1_000_000
+        return len(self._events) * 1_000_000 + self._idle_ns
 
     def _draw_op(self) -> Op | None:
         op = self._mix.next_op(self._now_ns, 1)
+        if op is None and self._store.workload.timer_seconds:
+            self._idle_ns += 50_000_000
         return self._binder.bind(op) if op and self._binder else op
 
     def _finish(self, worker: Worker) -> None:

@@ -1,0 +1,87 @@
+"""Names the anomalies of the model `lease`, explains them, and builds the verdict."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from ..explain import rules
+from ..explain.text_formatting import format_completion_time, format_invocation_time
+from ..history import FAIL, OK, Op, freeze
+from ..models.base import format_frozen_value
+from ..verdict import INVALID, Verdict
+from .timers import get_ttl_seconds
+
+ALGORITHM = "timers"
+
+EXPIRED_EARLY = "expired-early"
+PERMANENT_KEY_GONE = "permanent-key-gone"
+SURVIVED_REVOCATION = "survived-revocation"
+CAME_BACK = "expired-key-came-back"
+NEVER_EXPIRED = "never-expired"
+
+_HEADLINES = {
+    EXPIRED_EARLY: "Gone early: {node} did not find {key} before its time was up",
+    PERMANENT_KEY_GONE: "Key gone: {node} did not find {key}, which had no lease and no time to live",
+    SURVIVED_REVOCATION: "Revocation ignored: {node} returned {key} after its lease was revoked",
+    CAME_BACK: "Key came back: {node} returned a value of {key} that was already gone",
+    NEVER_EXPIRED: "Not expired: {node} still returned {key} long after its time was up",
+    rules.STALE_OR_LOST: "Old value: {node} returned a value of {key} that had been overwritten",
+    rules.REFUSED: "Failed update took effect: {node} returned a value of {key} whose write had failed",
+    rules.INVENTED: "Value from nowhere: {node} returned a value of {key} that nobody had written",
+}
+
+
+class LeaseAnomaly(NamedTuple):
+    rule: str
+    read: Op
+    evidence: Sequence[Op] = ()
+
+
+def add_anomalies(verdict: Verdict, anomalies: Iterable[LeaseAnomaly]) -> None:
+    """Counts each rule, and explains its earliest violation."""
+    for rule, read, evidence in sorted(anomalies, key=lambda anomaly: anomaly.read.returned or 0):
+        if rule in verdict.anomalies:
+            verdict.anomalies[rule]["count"] += 1
+            continue
+        core = [*sorted({op.invoked: op for op in evidence}.values(), key=lambda op: op.invoked), read]
+        key = "the key" if read.key is None else str(read.key)
+        headline = _HEADLINES[rule].format(node=read.node or "the store", key=key)
+        explanation = " ".join([f"{headline}.", *map(_describe_operation, core)])
+        if rule == NEVER_EXPIRED:
+            explanation += f" There had been no fault and no new leader for {read.value['quiet']:g} s."
+        example = {"headline": headline, "explanation": explanation, "node": read.node, "time": read.return_time}
+        verdict.anomalies[rule] = {"count": 1, "forbidden": True, "example": {**example, "key": key}}
+        if verdict.verdict != INVALID:
+            verdict.verdict, verdict.key = INVALID, read.key
+            verdict.reason = verdict.explanation = explanation
+            verdict.core, verdict.first_impossible = [op.as_dict() for op in core], read.as_dict()
+
+
+def _describe_operation(op: Op) -> str:
+    node = op.node or "the store"
+    if op.f == "read":
+        found = "nothing" if op.result is None else format_frozen_value(freeze(op.result))
+        return f"A read that ended {format_completion_time(op)} found {found} at {node}."
+    outcome = {OK: f"{node} acknowledged it", FAIL: "it failed"}.get(op.type, "its outcome is unknown")
+    if op.f == "renew" and op.type == OK:
+        outcome = f"{node} granted {op.result:g} s" if op.result else f"{node} did not find the lease"
+    return f"{_describe_request(op)} was sent {format_invocation_time(op)}, and {outcome}."
+
+
+def _describe_request(op: Op) -> str:
+    match op.f:
+        case "grant":
+            return f"The grant of {op.key} for {get_ttl_seconds(op):g} s"
+        case "renew":
+            return f"A renewal of {op.key}"
+        case "revoke":
+            return f"The revocation of {op.key}"
+        case "expire":
+            return f"A new time to live of {op.value:g} s"
+        case "persist":
+            return "The removal of the time to live"
+    write = f"The write of {format_frozen_value(freeze(op.value['value']))}"
+    if op.value.get("lease") is not None:
+        return f"{write} with the lease {op.value['lease']}"
+    return f"{write} for {op.value['ttl']:g} s" if op.value.get("ttl") else f"{write} without a timer"

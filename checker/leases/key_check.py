@@ -1,0 +1,159 @@
+"""Checks the reads of one key against its timers.
+
+A *setter* is a write, an `expire` or a `persist`. The last one that took effect decides when the key ends. The history
+often leaves several candidates for that, and a read is wrong only if it is wrong for all of them.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict, deque
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+
+from ..budget import BudgetMeter
+from ..explain import rules
+from ..history import FAIL, OK, Op, freeze
+from .anomalies import CAME_BACK, EXPIRED_EARLY, NEVER_EXPIRED, PERMANENT_KEY_GONE, SURVIVED_REVOCATION, LeaseAnomaly
+from .timers import (
+    CLOCK_FAULT_FIELD,
+    GRACE_SECONDS,
+    MAX_DRIFT,
+    SECOND,
+    LeaseLog,
+    Promise,
+    RunningMaximum,
+    compute_promise_end_ns,
+    get_answered_ns,
+    get_sent_ns,
+    get_ttl_seconds,
+)
+
+
+def _get_lease_name(setter: Op) -> Hashable:
+    return setter.value.get("lease") if setter.f == "write" else None
+
+
+def _get_clock_fault_end_ns(read: Op) -> float:
+    seconds: float = (read.result_fields or {}).get(CLOCK_FAULT_FIELD, math.inf)
+    return get_answered_ns(read) - seconds * SECOND
+
+
+class KeyCheck:
+    def __init__(self, operations: Sequence[Op], leases: Mapping[Hashable, LeaseLog], meter: BudgetMeter) -> None:
+        """`operations` are in the order of their invocations."""
+        self._leases, self._meter = leases, meter
+        self._reads = [op for op in operations if op.f == "read" and op.type == OK]
+        self._setters = [op for op in operations if op.f != "read" and op.type != FAIL and op.result is not False]
+        self._writes_by_value: dict[Hashable, list[Op]] = defaultdict(list)
+        for op in operations:
+            if op.f == "write":
+                self._writes_by_value[freeze(op.value["value"])].append(op)
+        # By the position of its invocation, the position by which an operation had certainly taken effect.
+        self._done = {op.invoked: math.inf if op.returned is None else op.returned for op in operations}
+        for read in self._reads:
+            writes = self._writes_by_value.get(freeze(read.result), ())
+            if len(writes) == 1 and writes[0].invoked < self._done[read.invoked]:
+                self._done[writes[0].invoked] = min(self._done[writes[0].invoked], self._done[read.invoked])
+        self._latest_setter = self._index_by_completion(self._setters)
+        self._latest_write = self._index_by_completion([op for op in self._setters if op.f == "write"])
+        self._latest_absence = self._index_by_completion([op for op in self._reads if op.result is None])
+        lease_starts_ns = [leases[name].start_ns for name in map(_get_lease_name, self._setters) if name in leases]
+        self._start_ns = min([get_sent_ns(operations[0]), *lease_starts_ns])
+
+        self.has_met_clock_fault = False
+        self.was_read_within_promise = False
+        self.is_awaiting_expiry = False  # at its last read
+
+    def _index_by_completion(self, operations: Sequence[Op]) -> RunningMaximum:
+        return RunningMaximum((self._done[op.invoked], op.invoked, op) for op in operations)
+
+    def find_anomaly(self) -> LeaseAnomaly | None:
+        """Returns the first anomaly. Later ones may be its consequences."""
+        for read, latest, candidates in self._list_candidates():
+            has_sound_clocks = _get_clock_fault_end_ns(read) < self._start_ns
+            self.has_met_clock_fault |= not has_sound_clocks
+            self.is_awaiting_expiry = read.result is not None and self._find_longest_ttl(candidates) < math.inf
+            if has_sound_clocks and latest and (promise := self._find_running_promise(read, latest, candidates)):
+                self.was_read_within_promise = True
+                if read.result is None:
+                    rule = PERMANENT_KEY_GONE if promise.end_ns == math.inf else EXPIRED_EARLY
+                    return LeaseAnomaly(rule, read, [latest, promise.source])
+            if read.result is not None:
+                anomaly = self._check_value(read) or self._check_overdue(read, candidates)
+                if anomaly and (has_sound_clocks or anomaly.rule != CAME_BACK):
+                    return anomaly
+        return None
+
+    def _list_candidates(self) -> Iterator[tuple[Op, Op | None, list[Op]]]:
+        """Yields each read with the latest setter that certainly preceded it, and all that may have been the last."""
+        upcoming = deque(self._setters)
+        current: list[Op] = []
+        for read in self._reads:
+            end = self._done[read.invoked]
+            while upcoming and upcoming[0].invoked < end:
+                current.append(upcoming.popleft())
+            if latest := self._latest_setter.find_before(read.invoked):
+                current = [op for op in current if self._done[op.invoked] > latest.invoked]
+            self._meter.spend(1 + len(current))
+            yield read, latest, [op for op in current if op.invoked < end]
+
+    def _find_running_promise(self, read: Op, latest: Op, candidates: Sequence[Op]) -> Promise | None:
+        """Returns the weakest promise of the candidates, if it lasts beyond the read."""
+        promises = []
+        for setter in candidates:
+            name = _get_lease_name(setter)
+            if name is None:
+                # To be the last one, a delayed setter must have started its timer after `latest` was sent.
+                start_ns = max(get_sent_ns(setter), get_sent_ns(latest))
+                promises.append(Promise(compute_promise_end_ns(start_ns, get_ttl_seconds(setter)), setter))
+            elif name in self._leases and (promise := self._leases[name].find_promise(read)):
+                promises.append(promise)
+            else:
+                return None
+        weakest = min(promises, key=lambda promise: (promise.end_ns, promise.source.type != OK))
+        return weakest if get_answered_ns(read) < weakest.end_ns else None
+
+    def _check_value(self, read: Op) -> LeaseAnomaly | None:
+        anomalies = [LeaseAnomaly(rules.INVENTED, read)]
+        writes = self._writes_by_value.get(freeze(read.result), ())
+        self._meter.spend(len(writes))
+        for write in sorted(writes, key=lambda op: op.type != FAIL):
+            if write.invoked < self._done[read.invoked]:
+                if (anomaly := self._check_visibility(write, read)) is None:
+                    return None
+                anomalies.append(anomaly)
+        return anomalies[-1]
+
+    def _check_visibility(self, write: Op, read: Op) -> LeaseAnomaly | None:
+        if write.type == FAIL:
+            return LeaseAnomaly(rules.REFUSED, read, [write])
+        for rule, index in ((rules.STALE_OR_LOST, self._latest_write), (CAME_BACK, self._latest_absence)):
+            later = index.find_before(read.invoked)
+            if later and self._done[write.invoked] < later.invoked:
+                return LeaseAnomaly(rule, read, [write, later])
+        lease = self._leases.get(_get_lease_name(write))
+        if lease and (revocation := lease.find_revocation_before(read)):
+            return LeaseAnomaly(SURVIVED_REVOCATION, read, [write, revocation])
+        return None
+
+    def _find_longest_ttl(self, candidates: Sequence[Op]) -> float:
+        ttls = []
+        for setter in candidates:
+            lease = self._leases.get(_get_lease_name(setter))
+            ttls.append(lease.longest_ttl_seconds if lease else get_ttl_seconds(setter))
+        return max(ttls, default=math.inf)
+
+    def _check_overdue(self, read: Op, candidates: Sequence[Op]) -> LeaseAnomaly | None:
+        """A fault or a new leader may restart the timers, and a store may remember a wrong clock for good."""
+        if not isinstance(read.value, dict) or "quiet" not in read.value or _get_clock_fault_end_ns(read) > -math.inf:
+            return None
+        requests = list(candidates)
+        for name in self._leases.keys() & map(_get_lease_name, candidates):
+            requests += [op for op in self._leases[name].refreshes if op.invoked < self._done[read.invoked]]
+        self._meter.spend(len(requests))
+        last = max(requests, key=lambda op: op.return_time or get_sent_ns(op))
+        idle_seconds = (get_sent_ns(read) - (last.return_time or get_sent_ns(last))) / SECOND
+        allowed_seconds = self._find_longest_ttl(candidates) * (1 + MAX_DRIFT) + GRACE_SECONDS
+        if min(idle_seconds, read.value["quiet"]) <= allowed_seconds:
+            return None
+        return LeaseAnomaly(NEVER_EXPIRED, read, [candidates[-1], last])

@@ -1,0 +1,75 @@
+"""Tests the edges of the model `lease` with short histories."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from splitbrain.checker import History, HistoryError, check, make_model
+from splitbrain.checker.models.catalog import infer_model_name
+
+Events = list[dict[str, Any]]
+
+
+def call(f: str, start: float, value: Any = None, result: Any = None, *, end: float = 0, **fields: Any) -> Events:
+    common = {"process": f"{f}{start}", "f": f, "key": "a" if f in {"grant", "renew", "revoke"} else "k"}
+    return [
+        {**common, "type": "invoke", "t": round(start * 1e9), "value": value},
+        {**common, "type": "ok", "t": round((end or start + 0.01) * 1e9), "value": result, **fields},
+    ]
+
+
+def make_history(events: Events) -> History:
+    return History.from_events(sorted(events, key=lambda event: event["t"]))
+
+
+LEASED = call("grant", 0, 10, 10) + call("write", 1, {"value": 7, "lease": "a"})
+TIMED = call("write", 0, {"value": 7, "ttl": 10})
+CASES = {
+    "within the promise": (LEASED + call("read", 8), "expired-early"),
+    "rounding and drift": (LEASED + call("read", 8.85), None),
+    "slow read": (LEASED + call("read", 2, end=11), None),
+    "renewed": (LEASED + call("renew", 5, None, 10) + call("read", 13), "expired-early"),
+    "slow renewal": (LEASED + call("renew", 2, None, 10, end=9) + call("read", 13), None),
+    "unanswered renewal": (LEASED + call("renew", 5, type="info") + call("read", 13), None),
+    "unanswered revocation": (LEASED + call("revoke", 2, type="info") + call("read", 5), None),
+    "failed revocation": (LEASED + call("revoke", 2, type="fail") + call("read", 5), "expired-early"),
+    "during a clock fault": (LEASED + call("read", 5, since_clock_fault=0), None),
+    "clock fault after the grant": (LEASED + call("read", 5, since_clock_fault=4.5), None),
+    "clock fault before the grant": (LEASED + call("read", 5, since_clock_fault=6), "expired-early"),
+    "came back": (LEASED + call("read", 11) + call("read", 12, None, 7), "expired-key-came-back"),
+    "late, but faults are unknown": (LEASED + call("read", 100, None, 7), None),
+    "late after a fault": (LEASED + call("read", 100, {"quiet": 19}, 7), None),
+    "overdue": (LEASED + call("read", 100, {"quiet": 21}, 7), "never-expired"),
+    "maybe renewed": (LEASED + call("renew", 90, type="info") + call("read", 100, {"quiet": 99}, 7), None),
+    "maybe shortened": (TIMED + call("expire", 1, 2, type="info") + call("read", 4), None),
+    "maybe permanent": (TIMED + call("persist", 1, type="info") + call("read", 100, {"quiet": 99}, 7), None),
+    "permanent": (TIMED + call("persist", 1, result=True) + call("read", 100), "permanent-key-gone"),
+    "same value again": (TIMED + call("read", 11) + call("write", 12, {"value": 7}) + call("read", 13, None, 7), None),
+}
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_verdict(name: str) -> None:
+    events, rule = CASES[name]
+    verdict = check(make_history(events), make_model("lease"))
+    assert (verdict.verdict, verdict.rule or None) == ("invalid" if rule else "valid", rule)
+
+
+def test_pass_mentions_the_clock_fault() -> None:
+    verdict = check(make_history(CASES["during a clock fault"][0]), make_model("lease"))
+    assert any("clock fault" in warning for warning in verdict.warnings)
+
+
+def test_model_is_inferred() -> None:
+    assert infer_model_name(make_history(LEASED + call("read", 2))) == "lease"
+
+
+@pytest.mark.parametrize(
+    "events",
+    [call("write", 2, 7), call("grant", 2, 5, 5), call("renew", 2, result=True), call("read", 2, {"quiet": "x"})],
+)
+def test_malformed_history_is_refused(events: Events) -> None:
+    with pytest.raises(HistoryError):
+        check(make_history(LEASED + events), make_model("lease"))

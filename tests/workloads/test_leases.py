@@ -1,0 +1,124 @@
+"""Tests `lease` and `expiry` in simulated time: the generators, their load, their faults and the analysis."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from itertools import pairwise
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.checker import Verdict
+from splitbrain.harness.adapters.declarations.consistency_levels import explain_why_workload_is_unsupported
+from splitbrain.harness.analysis.consistency import check_history_with_step_budget, check_workload_history
+from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
+from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings
+from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.clock_faults import measure_seconds_since_clock_fault
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
+from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
+from splitbrain.harness.search.history import SearchHistory
+from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.load import MILLISECOND, SECOND, GeneratedLoad, TimeoutSampler
+from splitbrain.workloads.mix import WorkloadMix
+from splitbrain.workloads.timed_load import TimedLoad, choose_reserved_workers
+from tests.support.harness.timer_store import TimerRun
+from tests.support.sampling import seeds
+
+
+def check_run(workload: str, run: TimerRun) -> Verdict:
+    return check_workload_history(workload, run.record_history(), "linearizable", check_history_with_step_budget)
+
+
+@pytest.mark.parametrize("workload", ["lease", "expiry"])
+def test_correct_store_is_never_accused(workload: str) -> None:
+    for seed in seeds(100):
+        verdict = check_run(workload, TimerRun(workload, seed))
+        assert verdict.verdict == "valid", (seed, verdict.explanation)
+        assert not any("early expiry" in warning for warning in verdict.warnings)
+
+
+@pytest.mark.parametrize(
+    "workload, bug, signature",
+    [
+        *((workload, "ignores-renewals", "expired-early") for workload in ("lease", "expiry")),
+        *((workload, "keeps-timer", "permanent-key-gone") for workload in ("lease", "expiry")),
+        *((workload, "never-expires", "liveness/never-expired") for workload in ("lease", "expiry")),
+        ("lease", "ignores-revocations", "survived-revocation"),
+    ],
+)
+def test_bug_is_found(workload: str, bug: str, signature: str) -> None:
+    log = create_empty_run_log(Plan(workloads=(workload,)), ())
+    verdicts = [check_run(workload, TimerRun(workload, seed, bug)) for seed in range(3)]
+    findings = [finding for verdict in verdicts for finding in convert_verdict_to_findings(log, workload, verdict)]
+    assert signature in compute_violation_signatures(findings)
+    assert all(finding.node and finding.at_ns and finding.headline for finding in findings)
+
+
+@pytest.mark.parametrize("until_seconds, is_checked", [(50, True), (1000, False)])
+def test_new_leaders_may_restart_the_timers(until_seconds: int, *, is_checked: bool) -> None:
+    verdict = check_run("lease", TimerRun("lease", 1, elections_until_seconds=until_seconds))
+    assert verdict.verdict == "valid"
+    assert any("expire in the end was not checked" in warning for warning in verdict.warnings) != is_checked
+
+
+@pytest.mark.parametrize("rate", [0.1, 1000])
+def test_renewals_are_in_time_although_all_other_clients_hang(rate: float) -> None:
+    timeouts, free = TimeoutSampler(1, 1000, 500), list(range(12))
+    others = GeneratedLoad(WorkloadMix([WORKLOADS["register"]], 1), timeouts, rate, 1, len(free))
+    mixes = {"lease": WorkloadMix([WORKLOADS["lease"]], 1)}
+    load = TimedLoad(mixes, others, choose_reserved_workers(len(free), 3), 3, timeouts, 1)
+    times, nodes, now = defaultdict(list), set(), 0
+    while now < 20 * SECOND:
+        while invocation := load.next_invocation(now, free):
+            op = invocation.op
+            if op.workload != "lease":
+                free.remove(invocation.worker)
+                continue
+            load.observe(replace(op, type="ok"))
+            if op.f == "renew":
+                times[op.key].append(now)
+                nodes.add(invocation.worker % 3)
+        now = max(now + MILLISECOND, load.next_due_ns(free))
+    gaps = [later - earlier for renewals in times.values() for earlier, later in pairwise(renewals)]
+    assert len(gaps) > 100
+    assert max(gaps) < 1.4 * SECOND
+    assert nodes == {0, 1, 2}
+
+
+def list_long_faults(workload: str, *faults: str) -> set[str]:
+    plans = [Plan(workloads=(workload,), faults=faults, seed=seed) for seed in range(14)]
+    return {
+        format_fault_type_and_variant(fault)
+        for plan in plans
+        for fault in plan_chaos_schedule(plan, SearchHistory())
+        if isinstance(fault.at, int) and isinstance(fault.until, int)
+        if fault.parameters.get("slow_ns", fault.until - fault.at) > 5 * SECOND
+    }
+
+
+def test_chaos_outlasts_the_timers_with_the_allowed_faults() -> None:
+    expected = {"stall:leader", "pause:leader", "partition:isolate-leader"}
+    assert expected <= list_long_faults("lease", "chaos")
+    assert "pause:leader" not in list_long_faults("lease", "chaos", "-pause")
+    assert not expected & list_long_faults("register", "chaos")
+
+
+@pytest.mark.parametrize(
+    "family, kind, expected",
+    [("clock", "jump", [0, 2]), ("compound", "clock-rollback", [0, 2]), ("compound", "paused-leader", [None, None])],
+)
+def test_clock_faults_last_until_their_end_is_confirmed(family: str, kind: str, expected: list[object]) -> None:
+    log = create_empty_run_log(Plan(), (Fault("f", family, kind, ("one",), {}, SECOND, 2 * SECOND),))
+    assert measure_seconds_since_clock_fault(log, (), 0) is None
+    for phase, seconds in zip((FaultPhase.REQUESTED, FaultPhase.HEAL_CONFIRMED), expected, strict=True):
+        log.fault_steps.append(FaultProgress("f", phase, 3 * SECOND, {}))
+        assert measure_seconds_since_clock_fault(log, (), 5 * SECOND) == seconds
+
+
+def test_stale_reads_cannot_test_timers() -> None:
+    assert explain_why_workload_is_unsupported(WORKLOADS["expiry"], "stale reads")
+    assert not explain_why_workload_is_unsupported(WORKLOADS["expiry"], "linearizable")

@@ -1,0 +1,1 @@
+"""The workloads `lease` and `expiry`. docs/leases.md is the guide."""
