@@ -23,6 +23,13 @@ class ProtocolEntry:
 
 PROTOCOLS: dict[str, ProtocolEntry] = {
     "etcd": ProtocolEntry("Etcd", "etcd.client", ("aetcd>=1,<2",), (2379,), {"password": ("ETCD_ROOT_PASSWORD",)}),
+    "redis": ProtocolEntry(
+        "Redis",
+        "redis.client",
+        ("redis>=5,<9",),
+        (6379, 6666, 9221),
+        {"password": ("--requirepass", "REDIS_PASSWORD", "VALKEY_PASSWORD", "*_PASSWORD")},
+    ),
     "s3": ProtocolEntry(
         "S3",
         "s3.client",

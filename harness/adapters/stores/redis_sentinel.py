@@ -14,27 +14,19 @@ from collections.abc import Sequence
 from typing import Any
 
 import redis
-from redis.backoff import NoBackoff
-from redis.retry import Retry
 
 from splitbrain.harness.adapters.api import Node, NotDone, System
+from splitbrain.harness.adapters.protocol_clients.redis import scripts
+from splitbrain.harness.adapters.protocol_clients.redis.options import build_connection_options
 
 SENTINEL_PORT = 26379
 SOCKET_TIMEOUT_SECONDS = 0.5
-CAS_SCRIPT = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end redis.call('SET', KEYS[1], ARGV[2]) return 1"
+CAS_SCRIPT = scripts.CAS
 
 
 def dial(host: str, port: int) -> redis.Redis:
-    """Returns a client without retries. By default, redis-py sends a command again after an error."""
-    no_retries = Retry(NoBackoff(), 0)
-    return redis.Redis(
-        host,
-        port,
-        socket_timeout=SOCKET_TIMEOUT_SECONDS,
-        socket_connect_timeout=SOCKET_TIMEOUT_SECONDS,
-        retry=no_retries,
-        decode_responses=True,
-    )
+    """Returns a client without retries."""
+    return redis.Redis(host, port, **build_connection_options(SOCKET_TIMEOUT_SECONDS))
 
 
 class RedisSentinel(System):
