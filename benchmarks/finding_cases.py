@@ -28,8 +28,11 @@ class Signature(msgspec.Struct, frozen=True):
     evidence: str | None = None  # a regular expression that the finding's evidence contains
     not_evidence: str | None = None  # one that the evidence does not contain
     log: str | None = None  # one that the log of the finding's node contains, or any node's if the finding names none
+    headline: str | None = None  # one that the finding's headline contains
 
     def matches(self, finding: Finding, run_folder: Path) -> bool:
+        if self.headline is not None and not re.search(self.headline, finding.headline or ""):
+            return False
         if self.checks is not None and finding.check not in self.checks:
             return False
         if self.evidence is not None and not re.search(self.evidence, finding.evidence):
@@ -73,6 +76,12 @@ ZOOKEEPER_4394 = Signature(
 # Without its key, NATS reads the encrypted metadata as JSON. Metadata that a power cut has emptied or zeroed is another
 # failure. So is an empty or a wrong key: the fixed release still overwrites its key in place when a stream is updated.
 NATS_4195 = Signature(log=r"Error unmarshalling stream metafile .*: invalid character '(?!\\x00)")
+SEAWEEDFS_8800 = Signature(headline=r"^Condition ignored: .* put:if-absent")
+MINIO_21526 = Signature(headline=r"^Condition ignored: .* put:if-version although the key was missing")
+# An overwrite whose client disconnects removes the object. Any other loss would match, too.
+MINIO_DISCONNECT = Signature(checks=frozenset({"history"}), headline=r"(?i)\blost\b|^Key omitted: .* get")
+MINIO = Release("minio-server", "2025.01.20", Origin.CONDA_FORGE)
+S3_ADAPTERS = Path(__file__).parents[1] / "examples" / "s3"
 
 
 def planted_cases() -> list[Case]:
@@ -125,6 +134,15 @@ CASES = (
         fixed=Release("nats", "2.10.27", Origin.DEBIAN_13),
         bugs={"nats-4195": NATS_4195},
     ),
+    *known_cases(
+        str(S3_ADAPTERS / "seaweedfs_s3.py"),
+        nodes=1,
+        faulty=Release("seaweedfs", "4.09", Origin.CONDA_FORGE),
+        fixed=Release("seaweedfs", "4.18", Origin.CONDA_FORGE),
+        bugs={"seaweedfs-8800": SEAWEEDFS_8800},
+    ),
+    Case("minio-21526", Group.KNOWN, str(S3_ADAPTERS / "minio_store.py"), 1, (MINIO_21526,), release=MINIO),
+    Case("minio-disconnect", Group.KNOWN, str(S3_ADAPTERS / "minio_store.py"), 4, (MINIO_DISCONNECT,), release=MINIO),
 )
 
 

@@ -145,10 +145,11 @@ def warm_up(launcher: Launcher, case: Case, folder: Path) -> None:
     correct = msgspec.structs.replace(case, build="current")
     shutil.rmtree(folder, ignore_errors=True)
     run, *_ = launcher.run(correct, ["--faults", "none", "--time", str(WARM_UP_SECONDS)], folder, seconds=1)
-    if run.outcome not in {"pass", "inconclusive"}:  # so short a run may have too few operations for a pass
+    # So short a run may have too few operations for a pass, and some bugs of released stores need no fault.
+    if run.outcome not in {"pass", "inconclusive"} and not (case.release and run.outcome == "violation"):
         raise SearchError(f"a run without faults ended in {run.outcome}: {'; '.join(run.reasons[:1])}")
     version = json.loads(Path(run.run, "run.json").read_bytes())["system"]["version"]
-    if case.release and case.release.version not in version:
+    if case.release and case.release.version not in version.replace("-", "."):
         raise SearchError(f"the adapter started {version!r} instead of {case.release.name}")
     shutil.rmtree(folder)
 
