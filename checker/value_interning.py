@@ -58,6 +58,19 @@ _CODE_MASK = (1 << _CODE_BITS) - 1
 
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder().decode
+_pack_sorted = msgspec.msgpack.Encoder(order="deterministic").encode
+_MAX_PACKED_MAP_DEPTH = 5
+
+
+def _build_plain_type(depth: int) -> Any:
+    scalar = int | str | bool | None
+    if depth == 0:
+        return scalar
+    item = _build_plain_type(depth - 1)
+    return scalar | list[item] | dict[str, item]  # type: ignore[valid-type]
+
+
+_unpack_plain = msgspec.msgpack.Decoder(_build_plain_type(_MAX_PACKED_MAP_DEPTH)).decode
 
 
 def freeze(value: Any) -> Hashable:
@@ -196,6 +209,8 @@ class ValueTable:
         kind = type(value)
         codes, key = self._codes, value
         if kind is not int and kind is not str:
+            if kind is dict and (packed := _pack_plain_map(value)):
+                return self._intern_plain_map(value, packed)
             codes, key = self._locate_code_entry(value, self.intern)
         code = codes.get(key)
         if code is None:
@@ -215,6 +230,15 @@ class ValueTable:
                 self._pending_nested.append(code)
         return code
 
+    def _intern_plain_map(self, value: dict[str, Any], key: bytes) -> int:
+        new_code = len(self._stored)
+        code = self._list_codes.setdefault(key, new_code)
+        if code == new_code:
+            in_order = _pack(value)
+            self._stored.append(key if in_order == key else in_order)
+            self._storage_forms.append(_STORED_AS_BYTES)
+        return code
+
     def find_code(self, value: Any) -> int | None:
         """Returns the integer ID that `intern` assigned to the value, or None if the value was never interned."""
         codes, key = self._locate_code_entry(value, self.find_code)
@@ -223,8 +247,8 @@ class ValueTable:
     def _locate_code_entry(self, value: Any, element_code: Callable[[Any], int | None]) -> tuple[dict[Any, int], Any]:
         """Returns where to look up or store a value's integer ID, as (dictionary, key).
 
-        There are three dictionaries: one for pairs of scalars, one for other lists that msgpack can encode, and one for
-        all remaining values.
+        There are three dictionaries: one for pairs of scalars, one for maps and other lists that msgpack can encode,
+        and one for all remaining values.
         """
         kind = type(value)
         if kind is list or kind is tuple:
@@ -238,6 +262,8 @@ class ValueTable:
                 return self._list_codes, key
         if kind not in _SCALAR_TYPES:
             enforce_nesting_limit(value)
+            if isinstance(value, Mapping) and (key := _pack_plain_map(_make_plain(value))):
+                return self._list_codes, key
         return self._codes, freeze(value)
 
     def may_contain(self, value: Any) -> bool:
@@ -302,6 +328,26 @@ def _is_msgpack_safe(value: list[Any], depth: int = 1) -> bool:
     return kinds <= _PLAIN_OR_LIST_TYPES and all(
         _is_msgpack_safe(item, depth + 1) for item in value if type(item) is list
     )
+
+
+def _pack_plain_map(value: dict[Any, Any]) -> bytes | None:
+    """Encodes a map with its keys sorted, if it holds only integers, strings, booleans, None, lists and such maps."""
+    try:
+        packed = _pack_sorted(value)
+        return packed if _unpack_plain(packed) == value else None
+    except (TypeError, OverflowError, ValueError, msgspec.MsgspecError):
+        return None
+
+
+def _make_plain(value: Any) -> Any:
+    """Replaces tuples, whole floats and the like with the equal values that `_pack_plain_map` accepts."""
+    if isinstance(value, Mapping):
+        return {key: _make_plain(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_make_plain(item) for item in value]
+    if isinstance(value, float) and value.is_integer():
+        return int(value)
+    return thaw(value)
 
 
 def _pack_list(value: Sequence[Any]) -> bytes | None:

@@ -14,10 +14,11 @@ import msgspec
 
 from ..explain import rules
 from ..history_columns import NEVER
-from .anomalies import OWN_WRITE_MISSED, WRONG_VERSION, Anomalies, Evidence, quote
+from .anomalies import OWN_WRITE_MISSED, WRONG_VERSION, Anomalies, Evidence
 from .listings import find_listing_errors, list_covered_keys
 from .records import COMPACT, DELETE_RANGE, GET, PUT, SCAN, TRANSACTION, Call, Condition, Entry, Request, Response
 from .states import KeyBits, RoundStates
+from .wording import quote
 
 BEFORE_HISTORY = -1
 Count: TypeAlias = tuple[int, int, int]

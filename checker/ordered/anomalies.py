@@ -10,7 +10,6 @@ import msgspec
 
 from ..explain import rules
 from ..explain.text_formatting import (
-    capitalize_first,
     format_completion_time,
     format_invocation_time,
     shorten_with_ellipsis,
@@ -19,7 +18,8 @@ from ..fate.record import Fate
 from ..fate.verdicts import RULE_BY_ANOMALY
 from ..history import OK, Op
 from ..verdict import INVALID, Verdict
-from .records import Call, list_request_kinds
+from .records import Call, Request, Response, list_request_kinds
+from .wording import describe_request, describe_response
 
 ALGORITHM = "rounds"
 
@@ -59,9 +59,7 @@ _HEADLINES = {
 }
 _OF_ONE_RESPONSE = frozenset({UNSORTED, REPEATED, OUT_OF_RANGE, OVER_LIMIT, OWN_WRITE_MISSED, rules.INVENTED})
 _OF_FATE = frozenset(RULE_BY_ANOMALY.values())
-_IRRELEVANT_FIELDS = frozenset({"age", "may_be_missing", "size", "atomic", "stale", "unsorted", "repeats"})
-_MAX_KEY_LENGTH = 40
-_MAX_RECORD_LENGTH = 240
+_MAX_RESPONSE_LENGTH = 200
 
 
 class Evidence(NamedTuple):
@@ -155,24 +153,11 @@ def _select_kinds(rule: str, call: Call, key: str) -> tuple[str, ...]:
     return tuple(kind for kind in kinds if ":if-" not in kind and not kind.endswith(":else"))
 
 
-def quote(item: object) -> str:
-    return msgspec.json.format(msgspec.json.encode(_abridge(item)), indent=0).decode()
-
-
-def _abridge(item: object) -> object:
-    if isinstance(item, dict):
-        return {name: _abridge(value) for name, value in item.items() if name not in _IRRELEVANT_FIELDS}
-    if isinstance(item, list | tuple):
-        return list(map(_abridge, item))
-    if isinstance(item, str) and len(item) > _MAX_KEY_LENGTH:
-        return f"{item[:24]}...{item[-8:]}"
-    return item
-
-
 def _describe_operation(op: Op) -> str:
-    request, result = (shorten_with_ellipsis(quote(record), _MAX_RECORD_LENGTH) for record in (op.value, op.result))
-    sent = f"process {op.process} sent {op.f} {request} {format_invocation_time(op)}"
+    request = msgspec.convert(op.value, Request)
+    sent = f"Process {op.process} sent {describe_request(op.f, request)} {format_invocation_time(op)}"
     if op.returned is None:
-        return capitalize_first(f"{sent}, with an unknown outcome.")
-    outcome = f"responded {result}" if op.type == OK else "reported a failure"
-    return capitalize_first(f"{sent}, and {op.node or 'the store'} {outcome} {format_completion_time(op)}.")
+        return f"{sent}, with an unknown outcome."
+    outcome = describe_response(op.f, request, msgspec.convert(op.result, Response)) if op.type == OK else "failed"
+    outcome = shorten_with_ellipsis(outcome, _MAX_RESPONSE_LENGTH)
+    return f"{sent}, and {op.node or 'the store'} responded {format_completion_time(op)} ({outcome})."

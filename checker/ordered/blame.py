@@ -9,10 +9,12 @@ from typing import NamedTuple
 from ..explain import rules
 from . import anomalies as names
 from .accesses import Access, RoundAccesses
-from .anomalies import Anomalies, Evidence, quote
+from .anomalies import Anomalies, Evidence
 from .states import KeyBits
+from .wording import quote
 
 _MAX_SHOWN_VALUES = 3
+_PREMISE = "By the other responses"
 
 
 class Mismatch(NamedTuple):
@@ -35,9 +37,9 @@ def blame_mismatch(mismatch: Mismatch, round_: RoundAccesses, anomalies: Anomali
 
 def blame_count(access: Access, moment: str, anomalies: Anomalies) -> None:
     if not access.is_applied and not access.guard and len(access.counts) == 1:
-        rule, text = rules.REFUSED_WRONGLY, f"{moment}, all guards held."
+        rule, text = rules.REFUSED_WRONGLY, f"{_PREMISE}, all guards held {moment}."
     else:
-        rule, text = names.WRONG_COUNT, f"{moment}, the keys that existed do not fit the response."
+        rule, text = names.WRONG_COUNT, f"{_PREMISE}, the keys that existed {moment} do not fit this one."
     anomalies.blame(rule, access.call, "", partial(Evidence, text))
 
 
@@ -54,7 +56,7 @@ def explain_mismatch(mismatch: Mismatch, round_: RoundAccesses) -> Evidence:
         phrases.append("was missing")
         deletes = [other for other in round_.current if other.sets & key.missing and _may_precede(other, access)]
         rows += [delete.call.row for delete in deletes[-1:]]
-    return Evidence(f"{moment}, key {quote(key.name)} {' or '.join(phrases)}.", rows)
+    return Evidence(f"{_PREMISE}, key {quote(key.name)} {' or '.join(phrases)} {moment}.", rows)
 
 
 def _may_precede(first: Access, second: Access) -> bool:

@@ -39,8 +39,9 @@ def report_wrong_gets(
     for case in classifier.cases:
         wrong = case.wrong[0].op
         row, fate = rows[wrong.invoked], describe_case(case, classifier)
+        fate = replace(fate, key=history.operations[row].key)  # Reports find the operations by this key.
         proof = [rows[op.invoked] for op in (case.wrong[0].source, case.miss.update) if op is not None]
-        name = str(case.key).removeprefix(str(history.operations[row].key or ""))
+        name = str(case.key).removeprefix(str(fate.key or ""))
         explain = partial(Evidence, f"The response lacks an earlier update. {case.reason}", proof)
         anomalies.add(Anomaly(RULE_BY_ANOMALY[case.anomaly], (), row, wrong.returned or NEVER, name, explain, fate))
     classified = {case.key for case in classifier.cases}

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 
-from .anomalies import OUT_OF_RANGE, OVER_LIMIT, REPEATED, UNSORTED, quote
+from .anomalies import OUT_OF_RANGE, OVER_LIMIT, REPEATED, UNSORTED
 from .records import Request, Response
 from .states import KeyBits
+from .wording import quote
 
 
 def find_listing_errors(request: Request, response: Response) -> Iterator[tuple[str, str, str]]:

@@ -15,13 +15,14 @@ from ..history import History, HistoryError, Op
 from ..models.base import BuiltInModel
 from ..verdict import UNKNOWN, VALID, Verdict
 from .accesses import BEFORE_HISTORY, Access, RoundAccesses
-from .anomalies import ALGORITHM, Anomalies, quote
+from .anomalies import ALGORITHM, Anomalies
 from .blame import Mismatch, blame_mismatch
 from .calls import decode_calls, split_into_rounds
 from .fates import report_wrong_gets
 from .real_time import RealTimeCheck
 from .records import FUNCTIONS, GET, SCAN
 from .revisions import RevisionClock, blame_misfit, replay_round
+from .wording import quote
 
 MAX_ROUND_LENGTH = 20_000  # The masks of a round take quadratic space.
 _MAX_TRACED_KEYS = 200  # at the start of the history, and as many at its end

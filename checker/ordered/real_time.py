@@ -22,7 +22,7 @@ from .linearization import can_guess_order, check_accesses
 from .records import GET, list_request_kinds
 from .states import KeyBits
 
-_MOMENT = "During the request"
+_MOMENT = "during the request"
 
 
 class RealTimeCheck:

@@ -41,7 +41,7 @@ def replay_round(round_: RoundAccesses) -> Iterator[tuple[Access, int]]:
 
 def blame_misfit(access: Access, possible: int, round_: RoundAccesses, ignored: int, anomalies: Anomalies) -> int:
     """Reports a result of `replay_round`, unless it concerns the `ignored` keys. Returns the keys that it concerns."""
-    moment = f"{'Just before' if access.is_change else 'At'} revision {access.revision}"
+    moment = f"{'just before' if access.is_change else 'at'} revision {access.revision}"
     keys = [key for key in round_.states.keys.values() if not key.all & possible & ~access.forbidden]
     bits = sum(key.all for key in keys)
     if not keys and not ignored:

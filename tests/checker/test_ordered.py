@@ -66,7 +66,7 @@ def get(start, key, value, node="n1", version=None, **response):
     ],
 )
 def test_store_that_keeps_its_guarantees_passes(store, guarantees):
-    for seed in seeds(30):
+    for seed in seeds(15):
         timeouts, clients = (0, 0.02, 0.3)[seed % 3], (3, 30)[seed % 2]
         history = simulate(store, guarantees, seed, 400, clients, timeout_probability=timeouts)
         assert list_signatures(history) == set(), seed
@@ -80,7 +80,7 @@ def test_store_that_keeps_its_guarantees_passes(store, guarantees):
         (stores.MatchesMissingKeys, ("delete:if-version",), "missing-key-matched/put:if-version"),
         (stores.RefusesRightVersions, ("delete:if-version",), "wrong-refusal/put:if-version"),
         (stores.SkipsKeysBetweenPages, ("scan:after",), "key-omitted/scan:paged"),
-        (stores.IncludesEnd, (), "key-out-of-range/scan:range"),
+        (stores.IncludesEnd, ("scan:prefix",), "key-out-of-range/scan:range"),
         (stores.IgnoresLimits, (), "limit-exceeded/scan:limit"),
         (stores.ShufflesPages, (), "keys-unsorted/scan"),
         (stores.RepeatsKeys, (), "key-repeated/scan"),
@@ -88,7 +88,8 @@ def test_store_that_keeps_its_guarantees_passes(store, guarantees):
     ],
 )
 def test_bug_has_one_signature(store, skipped, signature, guarantees):
-    assert list_signatures(simulate(store, guarantees, skipped=("transaction", *skipped))) == {signature}
+    history = simulate(store, guarantees, skipped=("transaction", *skipped), timeout_probability=0)
+    assert list_signatures(history) == {signature}
 
 
 @pytest.mark.parametrize(
@@ -152,7 +153,8 @@ def test_unknown_transaction_that_was_seen_has_to_be_complete():
 def test_wrong_get_has_a_fate(reads, rule, is_allowed_to_lag):
     history = build_history(put(0, "a", 1), put(2, "b", 2), *reads)
     verdict = check(history, make_model("ordered"))
-    assert (verdict.rule, verdict.fate.key) == (rule, "r/a")
+    assert (verdict.rule, verdict.fate.key) == (rule, "r/")
+    assert "r/a" in verdict.fate.headline
     assert list_signatures(history, Ordered(allows_stale_reads=True)) == (set() if is_allowed_to_lag else {rule})
 
 

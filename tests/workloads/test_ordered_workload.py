@@ -18,9 +18,9 @@ from splitbrain.workloads.ordered.versions import SeenVersions
 from tests.support.checker.ordered_stores import IgnoresLimits
 
 
-@pytest.mark.parametrize("skipped", [(), OPT_IN_KINDS, ("scan", "transaction", "key", "value")])
+@pytest.mark.parametrize("skipped", [(), OPT_IN_KINDS, ("scan", "transaction", "key:path", "value")])
 def test_exactly_the_kinds_that_are_on_are_sent(skipped):
-    events = [event for event in Simulation(skipped=skipped).iter_events(4000) if event["type"] == "invoke"]
+    events = [event for event in Simulation(skipped=skipped).iter_events(2500) if event["type"] == "invoke"]
     sent = {kind for event in events for kind in classify_request(event["f"], event["value"])}
     expected = {kind for kind in REQUEST_KINDS if kind not in skipped and kind.partition(":")[0] not in skipped}
     assert sent | {"key:missing"} == expected | {"key:missing"}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import count
 from typing import Any
 
 from msgspec.structs import replace
@@ -13,6 +14,7 @@ from splitbrain.workloads.adapter_checks import CheckClient, CheckFindings, Upda
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.ordered.generator import OrderedGenerator, classify_request, list_final_requests
 from splitbrain.workloads.ordered.kinds import OPTIONAL_OPERATIONS, REQUEST_KINDS
+from splitbrain.workloads.ordered.rounds import DELETES
 from splitbrain.workloads.ordered.versions import SeenVersions
 from splitbrain.workloads.request_kinds import GeneratorSettings, select_request_kinds
 
@@ -54,20 +56,27 @@ def _select_operations(client: CheckClient) -> Iterator[Op]:
     generator = OrderedGenerator(seed=1)
     generator.apply_settings(GeneratorSettings(frozenset(disabled)))
     tries = dict.fromkeys(REQUEST_KINDS, 0)
-    rounds: dict[str, list[Op]] = {}
+    keys: dict[str, set[str]] = {}  # by round
+    filled: set[tuple[str, str]] = set()
+    values = count(MAX_DRAWS * 10)  # beyond those of the generator
     for _ in range(MAX_DRAWS):
         op = generator.next_op(0, 1)
         generator.observe_dropped(op)  # Otherwise it would count as open.
-        earlier = rounds.setdefault(op.key, [])
-        kinds = classify_request(op.f, op.value)
-        if any(tries[kind] < TRIES_PER_KIND for kind in kinds):
-            tries.update((kind, tries[kind] + 1) for kind in kinds)
-            yield from {put.value["key"]: put for put in earlier}.values()
-            earlier.clear()
-            yield op
-            yield from (replace(op, f="get", value=read) for read in list_final_requests([op.value]))
-        elif op.f == "put" and "if" not in op.value:
-            earlier.append(op)
+        reads, kinds = list_final_requests([op.value]), classify_request(op.f, op.value)
+        keys.setdefault(op.key, set()).update(read["key"] for read in reads)
+        has_enough_keys = len(keys[op.key]) > max(2, op.value.get("limit", 0))
+        if not has_enough_keys or all(tries[kind] >= TRIES_PER_KIND for kind in kinds):
+            continue
+        tries.update((kind, tries[kind] + 1) for kind in kinds)
+        for key in sorted(keys[op.key]):
+            if (op.key, key) not in filled:
+                filled.add((op.key, key))
+                yield replace(op, f="put", value={"key": key, "value": next(values)})
+        yield op
+        yield from (replace(op, f="get", value=read) for read in reads)
+        if op.f in DELETES:
+            yield from (replace(op, f="get", value={"key": key}) for key in sorted(keys[op.key]))
+            filled.clear()
 
 
 def list_sample_updates(marker: int) -> Iterator[UpdateProbe]:

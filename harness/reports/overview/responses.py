@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from splitbrain.checker.explain.text_formatting import shorten_with_ellipsis
 from splitbrain.checker.fate.record import Fate
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
@@ -14,6 +15,7 @@ from splitbrain.harness.reports.text.operations import (
     format_result,
     format_value_without_quotes,
     parse_micro_operations,
+    parse_ordered_operation,
 )
 
 MAX_VALUE_LENGTH = 16
@@ -26,13 +28,17 @@ class Response(NamedTuple):
     is_read: bool  # whether `text` is a value that the node returned
 
 
-def list_responses(run: RunFiles, workload: str, key: Any, fate: Fate | None) -> list[Response]:
+def list_responses(run: RunFiles, wrong: RecordedOperation, key: Any, fate: Fate | None) -> list[Response]:
     """Returns the successful operations on a key, in the order of their responses."""
+    workload = wrong.invocation.workload
     operations = [
         operation
         for operation in run.operations
         if operation.type == "ok" and operation.invocation.workload == workload and _has_key(operation, key)
     ]
+    if ordered := parse_ordered_operation(wrong):  # Its `key` is a prefix of several keys.
+        name = ordered[0].key
+        operations = [other for other in operations if other.invocation.value.get("key") == name] if name else [wrong]
     operations.sort(key=lambda operation: operation.last_event_ns)
     return [describe_response(operation, key, fate) for operation in operations]
 
@@ -50,6 +56,8 @@ def describe_response(
         text = ", ".join(f"{'write' if kind == 'w' else kind} {abbreviate_value(value)}" for kind, value in updates)
     elif operation.invocation.f == "txn":
         text = "transaction"
+    elif operation.is_read and operation.type == "ok" and parse_ordered_operation(operation):
+        return Response(operation, shorten_with_ellipsis(format_result(operation), MAX_TEXT_LENGTH), is_read=True)
     elif completion and operation.is_read and operation.has_result:
         return Response(operation, _describe_value(completion.value, fate), is_read=True)
     else:

@@ -6,6 +6,8 @@ from typing import Any, Literal
 
 import msgspec
 
+from splitbrain.checker.ordered import wording
+from splitbrain.checker.ordered.records import Request, Response
 from splitbrain.harness.reports.records import RecordedOperation
 
 ARROW = "\N{RIGHTWARDS ARROW}"
@@ -60,6 +62,8 @@ def format_operation(operation: RecordedOperation, max_value_length: int = LABEL
 def format_request(operation: RecordedOperation, max_value_length: int = LABEL_VALUE_LENGTH) -> str:
     """Returns what the client requested, such as `read`, `write 3` or `transfer 5 from a to b`."""
     f, value = operation.invocation.f, operation.invocation.value
+    if ordered := parse_ordered_operation(operation):
+        return wording.describe_request(f, ordered[0])
     if f == "cas" and isinstance(value, list) and len(value) == 2:
         expected, new = (abbreviate_value(element, max_value_length) for element in value)
         return f"cas {expected} {ARROW} {new}"
@@ -79,10 +83,23 @@ def format_request(operation: RecordedOperation, max_value_length: int = LABEL_V
 def format_result(operation: RecordedOperation, max_value_length: int = LABEL_VALUE_LENGTH) -> str:
     """Returns the value that an operation returned. For a transaction, these are the values that it read."""
     value = operation.completion.value if operation.completion else None
+    if ordered := parse_ordered_operation(operation):
+        return wording.describe_response(operation.invocation.f, *ordered)
     if operation.invocation.f == "txn" and (micro_operations := parse_micro_operations(value)):
         reads = [(key, result) for kind, key, result in micro_operations if kind == "r"]
         return ", ".join(f"{key}: {_format_read_value(result, max_value_length)}" for key, result in reads) or "ok"
     return _format_read_value(value, max_value_length)
+
+
+def parse_ordered_operation(operation: RecordedOperation) -> tuple[Request, Response] | None:
+    """Returns None for other workloads than `ordered`, including a user's own of that name."""
+    if operation.invocation.workload != "ordered":
+        return None
+    result = operation.completion.value if operation.completion and operation.type == "ok" else {}
+    try:
+        return msgspec.convert(operation.invocation.value, Request), msgspec.convert(result, Response)
+    except msgspec.ValidationError:
+        return None
 
 
 def list_attempt_results(operation: RecordedOperation) -> list[tuple[str, str]]:
