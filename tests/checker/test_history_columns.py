@@ -135,3 +135,14 @@ def test_columnar_operations_support_indexing_and_slicing() -> None:
     assert from_columns.operations[::2] == history.operations[::2]
     with pytest.raises(IndexError):
         from_columns.operations[len(history)]
+
+
+def test_maps_share_a_code_exactly_if_they_are_equal() -> None:
+    items = [1, 1.0, True, "true", "1", 1.5, 2**70, [1], (1,), {1}, {1: 2}, {"1": 2}, "\ud800", [[[[[[1]]]]]]]
+    maps = [each for item in items for each in ({"b": item, "a": 0}, {"a": 0, "b": item})]
+    for values in (maps, maps[::-1]):
+        table, first_values = ValueTable(), {}
+        for value in values:
+            first = first_values.setdefault(freeze(value), value)
+            assert repr(table[table.intern(value)]) == repr(first)
+            assert table.find_code(value) == table.intern(first)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from benchmarks.ordered_histories import WITH_REVISIONS, MemoryStore, Simulation
 from splitbrain.harness.adapters.clients.ordered_calls import ORDERED_OPERATIONS, OrderedOperation, ReplyError
 from splitbrain.harness.adapters.loader import AdapterError, read_capabilities
+from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
 from splitbrain.systems import Entry, Reply, System
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.ordered.adapter_checks import check_requests
@@ -64,6 +65,22 @@ def test_adapter_gets_only_the_options_that_it_names():
     Store.ordered_requests = ("scan:limt",)
     with pytest.raises(AdapterError, match="scan:limt"):
         read_capabilities(Store())
+
+
+@pytest.mark.parametrize(
+    "cluster, declared, is_off",
+    [("local", (), False), (EXTERNAL_CLUSTER, (), True), (EXTERNAL_CLUSTER, ["compact"], False)],
+)
+def test_external_cluster_is_compacted_only_on_request(cluster, declared, is_off):
+    class Store(System):
+        ordered_requests = declared
+
+        def ordered_compact(self, client, revision):
+            return Reply()
+
+    store = Store()
+    store.settings = {"cluster": cluster}
+    assert ("compact" in read_capabilities(store).skip_requests) == is_off
 
 
 @pytest.mark.parametrize("store_class, expected", [(MemoryStore, []), (IgnoresLimits, ["ordered-scan"])])

@@ -57,6 +57,7 @@ def _select_operations(client: CheckClient) -> Iterator[Op]:
     generator.apply_settings(GeneratorSettings(frozenset(disabled)))
     tries = dict.fromkeys(REQUEST_KINDS, 0)
     keys: dict[str, set[str]] = {}  # by round
+    sizes: dict[str, int] = {}  # A condition on a value relies on one size for the whole round.
     filled: set[tuple[str, str]] = set()
     values = count(MAX_DRAWS * 10)  # beyond those of the generator
     for _ in range(MAX_DRAWS):
@@ -64,6 +65,7 @@ def _select_operations(client: CheckClient) -> Iterator[Op]:
         generator.observe_dropped(op)  # Otherwise it would count as open.
         reads, kinds = list_final_requests([op.value]), classify_request(op.f, op.value)
         keys.setdefault(op.key, set()).update(read["key"] for read in reads)
+        size = sizes.setdefault(op.key, op.value.get("size", 0))  # A round starts with a put.
         has_enough_keys = len(keys[op.key]) > max(2, op.value.get("limit", 0))
         if not has_enough_keys or all(tries[kind] >= TRIES_PER_KIND for kind in kinds):
             continue
@@ -71,7 +73,7 @@ def _select_operations(client: CheckClient) -> Iterator[Op]:
         for key in sorted(keys[op.key]):
             if (op.key, key) not in filled:
                 filled.add((op.key, key))
-                yield replace(op, f="put", value={"key": key, "value": next(values)})
+                yield replace(op, f="put", value={"key": key, "value": next(values), "size": size})
         yield op
         yield from (replace(op, f="get", value=read) for read in reads)
         if op.f in DELETES:

@@ -203,7 +203,10 @@ def _list_undeclared_ordered_requests(adapter: System) -> dict[str, str]:
     for kind in declared:
         if str(kind) not in REQUEST_KINDS:
             raise DeclarationError(f"ordered_requests has {kind!r}; it can have {', '.join(OPT_IN_KINDS)}")
-    return {kind: "not in the adapter's ordered_requests" for kind in OPT_IN_KINDS if kind not in declared}
+    reasons = dict.fromkeys(OPT_IN_KINDS, "not in the adapter's ordered_requests")
+    if adapter.settings.get("cluster") not in {"local", "docker", "sim"} and hasattr(adapter, "ordered_compact"):
+        reasons["compact"] = "it would affect other data of an external cluster; ordered_requests can allow it"
+    return {kind: reason for kind, reason in reasons.items() if kind not in declared}
 
 
 def read_log_patterns(adapter: System, name: str) -> list[str]:
