@@ -51,6 +51,7 @@ STRINGS = Workload(
     kinds=("get", "put", "delete"),
     generator=lambda seed: TextGenerator(seed, "strings", "s", large=False),
     update="put",
+    request_kinds={"delete": "delete a key"},
     value=str,
     adapter_methods={"get": "read", "put": "write"},
     final="get",

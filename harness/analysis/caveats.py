@@ -30,7 +30,11 @@ def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:
 def _describe_disabled_requests(log: RunLog) -> Iterator[str]:
     sent = {f for _, f in log.operation_kinds}
     kinds_by_reason: dict[str, list[str]] = {}
-    for kind, reason in log.plan.disabled_requests.items():
+    disabled, declared = log.plan.disabled_requests, log.plan.list_request_kinds()
+    for kind, reason in disabled.items():
+        operation, _, variant = kind.partition(":")
+        if variant and (kind not in declared or operation in disabled.keys() - sent):
+            continue
         if kind not in sent:  # Another workload may need an operation of the same name.
             kinds_by_reason.setdefault(reason, []).append(kind)
     for reason, kinds in kinds_by_reason.items():

@@ -29,7 +29,8 @@ class Store(System):
 
 
 def test_a_run_without_a_kind_passes_and_says_so(tmp_path):
-    plan = Plan(cluster="sim", nodes=1, faults=(), seconds=10, rate=60, skip_requests=("cas",), out=str(tmp_path))
+    skipped = ("cas", "cas:missing-key", "scan:paged")
+    plan = Plan(cluster="sim", nodes=1, faults=(), seconds=10, rate=60, skip_requests=skipped, out=str(tmp_path))
     result = run_plan(plan, SilentProgress(), report=False)
     assert result.outcome == Outcome.PASS
     assert result.caveats == ["kinds of request not tested (skipped on request): cas"]

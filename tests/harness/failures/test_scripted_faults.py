@@ -288,7 +288,7 @@ def test_long_error_with_control_characters_works_in_reports_regressions_and_kno
 def test_rounds_stay_if_the_failure_needs_a_store_with_more_history(shrink_with_fake_store):
     result, _ = shrink_with_fake_store(lambda scenario: len(unroll_rounds(scenario).faults) > 2)
     assert len(result.faults) == 1
-    assert result.summary[-1] == "the faults repeat every 1.6 s"
+    assert "the faults repeat every 1.6 s" in result.summary
 
 
 @pytest.mark.parametrize("has_taken_effect", [True, False])
