@@ -83,6 +83,7 @@ class FastRunEvent(FastEvent, kw_only=True):
     final: Any = None
     attempts: msgspec.Raw = msgspec.Raw()
     waited: msgspec.Raw = msgspec.Raw()
+    request_kinds: msgspec.Raw = msgspec.Raw()
 
 
 class FastHistoryBuilder:

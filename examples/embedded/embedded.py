@@ -1,6 +1,7 @@
 """The base classes of the adapters in this folder. A node is a small server around one embedded database."""
 
 import hashlib
+import json
 import os
 import socket
 import subprocess
@@ -8,9 +9,11 @@ import sys
 from pathlib import Path
 from urllib.parse import quote, unquote
 
+from splitbrain.sql import Duplicate, OptionalVariedSql, Result, Session
 from splitbrain.systems import RolledBack, System
 
 FOLDER = Path(__file__).resolve().parent
+COMMANDS = {"r": "get", "w": "put", "append": "append", "delete": "delete"}
 
 
 class EmbeddedStore(System):
@@ -43,6 +46,8 @@ class EmbeddedStore(System):
         status, *values = response[:-1].split("\t")
         if status == "conflict":
             raise RolledBack("conflict")
+        if status == "duplicate":
+            raise Duplicate("duplicate key")
         if status != "ok":
             raise OSError(*values)
         return values
@@ -59,14 +64,14 @@ class EmbeddedStore(System):
             elements.append(element if self.encode(element) == f"{part}," else f"damaged {element}")
         return elements
 
+    def run_steps(self, client, steps):
+        """Runs steps on stored values in one transaction, and returns what the reads have found."""
+        fields = [f"{COMMANDS[kind]} {quote(key)} {value}".rstrip() for kind, key, value in steps]
+        return self.request(client, fields)
+
     def transact(self, client, steps, lists):
-        fields = []
-        for kind, key, value in steps:
-            if kind == "r":
-                fields.append(f"get {quote(key)}")
-            else:
-                fields.append(f"{'put' if kind == 'w' else 'append'} {quote(key)} {self.encode(value)}")
-        stored_values = iter(self.request(client, fields))
+        stored_steps = [(kind, key, "" if kind == "r" else self.encode(value)) for kind, key, value in steps]
+        stored_values = iter(self.run_steps(client, stored_steps))
         for step in steps:
             if step[0] == "r":
                 elements = self.decode(next(stored_values))
@@ -80,7 +85,7 @@ class EmbeddedStore(System):
         self.transact(client, [["w", key, value]], lists=False)
 
     def delete(self, client, key):
-        self.request(client, [f"delete {quote(key)}"])
+        self.run_steps(client, [("delete", key, "")])
 
     def compact(self, node):
         with self.connect(node, [node]) as client:
@@ -99,6 +104,38 @@ class PythonStore(EmbeddedStore):
     def version(self):
         code = f"from importlib.metadata import version; print('{self.package}', version('{self.package}'))"
         return [sys.executable, "-c", code]
+
+
+class SqlSession(Session):
+    def __init__(self, store, client):
+        self.store = store
+        self.client = client
+        self.dialect = store.sql_dialect
+
+    def list_begin_statements(self, *, is_read_only):
+        return [self.store.choose_begin_statement(is_read_only)]
+
+    def execute(self, statement, parameters, binding):
+        (response,) = self.store.request(self.client, [f"sql {json.dumps([statement, parameters])}"])
+        return Result(*json.loads(response))
+
+
+class SqlStore(PythonStore, OptionalVariedSql):
+    """Sends varied SQL, one statement at a time. With `--skip-requests sql`, the server uses its own statements."""
+
+    def choose_begin_statement(self, is_read_only):
+        return "begin"
+
+    def begin(self, nodes):
+        if self.varied_sql:
+            with self.connect(nodes[0], nodes) as client:
+                self.varied_sql.create_tables(SqlSession(self, client))
+
+    def run_steps(self, client, steps):
+        if not self.varied_sql:
+            return super().run_steps(client, steps)
+        steps = [(kind, quote(key), value) for kind, key, value in steps]
+        return self.varied_sql.run_steps(SqlSession(self, client), steps)
 
 
 class RustStore(EmbeddedStore):

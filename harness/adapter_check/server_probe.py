@@ -52,7 +52,7 @@ def fit_adapter_to_server(
         server = repr((build.name, build.digest, build.image, choice.build, choice.options, disabled, addresses))
         if server not in _evidence_by_server:
             print_message("probing what the server supports")
-            probed = build.with_settings(disabled_requests=disabled, workloads=[])
+            probed = build.with_settings(disabled_requests=disabled, workloads=[], is_probe=True)
             _evidence_by_server[server] = _run_probes(probed, open_cluster, print_message, node_count)
             for note in _describe_missing_features(_evidence_by_server[server]):
                 print_message(note)

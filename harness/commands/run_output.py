@@ -30,6 +30,7 @@ from splitbrain.harness.reports.overview.picture_text import format_picture
 from splitbrain.harness.reports.overview.summary import Overview, build_overview
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
+from splitbrain.harness.reports.statements import format_statements_for_terminal
 from splitbrain.harness.reports.text.findings import format_finding_for_terminal
 from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs, summarize_caveats
 from splitbrain.harness.sim.coverage.counters import Coverage, build_coverage_table_rows
@@ -81,6 +82,7 @@ def print_overview(overview: Overview) -> None:
     print_lines_with_label("before it", *overview.opening)
     print_lines_with_label("story", *overview.events)
     print_lines_with_label("log", *overview.log_lines)
+    print_lines_with_label("statements", *format_statements_for_terminal(overview.statements))
     print_lines_with_label("also", *overview.other_violations)
     print_lines_with_label("caution", *overview.cautions)
     if overview.picture:

@@ -12,6 +12,7 @@ from splitbrain.harness.adapters.clients.responders import (
     get_actual_responding_node,
     get_node_recorded_in_history,
 )
+from splitbrain.harness.adapters.clients.statements import STATEMENTS_FILE, find_sent_statements
 from splitbrain.harness.analysis.consistency import SESSION_CONSISTENCY_LEVELS
 from splitbrain.harness.analysis.final_state import order_independent_repr
 from splitbrain.harness.analysis.recovery import track_recovery
@@ -106,6 +107,9 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
         seconds = measure_seconds_since_clock_fault(loop.log, loop.unrecovered_faults, at_ns)
         if seconds is not None:
             details[CLOCK_FAULT_FIELD] = seconds
+    if sent := find_sent_statements(completion.attempts):
+        loop.recording.append_line(STATEMENTS_FILE, {"op": completion.op, "statements": sent["statements"]})
+        details["request_kinds"] = sent["request_kinds"]
     session_lost = _has_lost_session(loop, invoked, completion)
     if session_lost and completed.type == "ok" and workload.is_read(invoked.f, invoked.value):
         # The client reconnected during this read. Guarantees such as read-your-writes hold only within one connection,

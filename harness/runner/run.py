@@ -140,6 +140,8 @@ def run_scenario(
     adapter = adapter or _prepare_plan_adapter(plan, scenario.conditions, progress)
     _require_same_nodes(plan, adapter)
     disabled_requests = select_request_kinds(plan.list_request_kinds(), plan.disabled_requests)
+    # A stored run is replayed without the kinds that its adapter has gained since.
+    disabled_requests += sorted(adapter.capabilities.request_kinds.keys() - set(plan.list_request_kinds()))
     adapter = adapter.with_settings(workloads=list(plan.workloads), disabled_requests=disabled_requests)
     log = create_empty_run_log(plan, scenario.faults, scenario.periods)
     log.recovery.declared_timeout_seconds = adapter.capabilities.recovery_timeout_seconds

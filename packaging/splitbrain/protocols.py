@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING
 
 from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
 
-__all__ = ["S3", "Etcd", "Redis"]
+__all__ = ["S3", "Etcd", "Postgres", "Redis"]
 
 if TYPE_CHECKING:
     from splitbrain.harness.adapters.protocol_clients.etcd.client import Etcd
+    from splitbrain.harness.adapters.protocol_clients.postgresql.client import Postgres
     from splitbrain.harness.adapters.protocol_clients.redis.client import Redis
     from splitbrain.harness.adapters.protocol_clients.s3.client import S3
 else:

@@ -45,6 +45,19 @@ class Session:
             raise
         return values
 
+    def execute(self, sql, parameters):
+        try:
+            rows = self.query(sql, *parameters)
+        except (duckdb.TransactionException, duckdb.ConstraintException) as error:
+            if sql == "rollback" and "no transaction is active" in str(error):
+                return 0, []
+            if any(message in str(error).lower() for message in CONFLICT_MESSAGES):
+                raise Conflict from error
+            raise
+        if sql.startswith(("insert", "update", "delete", "merge")):
+            return rows[0][0], []
+        return len(rows), rows
+
     def compact(self):
         try:
             self.query("CHECKPOINT")

@@ -1,7 +1,7 @@
 """Serves a table of Turso."""
 
 import turso
-from server import SETTINGS, Conflict, is_read_only, run_steps, serve
+from server import SETTINGS, Conflict, Duplicate, is_read_only, run_steps, serve
 
 IS_MVCC = SETTINGS["journal_mode"] == "mvcc"
 CONFLICT_MESSAGES = ("database is locked", "database is busy", "snapshot is stale", "conflict", "dependency aborted")
@@ -48,6 +48,20 @@ class Session:
                 raise Conflict from error
             raise
         return values
+
+    def execute(self, sql, parameters):
+        if sql == "rollback" and not self.connection.in_transaction:
+            return 0, []
+        try:
+            cursor = self.connection.execute(sql, parameters)
+            rows = cursor.fetchall()
+        except turso.Error as error:
+            if "UNIQUE constraint failed" in str(error):
+                raise Duplicate from error
+            if is_conflict(error):
+                raise Conflict from error
+            raise
+        return cursor.rowcount if sql.startswith(("insert", "update", "delete")) else len(rows), rows
 
     def compact(self):
         try:

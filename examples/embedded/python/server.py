@@ -7,8 +7,12 @@ the steps of a transaction, separated by tabs. A step is `get KEY`, `put KEY VAL
 - `ok`, and the value of each `get` after a tab. The value of a missing key is empty.
 - `conflict`, if the database has refused the transaction and guarantees that it had no effect.
 - `error`, a tab and a message. The outcome is unknown, and the server exits a second later.
+
+An SQL database also takes `sql [STATEMENT, PARAMETERS]`, in JSON. It responds with `ok` and `[ROW_COUNT, ROWS]`, with
+`duplicate` if a key exists, or as above. After `conflict`, the client sends ROLLBACK.
 """
 
+import json
 import os
 import socketserver
 import sys
@@ -24,6 +28,10 @@ EXIT_DELAY_SECONDS = 1
 
 class Conflict(Exception):
     """The database has refused the transaction, and guarantees that it had no effect."""
+
+
+class Duplicate(Exception):
+    """A statement has failed because a key exists."""
 
 
 def is_read_only(steps):
@@ -45,6 +53,10 @@ def execute(session, request):
     if request == "compact":
         session.compact()
         return ["ok"]
+    if request.startswith("sql "):
+        result = session.execute(*json.loads(request.removeprefix("sql ")))
+        time.sleep(STEP_PAUSE_SECONDS)
+        return ["ok", json.dumps(result)]
     return ["ok", *session.transact([step.split(" ", 2) for step in request.split("\t")])]
 
 
@@ -68,6 +80,8 @@ def serve(open_session):
                         response = execute(session, line[:-1].decode())
                     except Conflict:
                         response = ["conflict"]
+                    except Duplicate:
+                        response = ["duplicate"]
                     except BaseException as error:  # noqa: BLE001 - a panic in a Rust library is no `Exception`
                         response = report_error_and_exit_soon(error)
                     self.wfile.write(("\t".join(response) + "\n").encode())

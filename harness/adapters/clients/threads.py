@@ -64,6 +64,7 @@ from splitbrain.harness.adapters.clients.results import (
     convert_result_to_history_format,
     explain_invalid_return_value,
 )
+from splitbrain.harness.adapters.clients.statements import StatementLog, start_statement_log
 from splitbrain.harness.adapters.clients.watch_streams import WatchContractError, WatcherGroup, WatchRequest
 from splitbrain.harness.adapters.declarations.aliases import get_member_by_any_alias
 from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
@@ -295,6 +296,7 @@ class AdapterClient:
         self._current_node = ""
         self._attempts: list[OperationAttempt] = []
         self._total_backoff_ns = 0
+        self._statement_log = StatementLog()
         self._thread_id = 0
         self._lock = threading.Lock()
         threading.Thread(target=self._run_client_thread, name="client", daemon=True).start()
@@ -312,6 +314,7 @@ class AdapterClient:
             self.overdue_at = math.inf
         body = {"method": request.f, "at": self._group.locate_hung_client(self._thread_id)}
         timeout = OperationAttempt(self._current_node, error="timeout: the client did not return in time", body=body)
+        timeout = self._statement_log.attach_to(timeout)
         return Completion(request.worker, request.op, (*self._attempts, timeout), self._total_backoff_ns)
 
     def _run_client_thread(self) -> None:
@@ -383,8 +386,9 @@ class AdapterClient:
         while (remaining_seconds := deadline - time.monotonic()) > 0:
             self._current_node = node_name
             timeout_seconds = min(remaining_seconds, request.attempt_timeout_ns / SECOND)
+            self._statement_log = start_statement_log(request.op)
             attempt, redirect = self._make_attempt(request, node_name, timeout_seconds)
-            self._attempts.append(attempt)
+            self._attempts.append(self._statement_log.attach_to(attempt))
             group.record_attempt(node_name, attempt, is_read=is_read)
             if not self._may_retry(attempt, is_read=is_read):
                 if not is_read and not attempt.status:

@@ -30,6 +30,18 @@ PROTOCOLS: dict[str, ProtocolEntry] = {
         (6379, 6666, 9221),
         {"password": ("--requirepass", "REDIS_PASSWORD", "VALKEY_PASSWORD", "*_PASSWORD")},
     ),
+    "postgres": ProtocolEntry(
+        "Postgres",
+        "postgresql.client",
+        ("psycopg[binary]>=3.2,<4",),
+        (5432, 5433, 26257, 6432),
+        {
+            "user": ("POSTGRES_USER", "POSTGRESQL_USERNAME", "COCKROACH_USER", "YSQL_USER"),
+            "password": ("POSTGRES_PASSWORD", "POSTGRESQL_PASSWORD", "COCKROACH_PASSWORD", "YSQL_PASSWORD"),
+            "database": ("POSTGRES_DB", "POSTGRESQL_DATABASE", "COCKROACH_DATABASE", "YSQL_DB"),
+        },
+        {"cockroach": {"user": "root"}},
+    ),
     "s3": ProtocolEntry(
         "S3",
         "s3.client",

@@ -20,9 +20,13 @@ import pymysql
 from pymysql.connections import Connection
 from pymysql.constants import CLIENT, ER
 
-from splitbrain.harness.adapters.api import Node, NotDone, RolledBack, System, readiness_check
+from splitbrain.harness.adapters.api import Node, NotDone, RolledBack, readiness_check
 from splitbrain.harness.adapters.preparation.executable import find_installation_prefix
 from splitbrain.harness.adapters.protocols.administration import SupportsReadiness
+from splitbrain.harness.adapters.sql.dialect import Binding
+from splitbrain.harness.adapters.sql.mariadb import MARIADB
+from splitbrain.harness.adapters.sql.opt_in import OptionalVariedSql
+from splitbrain.harness.adapters.sql.session import Duplicate, Result, Session
 
 PROVIDER = "/usr/lib/galera/libgalera_smm.so"
 # These errors mean that the transaction conflicted with another one and was rolled back.
@@ -65,7 +69,33 @@ def uuid(number: int) -> str:
     return f"5b6c{number:04}-0000-11ee-8000-{number:012}"
 
 
-class MariaDB(System, SupportsReadiness):
+class MariaDBSession(Session):
+    """Sends statements through the adapter's `run`, which knows the errors of its kind of cluster."""
+
+    dialect = MARIADB
+
+    def __init__(self, adapter: MariaDB, client: Connection[Any]) -> None:
+        self._adapter = adapter
+        self._client = client
+
+    def execute(self, statement: str, parameters: Sequence[str], binding: Binding) -> Result:
+        if parameters:
+            statement = (
+                f"execute immediate {MARIADB.quote(statement)} using {', '.join(map(MARIADB.quote, parameters))}"
+            )
+        try:
+            count, row = self._adapter.run(self._client, statement.replace("%", "%%"))
+        except pymysql.MySQLError as error:
+            code = error.args[0] if error.args else 0
+            if code == ER.DUP_ENTRY:
+                raise Duplicate(error) from error
+            if code == ER.LOCK_WAIT_TIMEOUT and statement != "commit":
+                raise RolledBack(error) from error
+            raise
+        return Result(count, [row] * count if row else [])  # A second row is wrong whatever it holds.
+
+
+class MariaDB(OptionalVariedSql, SupportsReadiness):
     """The adapter for a Galera cluster, for which MariaDB documents "a distributed variant of Snapshot Isolation".
 
     The quote is from mariadb.com/docs, "Known Limitations". Snapshot isolation forbids lost updates, but the same page
@@ -90,6 +120,12 @@ class MariaDB(System, SupportsReadiness):
         "sync": 0,  # This sets Galera's wsrep_sync_wait. With 0, reads do not wait for replication and may be stale.
         "isolation": ("REPEATABLE-READ", "READ-COMMITTED", "SERIALIZABLE"),
     }
+    sql_dialect = MARIADB
+    sql_namespace = "test."
+
+    @property
+    def sql_level(self) -> str:
+        return str(self.settings.get("isolation", "REPEATABLE-READ")).lower().replace("-", " ")
 
     @cached_property
     def consistency_model(self) -> str:  # type: ignore[override]
@@ -98,6 +134,7 @@ class MariaDB(System, SupportsReadiness):
         return "snapshot isolation"
 
     def prepare(self) -> Mapping[str, Any]:
+        super().prepare()
         prefix = find_installation_prefix("mariadbd", self.settings)
         if prefix is None:
             return {}
@@ -179,6 +216,8 @@ class MariaDB(System, SupportsReadiness):
         for node in nodes:
             with self.connect(node, ()) as client:
                 self.run(client, "create database if not exists test")
+                if self.varied_sql and node == nodes[0]:  # Nodes apply changes of the schema in one order.
+                    self.varied_sql.create_tables(MariaDBSession(self, client))
                 self.run(client, "create table if not exists test.kv (k varchar(100) primary key, v longtext)")
 
     def has_joined(self, node: Node, size: int) -> bool:
@@ -223,6 +262,8 @@ class MariaDB(System, SupportsReadiness):
         return (self.read(client, key) or "").split()
 
     def transact(self, client: Connection[Any], steps: Sequence[Any], lists: object) -> list[Any]:
+        if self.varied_sql:
+            return self.varied_sql.transact(MariaDBSession(self, client), steps, lists)
         self.run(client, "begin")
         completed_steps = self.execute_steps(client, steps, lists)
         self.run(client, "commit")

@@ -22,7 +22,14 @@ from typing import Any
 import psycopg
 from psycopg import Connection, IsolationLevel, errors
 
-from splitbrain.harness.adapters.api import Node, NotDone, RolledBack, System, http_request
+from splitbrain.harness.adapters.api import Node, NotDone, RolledBack, http_request
+from splitbrain.harness.adapters.protocol_clients.postgresql.session import (
+    DISABLE_JIT,
+    SET_LOCK_TIMEOUT,
+    PsycopgSession,
+)
+from splitbrain.harness.adapters.sql.opt_in import OptionalVariedSql
+from splitbrain.harness.adapters.sql.postgresql import POSTGRESQL
 from splitbrain.harness.adapters.stores.etcd import Etcd
 
 REST_PORT = 8008
@@ -49,7 +56,7 @@ APPEND_STATEMENT = (
 )
 
 
-class Patroni(System):
+class Patroni(OptionalVariedSql):
     """The adapter for PostgreSQL with Patroni's automatic failover.
 
     The store is checked for strong snapshot isolation, which follows from two documented guarantees:
@@ -75,6 +82,8 @@ class Patroni(System):
         "retry_timeout": 5,
     }
     database_user = CLIENT_USER
+    # Operations on one key rely on the sessions' default level, read committed, so every transaction needs a BEGIN.
+    sql_dialect = replace(POSTGRESQL, styles=[style for style in POSTGRESQL.styles if not style.autocommits])
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         """Makes the clients of a subclass connect as the superuser, unless the subclass sets `database_user`.
@@ -140,6 +149,9 @@ class Patroni(System):
             client.execute("create table if not exists lists (key text primary key, elements text[])")
             client.execute(f"grant all on registers, lists to {CLIENT_USER}")
             client.execute(f"grant create on schema public to {CLIENT_USER}")  # A subclass may add tables.
+            if self.varied_sql:
+                with self.connect(nodes[0], nodes) as owner:
+                    self.varied_sql.create_tables(PsycopgSession(owner, self.sql_level))
             streaming = "select pid from pg_stat_replication where state = 'streaming'"
             while len(client.execute(streaming).fetchall()) < len(nodes) - 1:
                 time.sleep(0.2)
@@ -156,6 +168,8 @@ class Patroni(System):
         }
         client = psycopg.connect(**parameters, target_session_attrs="read-write", autocommit=True)
         client.isolation_level = IsolationLevel.REPEATABLE_READ  # The level applies only to explicit transactions.
+        if self.varied_sql:
+            client.execute(f"{SET_LOCK_TIMEOUT}; {DISABLE_JIT}")
         return client
 
     def read(self, client: Connection[Any], key: str) -> str | None:
@@ -178,6 +192,8 @@ class Patroni(System):
         return row[0] if row else []
 
     def transact(self, client: Connection[Any], steps: Sequence[Any], lists: object) -> list[Any]:
+        if self.varied_sql:
+            return self.varied_sql.transact(PsycopgSession(client, self.sql_level), steps, lists)
         try:
             with client.transaction():
                 return self.execute_steps(client, steps, lists)
@@ -190,6 +206,8 @@ class Patroni(System):
             return int(client.execute(statement, values).rowcount)
         except errors.ReadOnlySqlTransaction as error:  # The server has been demoted since the client connected.
             raise NotDone(error) from error
+        except errors.LockNotAvailable as error:
+            raise RolledBack(error) from error
 
 
 # Subclasses that were written for earlier releases may import this name.

@@ -14,6 +14,7 @@ from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.reports.causes.story import Story, tell_story
 from splitbrain.harness.reports.overview.picture import Picture, draw_picture
 from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.statements import SentStatements, list_sent_statements
 from splitbrain.harness.reports.text.findings import (
     describe_failure_signature,
     format_finding_as_line,
@@ -41,6 +42,7 @@ class Overview(msgspec.Struct, frozen=True):
     opening: list[str]  # the story's lines about the most suspect step
     events: list[str]  # its other lines, which begin with their times
     log_lines: list[str]
+    statements: list[SentStatements]
     picture: Picture | None
     cause: list[str]  # what an experiment has shown
     other_violations: list[str]
@@ -68,6 +70,7 @@ def build_overview(run: RunFiles) -> Overview | None:
         opening=opening,
         events=lines[len(opening) :],
         log_lines=[f"{quote.node}: {quote.text}" for quote in quotes],
+        statements=list_sent_statements(run) if primary.check == Check.HISTORY else [],
         picture=draw_picture(run, story) if story else None,
         cause=experiment.lines if experiment else [],
         other_violations=_list_other_violations(run, primary),

@@ -1,0 +1,39 @@
+"""One PostgreSQL server: use `--nodes 1`. `initdb` and `postgres` must be in PATH.
+
+Debian has them in /usr/lib/postgresql/VERSION/bin. Chaos varies the isolation level unless `--set` gives it.
+"""
+
+from splitbrain.protocols import Postgres
+
+LEVELS = ("repeatable-read", "serializable", "read-committed")
+START = """
+set -e
+if [ ! -e db ]; then
+  rm -rf new
+  initdb --username postgres --auth trust --locale C --encoding UTF8 new
+  echo 'host all all samenet trust' >> new/pg_hba.conf
+  sync new/pg_hba.conf
+  mv new db
+  sync .
+fi
+rm -f db/postmaster.pid  # Another process may have the id by now.
+exec postgres -D db -h "$1" -p "$2" -k '' -c max_connections=200 -c shared_buffers=16MB -c autovacuum_naptime=5
+"""
+
+
+class SingleServer(Postgres):
+    run_as = "nobody"  # PostgreSQL refuses to run as root.
+    settings = {"isolation": LEVELS}
+    varied = {"isolation": LEVELS}
+
+    @property
+    def isolation(self):
+        return self.settings["isolation"]
+
+    def command(self, node, nodes):
+        if len(nodes) > 1:
+            raise ValueError("this adapter sets up no replication: use --nodes 1")
+        return ["sh", "-c", START, "sh", node.host, node.port]
+
+    def version(self):
+        return ["postgres", "--version"]

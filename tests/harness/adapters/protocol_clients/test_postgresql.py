@@ -1,0 +1,119 @@
+"""Tests the PostgreSQL client's reading of errors, and its statements on a real server."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import shutil
+import socket
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from unittest.mock import MagicMock
+
+import pytest
+
+from splitbrain.harness.adapters.api import Node, NotDone
+from splitbrain.harness.adapters.loader import AdapterError, read_capabilities
+from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
+from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.sql_variants import list_wrong_variants
+
+EXAMPLE = Path(__file__).parents[4] / "examples/postgresql/postgresql_store.py"
+
+
+@pytest.fixture
+def module(monkeypatch: pytest.MonkeyPatch):
+    try:
+        monkeypatch.syspath_prepend(install_adapter_libraries(EXAMPLE, print))
+    except UsageError as error:
+        pytest.skip(str(error))
+    return importlib.import_module("splitbrain.harness.adapters.protocol_clients.postgresql.client")
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Node]:
+    program = shutil.which("pg_ctl") or max(Path("/usr/lib/postgresql").glob("*/bin/pg_ctl"), default=None)
+    if program is None:
+        pytest.skip("not installed: pg_ctl")
+    user = "nobody" if os.getuid() == 0 else None
+    with socket.create_server(("127.0.0.1", 0)) as reserved:
+        port = reserved.getsockname()[1]
+    with tempfile.TemporaryDirectory() as folder:
+
+        def control(*arguments: str) -> None:
+            subprocess.run([program, "-D", "db", *arguments], cwd=folder, user=user, check=True)
+
+        shutil.chown(folder, user or os.getuid())
+        control("initdb", "-o", "-N -U postgres -E UTF8 --locale C")
+        control("start", "-l", "log", "-o", f"-F -h 127.0.0.1 -p {port} -k ''")
+        yield Node("n1", 1, "127.0.0.1", port, Path(folder), seconds=300)
+        control("stop", "-m", "immediate")
+
+
+@pytest.mark.parametrize(
+    "statement, sqlstate, is_definite",
+    [
+        ("commit", "40001", True),
+        ("commit", "23505", True),
+        ("commit", "40003", False),
+        ("commit", "57014", False),
+        ("commit", "XX000", False),
+        ("commit", None, False),
+        ("update", "XX000", True),
+        ("update", None, False),
+    ],
+)
+def test_only_a_refusal_makes_a_commit_fail(module, statement, sqlstate, is_definite) -> None:
+    error = module.psycopg.errors.lookup(sqlstate) if sqlstate else module.psycopg.OperationalError
+    connection = MagicMock(closed=False)
+    connection.execute.side_effect = error()
+    with pytest.raises(NotDone if is_definite else error):
+        module.PsycopgSession(connection, "serializable").send(statement)
+
+
+def test_the_level_decides_the_model(module) -> None:
+    adapter = module.Postgres()
+    assert read_capabilities(adapter).consistency_model == "strong snapshot isolation"
+    adapter.isolation = "READ-COMMITTED"
+    assert read_capabilities(adapter).consistency_model == "strong read committed"
+    adapter.isolation = "snapshot"
+    with pytest.raises(AdapterError, match="isolation is 'snapshot'; it must be one of"):
+        read_capabilities(adapter)
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_all_spellings_do_the_same(module, server) -> None:
+    with closing(module.Postgres().connect(server, [server])) as client:
+        if client.info.server_version < 150000:
+            pytest.skip("MERGE needs PostgreSQL 15")
+        assert list_wrong_variants(module.PsycopgSession(client, "serializable")) == []
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_a_connection_ignores_the_environment_and_times_out(module, server, monkeypatch) -> None:
+    monkeypatch.setenv("PGSERVICE", "missing")
+    monkeypatch.setenv("PGOPTIONS", "-c search_path=other")
+    with closing(module.Postgres().connect(server, [server])) as client:
+        assert client.execute("show search_path").fetchone() != ("other",)
+        client.timeout_seconds = 0.2
+        with pytest.raises(TimeoutError):
+            client.execute("select pg_sleep(100)")
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_the_probe_leaves_out_what_the_server_refuses(module, server) -> None:
+    adapter = module.Postgres()
+    with closing(adapter.connect(server, [server])) as client:
+        client.execute("create user guest; grant all on schema public to guest")
+        client.execute("revoke usage on language plpgsql from public")
+    adapter.user = "guest"
+    adapter.settings = {"is_probe": True, "disabled_requests": [], "cluster": "elsewhere", "run": "1"}
+    adapter.begin([server])
+    missing = {name for name in adapter.probe_server(server, [server]) if not name.startswith("sql:merge")}
+    assert missing == {"sql:table-trigger", "checkpoint"}
