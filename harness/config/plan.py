@@ -12,6 +12,7 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.node_counts import NodeCounts
 from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file, workload_source_file
 from splitbrain.harness.faults.catalog import (
+    FAULT_TYPES,
     SCHEDULABLE_TYPES,
     list_all_fault_variants,
 )
@@ -35,6 +36,7 @@ FIELDS_DRAWN_BY_CHAOS = ("nodes", "seconds", "rate", "concurrency")
 FAULT_NAMES_BY_KIND = {
     kind: [f"{fault_type}:{kind}" for fault_type in SCHEDULABLE_TYPES if kind in list_all_fault_variants(fault_type)]
     for owning_type in SCHEDULABLE_TYPES
+    if FAULT_TYPES[owning_type].has_short_names
     for kind in list_all_fault_variants(owning_type)
 }
 
@@ -59,6 +61,7 @@ FIELDS_SET_BY_ADAPTER = (
     "promises",
     "time_scale",
     "has_leader",
+    "may_hide_retries",
     "requested_workloads",
     "requested_faults",
     "operation_timeout_ms",
@@ -136,6 +139,8 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # How slowly the store reacts to faults. For example, 2.0 means that it takes twice as long as the built-in store.
     time_scale: float = msgspec.field(default=1.0, name="tempo")
     has_leader: bool = msgspec.field(default=True, name="led")
+    # Whether nothing rules out that the adapter's client library silently sends an update again.
+    may_hide_retries: bool = False
     # The workloads as they were requested, if Splitbrain has adjusted `workloads` to the store. Otherwise it is empty.
     requested_workloads: tuple[str, ...] = msgspec.field(default=(), name="asked")
     # The faults as they were requested, if Splitbrain has adjusted `faults` to the store. Otherwise it is empty.

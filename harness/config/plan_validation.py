@@ -37,7 +37,9 @@ from splitbrain.harness.faults.catalog import (
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.crashes.crash import CRASH
+from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.scheduling.aims import (
+    SIDE_SEPARATOR,
     does_fault_name_specify_target,
     expand_fault_name_per_target,
 )
@@ -159,6 +161,8 @@ def _validate_aimed_fault(plan: Plan, name: str) -> None:
     """
     if is_shipped_adapter(plan.system):
         expand_fault_name_per_target(name, plan.topology)
+    if plan.cluster == "sim" and name.startswith(f"{REQUEST.name}:") and SIDE_SEPARATOR in name:
+        raise UsageError(f"{name} faults need real nodes: simulated nodes send each other no requests")
 
 
 def _validate_chaos_faults(plan: Plan) -> None:

@@ -15,6 +15,7 @@ from splitbrain.harness.adapters.declarations.consistency_levels import (
 from splitbrain.harness.adapters.loader import FALLBACK_METHODS, AdapterCapabilities
 from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
 from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
+from splitbrain.harness.config.hidden_retries import describe_risk_of_hidden_retries, may_hide_retries
 from splitbrain.harness.config.node_counts import validate_node_counts_against_roles
 from splitbrain.harness.config.plan import CHAOS, EXTERNAL_CLUSTER, Plan
 from splitbrain.harness.config.plan_validation import validate_plan
@@ -121,9 +122,12 @@ def fit_plan_to_adapter(
         operation_timeout_ms=round(plan.operation_timeout_ms * capabilities.client_timeout_seconds),
         attempt_timeout_ms=round(plan.attempt_timeout_ms * capabilities.client_timeout_seconds),
         time_scale=plan.time_scale * capabilities.time_scale,
+        may_hide_retries=may_hide_retries(plan, capabilities),
         has_leader=capabilities.has_leader,
         varied_options=capabilities.varied_options,
     )
+    if warning := describe_risk_of_hidden_retries(plan):
+        log_message(warning)
     return fit_requests_to_adapter(plan, capabilities)
 
 

@@ -5,6 +5,7 @@
 - No new fault starts while such an election is pending.
 - No new fault starts while the cluster is still recovering (`harness/faults/scheduling/pacer.py`).
 - Some faults must run alone. Such a fault waits until all other faults are over, and later faults wait for it.
+- Request faults and faults that call the store's administrative API wait for each other.
 
 The cluster's `ClusterTiming` says which of these rules apply.
 """
@@ -17,7 +18,7 @@ from splitbrain.harness.analysis.failover import find_leader_isolation_period
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import REAL_TIME, ClusterTiming, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, OUTAGE_TYPES
+from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, OUTAGE_TYPES, can_fault_types_overlap
 from splitbrain.harness.faults.scheduling.pacer import FaultPacer
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
 from splitbrain.harness.util.units import SECOND
@@ -116,9 +117,10 @@ class FaultTiming:
         if not self._cluster_timing.serializes_exclusive_faults or not unrecovered:
             return False
         due_faults = scheduler.timed_faults_due_by(now_ns)
-        if any(FAULT_TYPES[fault.family].exclusive for fault in due_faults):
-            return True
-        return bool(due_faults and self.active_exclusive_faults(unrecovered))
+        if not due_faults:
+            return False
+        active_types = {fault.family for fault in self._log.schedule if fault.id in unrecovered}
+        return not all(can_fault_types_overlap(fault.family, name) for fault in due_faults for name in active_types)
 
     def would_exceed_outage_limit(self, fault: Fault, unrecovered: AbstractSet[str]) -> bool:
         """Returns whether starting this fault now could take down too many nodes of one role (kind of node).

@@ -27,6 +27,7 @@ from splitbrain.harness.faults.network.clog import CLOG
 from splitbrain.harness.faults.network.delay import DELAY
 from splitbrain.harness.faults.network.packets import PACKETS
 from splitbrain.harness.faults.network.partition import PARTITION
+from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.network.reset import RESET
 from splitbrain.harness.faults.process.clock import CLOCK
 from splitbrain.harness.faults.process.kill import KILL
@@ -71,6 +72,7 @@ FAULT_TYPES = FaultTypesByName(
         COMPOUND,
         MAINTENANCE,
         STOP,
+        REQUEST,
     )
 )
 
@@ -120,7 +122,7 @@ def expand_short_fault_name(name: str) -> str:
     Returns any other name unchanged.
     """
     owners = [fault_type for fault_type in SCHEDULABLE_TYPES if name in list_all_fault_variants(fault_type)]
-    if len(owners) == 1 and name not in SCHEDULABLE_TYPES:
+    if len(owners) == 1 and name not in SCHEDULABLE_TYPES and FAULT_TYPES[owners[0]].has_short_names:
         return f"{owners[0]}:{name}"
     return name
 
@@ -174,6 +176,18 @@ def any_fault_needs_fsync_interception(fault_types: Collection[str]) -> bool:
         return True
     implementations = [FAULT_TYPES[name].real for name in fault_types]
     return any(real and real.needs_sync_tracking for real in implementations)
+
+
+def can_fault_types_overlap(first: str, second: str) -> bool:
+    """Returns whether faults of these types may be active together on real nodes."""
+    fault_types = FAULT_TYPES[first], FAULT_TYPES[second]
+    if any(fault_type.exclusive for fault_type in fault_types):
+        return False
+    if not any(fault_type.hits_requests for fault_type in fault_types):
+        return True
+    # Administrative calls come from the clients' addresses. A late one could remove a member that was just added again.
+    is_custom = first not in FAULT_TYPES or second not in FAULT_TYPES
+    return not is_custom and not any(fault_type.real and fault_type.real.adapter_methods for fault_type in fault_types)
 
 
 def list_links_affected_by_fault(

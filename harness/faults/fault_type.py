@@ -215,6 +215,8 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     parameters: tuple[NumberParameter | ChoiceParameter, ...] = ()
     # If `valid_kinds` is not empty, a scenario file may use only these subtypes of the fault.
     valid_kinds: tuple[str, ...] = ()
+    # Whether `--faults KIND` stands for `TYPE:KIND`. Custom faults cannot have such names, so new ones break adapters.
+    has_short_names: bool = True
     # `find_invalid_parameters` checks what `parameters` cannot express.
     find_invalid_parameters: Callable[[Fault], Iterable[InvalidParameter]] = lambda _fault: ()
 
@@ -231,6 +233,7 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     skews_clocks: bool = False
     changes_membership: bool = False
     stops_messages: bool = False  # It drops or holds back all messages on its links.
+    hits_requests: bool = False  # It breaks or delays single requests, also those of administrative calls.
     # If aimed at the leader, these kinds cut it off from the majority without killing it.
     leader_isolating_kinds: tuple[str, ...] = ()
     # Most bugs show only if the leader changes, so chaos puts one such fault into each group of overlapping faults.

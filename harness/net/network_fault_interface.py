@@ -11,6 +11,8 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
+from splitbrain.harness.net.request_faults import RequestFaultSettings
+
 # Each node has one IP address, and its clients share another. The nodes' addresses end in .11, .12 and so on. The
 # matching client addresses end in .101, .102 and so on.
 FIRST_NODE_OCTET = 11
@@ -119,6 +121,20 @@ class LossyNetwork(Network, Protocol):
 
         Returns the number of connections that were reset.
         """
+        ...
+
+    def start_request_fault(
+        self, pairs: Collection[AddressPair], fault_id: str, settings: RequestFaultSettings
+    ) -> None:
+        """Starts to hit requests between these (client, server) addresses. Of two faults on a pair, the older acts."""
+        ...
+
+    def count_faulty_requests(self, fault_id: str) -> dict[str, int]:
+        """Returns how many `requests` a fault has seen so far, and how many it has `hit`."""
+        ...
+
+    def stop_request_fault(self, fault_id: str) -> dict[str, int] | None:
+        """Ends a fault and returns its final counts. Returns None while it still holds data back: call again then."""
         ...
 
     def send_probe_burst(

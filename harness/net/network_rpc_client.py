@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import Any, cast
 
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment, ProbeArrival
+from splitbrain.harness.net.request_faults import RequestFaultSettings
 from splitbrain.harness.process.rpc_client import RpcClient
 
 
@@ -46,6 +47,17 @@ class RemoteNetwork:
 
     def reset_connections(self, pairs: Collection[AddressPair]) -> int:
         return cast("int", self._call_with_pairs("reset_connections", pairs))
+
+    def start_request_fault(
+        self, pairs: Collection[AddressPair], fault_id: str, settings: RequestFaultSettings
+    ) -> None:
+        self._call_with_pairs("start_request_fault", pairs, fault_id, settings)
+
+    def count_faulty_requests(self, fault_id: str) -> dict[str, int]:
+        return cast("dict[str, int]", self.rpc.call_method("count_faulty_requests", fault_id))
+
+    def stop_request_fault(self, fault_id: str) -> dict[str, int] | None:
+        return cast("dict[str, int] | None", self.rpc.call_method("stop_request_fault", fault_id))
 
     def probe_reachability(self, pairs: Collection[AddressPair]) -> dict[AddressPair, bool]:
         return cast("dict[AddressPair, bool]", self._call_with_pairs("probe_reachability", pairs))

@@ -24,12 +24,14 @@ from splitbrain.harness.faults.crashes.crash import CRASH, MINORITY_VARIANT, lis
 from splitbrain.harness.faults.crashes.records import CrashParameters, is_first_start_crash
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.network.partition import PARTITION
+from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.scheduling.aims import (
     does_fault_name_specify_target,
     expand_fault_name_per_target,
     list_fault_variants_per_role,
 )
 from splitbrain.harness.faults.scheduling.cluster_size import fault_fits_cluster
+from splitbrain.harness.net.request_faults import RequestFaultKind
 from splitbrain.harness.topology import Topology
 
 # In a single-node cluster, all of these fault targets mean the same node. For example, `kill:one` is the same as
@@ -76,6 +78,9 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
         for fault_type in (*SCHEDULABLE_TYPES, *plan.custom_faults)
         if fault_type not in excluded
     }
+    if REQUEST.name in kinds_by_type:
+        # A disconnect must hit the right moment of a request, so it needs more tries than the other kinds.
+        kinds_by_type[REQUEST.name] += [f"{REQUEST.name}:{RequestFaultKind.DISCONNECT}"] * 2
     kinds_by_type[CRASH.name] = list_weighted_crash_fault_names(excluded)
     kinds_by_type[COMPOUND.name] = list_supported_compound_faults(
         excluded, node_count=plan.nodes, has_leader=plan.has_leader
@@ -85,6 +90,11 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
             fault_type: _spread_kinds_over_roles(fault_type, kinds, plan.topology)
             for fault_type, kinds in kinds_by_type.items()
         }
+    if plan.may_hide_retries:
+        backends = tuple(f"{REQUEST.name}:{role.name}:" for role in plan.roles if not role.serves_clients)
+        kinds_by_type[REQUEST.name] = [
+            kind for kind in kinds_by_type.get(REQUEST.name, ()) if kind.startswith(backends)
+        ]
     for kind in list_enabled_opt_in_faults(plan, unavailable_types):
         kinds_by_type.setdefault(parse_fault_type_from_name(kind), []).append(kind)
     for kinds in expand_targeted_and_custom_fault_names(plan, unavailable_types):

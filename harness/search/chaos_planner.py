@@ -1,12 +1,13 @@
 """Plans the fault schedule of `--faults chaos` on real nodes, preferring faults that earlier runs have tried least.
 
-The schedule is a sequence of time slots, which the code calls episodes. A slot holds either of the following:
+The schedule is a sequence of time slots, which the code calls episodes. A slot holds one of the following:
 
 - Up to three simple faults that overlap, such as a partition, a kill and a clock skew. This is called a mixture.
 - One fault with several steps, which runs alone. For example, a `crash` fault kills a node at a chosen system call and
   restarts it, and a `compound` fault follows a scripted scenario.
+- A request fault, alone or together with a fault that can cause a failover.
 
-Each kind of slot gets a fixed share of the testing time, summed over all runs. For example, mixtures get 20 %. The
+Each kind of slot gets a fixed share of the testing time, summed over all runs. For example, mixtures get 18 %. The
 shares are in `TIME_SHARES`.
 
 The schedule depends only on the run's settings, its seed, and the record of what earlier runs have tried.
@@ -29,6 +30,7 @@ from splitbrain.harness.faults.catalog import (
 )
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
+from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_chosen_nodes
 from splitbrain.harness.faults.scheduling.schedule import postpone_faults
@@ -43,18 +45,19 @@ from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFault
 from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"
-TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
+TIME_SHARES = {"compound": 0.37, "crash": 0.32, MIXTURE: 0.18, "request": 0.08, "maintenance": 0.05}
 # Crash faults need more testing time than scripted scenarios (`compound` faults). A node can be crashed at about a
 # hundred different file system calls, but there are only about a dozen scenarios. So once a store has been tested for
 # this many seconds in total, the planner gives crashes a larger share of the time. It keeps doing so until a crash has
 # been tried at every call.
 FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
-SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
+SHARES_WITH_UNTRIED_POINTS = {"compound": 0.25, "crash": 0.56, MIXTURE: 0.09, "request": 0.07, "maintenance": 0.03}
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
 # earlier runs excluded it. A run then spends at most this fraction of its duration on letting that type catch up.
 MAX_CATCH_UP_SHARE = 0.3
 
 FAULTS_PER_MIXTURE = 3
+FAILOVER_WITH_REQUESTS_PROBABILITY = 0.4
 # The penalty factor for a fault type that has never had any effect. With a factor of 10, the planner picks that type
 # one tenth as often as the others. For example, stalling the disk has no effect on a store that never calls fsync.
 NO_EFFECT_WEIGHT = 10
@@ -98,7 +101,7 @@ def plan_chaos_schedule(
 
 
 def _episode_type_of(fault_type: str) -> str:
-    return fault_type if FAULT_TYPES[fault_type].exclusive else MIXTURE
+    return fault_type if FAULT_TYPES[fault_type].exclusive or fault_type == REQUEST.name else MIXTURE
 
 
 def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
@@ -120,7 +123,7 @@ def _compute_weighted_time_used(
     """Scores how much testing time each category of faults has had. The planner picks the lowest score next.
 
     Each category should get a fixed share of the testing time (`TIME_SHARES`). Its score is the seconds that it has
-    used in all runs, divided by that share. For example, 70 s of `crash` faults at a share of 0.35 give a score of 200.
+    used in all runs, divided by that share. For example, 64 s of `crash` faults at a share of 0.32 give a score of 200.
     """
     shares = _select_time_shares(search_history)
     weighted_seconds: dict[str, float] = defaultdict(float)
@@ -175,7 +178,7 @@ class _EpisodePlanner:
             if end_ns > self._plan.faults_end_ns:
                 return faults or self._truncate_episode(episode)
             faults += episode
-            if episode_type == MIXTURE:
+            if episode_type in {MIXTURE, REQUEST.name}:
                 end_ns += self._to_scaled_ns(gap_seconds)
                 episode_seconds = (end_ns - start_ns) / SECOND
             else:
@@ -196,7 +199,17 @@ class _EpisodePlanner:
         episode_type = self._pick_lowest_scoring(self._weighted_time_used, self._weighted_time_used)
         if episode_type == MIXTURE:
             return episode_type, self._plan_overlapping_faults(start_ns)
-        return episode_type, [self._plan_least_tried_kind(episode_type, start_ns)]
+        faults = [self._plan_least_tried_kind(episode_type, start_ns)]
+        if episode_type == REQUEST.name and self._rng.random() < FAILOVER_WITH_REQUESTS_PROBABILITY:
+            faults += self._plan_failover(start_ns + self._to_scaled_ns(self._rng.uniform(0.3, 1.0)))
+        return episode_type, faults
+
+    def _plan_failover(self, start_ns: int) -> list[Fault]:
+        candidates = [name for name in self._kinds_by_type if FAULT_TYPES[name].causes_failover]
+        if not candidates:
+            return []
+        fault_type = self._pick_lowest_scoring(candidates, self._weighted_attempts_by_type())
+        return [self._plan_least_tried_kind(fault_type, start_ns)]
 
     def _plan_overlapping_faults(self, start_ns: int) -> list[Fault]:
         """Plans a few overlapping faults of the least tried types, which start within a second of each other."""
@@ -220,7 +233,7 @@ class _EpisodePlanner:
     def _can_join_mixture(self, fault_type: str) -> bool:
         # Damage to a second node could leave the cluster without a healthy majority.
         is_used_up = FAULT_TYPES[fault_type].damages_files and self._planned_count_by_type[fault_type] > 0
-        return not FAULT_TYPES[fault_type].exclusive and not is_used_up
+        return _episode_type_of(fault_type) == MIXTURE and not is_used_up
 
     def _plan_least_tried_kind(self, fault_type: str, start_ns: int) -> Fault:
         weights = Counter(self._kinds_by_type[fault_type])

@@ -14,8 +14,9 @@ from typing import Any
 
 from splitbrain.harness.adapters.builtin.operation_http_requests import StoreSession, parse_response
 from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
+from splitbrain.harness.net.request_faults import FaultyConnection, Message, RequestFault
 from splitbrain.harness.simenv.host import SimulatedHost
-from splitbrain.harness.simenv.network import SimulatedNetwork
+from splitbrain.harness.simenv.network import DeliveryCallback, SimulatedNetwork
 from splitbrain.harness.simenv.pending_requests import PendingClientRequest
 from splitbrain.harness.simenv.scheduler import SimulationScheduler
 from splitbrain.raftnode.answers import HttpAnswer
@@ -23,6 +24,7 @@ from splitbrain.raftnode.attempts import Got, KnownNodes, Pause, Plan, Try
 from splitbrain.raftnode.http_api import Call
 
 CONNECTION_LOST_ERROR = "broken: connection lost"
+NOMINAL_MESSAGE_BYTES = 100  # Simulated messages have no size, but a request fault needs one to cut them short.
 
 
 class ClientContext:
@@ -115,11 +117,35 @@ class SimulatedClient:
         self._attempt_deadline_ns = scheduler.now_ns + next_action.time
         self._schedule_attempt_timer()
         link = context.network.requests[self._home_node][self._attempt_node]
-        link.send(self._deliver_request, (next_action, self._attempt_token))
+        for fault, nodes in context.network.request_faults.items():
+            if next_action.node in nodes:
+                self._send_through_fault(fault, next_action, self._attempt_token)
+                return
+        link.send(self._deliver_request, (next_action, self._attempt_token, self._handle_response))
 
-    def _deliver_request(self, payload: tuple[Try, int], _link: Any) -> None:
+    def _send_through_fault(self, fault: RequestFault, attempt: Try, token: int) -> None:
+        network, host = self._context.network, self._context.hosts[attempt.node]
+        link = network.requests[self._home_node][attempt.node]
+        response_link = network.responses[attempt.node][self._home_node]
+        connection = FaultyConnection(
+            fault,
+            reset_client=lambda: response_link.send(self._handle_response, (token, None)),
+            reset_server=lambda: link.send(host.abandon_request, token),
+        )
+
+        def intercept_response(payload: tuple[int, HttpAnswer | None], _link: Any) -> None:
+            size_bytes = NOMINAL_MESSAGE_BYTES if payload[1] else 0
+            connection.handle_server_message(Message(size_bytes, lambda _size: self._handle_response(payload, None)))
+
+        def send_if_complete(size_bytes: int) -> None:
+            if size_bytes == NOMINAL_MESSAGE_BYTES:
+                link.send(self._deliver_request, (attempt, token, intercept_response))
+
+        connection.handle_client_message(Message(NOMINAL_MESSAGE_BYTES, send_if_complete))
+
+    def _deliver_request(self, payload: tuple[Try, int, DeliveryCallback], _link: Any) -> None:
         """Hands a request to the target host, or refuses the connection if no process is listening there."""
-        attempt, token = payload
+        attempt, token, on_response = payload
         network = self._context.network
         if attempt.node in network.powered_off_nodes:
             return  # A machine without power cannot even refuse the connection, so the attempt times out.
@@ -128,7 +154,7 @@ class SimulatedClient:
         if host.up:
             request = attempt.request
             call = Call(request.method, request.path.encode(), request.content or b"", request.key.encode() or None)
-            host.receive_request(call, PendingClientRequest(token, response_link, self._handle_response))
+            host.receive_request(call, PendingClientRequest(token, response_link, on_response))
         else:
             response_link.send(self._handle_connection_refused, token)
 

@@ -25,6 +25,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.net.request_faults import RequestFault
 from splitbrain.harness.simenv.environment_parameters import NetworkConditions
 from splitbrain.harness.simenv.scheduler import SimulationScheduler
 from splitbrain.harness.util.units import MILLISECOND
@@ -235,6 +236,7 @@ class SimulatedNetwork:
     ) -> None:
         self.node_ids = node_ids
         self.powered_off_nodes: list[str] = []
+        self.request_faults: dict[RequestFault, tuple[str, ...]] = {}  # each active fault, with its target nodes
         self.peers = {
             source: {to: SimulatedLink(scheduler, f"{source}/{to}", conditions) for to in node_ids if to != source}
             for source in node_ids

@@ -21,6 +21,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES, get_fault_scheduling_
 from splitbrain.harness.faults.crashes.crash import CRASH, MINORITY_PARAMETERS
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, SchedulePolicy
 from splitbrain.harness.faults.network.partition import BETWEEN_SIDES, PARTITION
+from splitbrain.harness.faults.network.request import BETWEEN_PARAMETER, REQUEST
 from splitbrain.harness.faults.scheduling.aims import (
     SIDE_SEPARATOR,
     TARGET_BY_ISOLATION_KIND,
@@ -76,6 +77,9 @@ def _aim_between_sides(fault: Fault, sides: Sequence[str], topology: Topology) -
     left, right = (
         _select_nodes_in_order(fault, resolve_fault_target_to_nodes(side, topology))[:side_size] for side in sides
     )
+    if fault.family == REQUEST.name:
+        parameters = {**fault.parameters, "order": (*left, *right), BETWEEN_PARAMETER: True}
+        return replace(fault, targets=right, parameters=parameters)
     return replace(fault, kind=BETWEEN_SIDES, targets=left, parameters={"order": (*left, *right)})
 
 

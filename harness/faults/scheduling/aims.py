@@ -4,7 +4,7 @@ A name in `--faults` has the form TYPE[:AIM][:KIND]. For example, `kill:app:one`
 
 - TYPE (`kill`) is the fault type.
 - AIM (`app`) names a node, or a group of nodes. The code calls such a group a "role". A partition may name two sides,
-  as in `partition:app/cache`.
+  as in `partition:app/cache`. So may a request fault: first the senders, then the receivers.
 - KIND (`one`) is the subtype of the fault.
 
 The code calls the part AIM:KIND an "aimed variant". This module has no side effects.
@@ -27,10 +27,11 @@ from splitbrain.harness.faults.catalog import (
 )
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.network.partition import PARTITION
+from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.process.restart import RESTART, SUCCESSION
 from splitbrain.harness.faults.scheduling.cluster_size import fault_fits_cluster
 from splitbrain.harness.faults.targets import resolve_targets
-from splitbrain.harness.topology import RoleLayout, Topology
+from splitbrain.harness.topology import NO_PORT, RoleLayout, Topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import format_count
 
@@ -92,7 +93,7 @@ def expand_fault_name_per_target(name: str, topology: Topology) -> list[list[str
         raise UsageError(f"the fault {name!r} has an empty part; write TYPE, TYPE:KIND, TYPE:AIM or TYPE:AIM:KIND")
     fault_type, aim, kind = split_fault_name_at_colons(name, topology)
     if SIDE_SEPARATOR in aim:
-        return [_expand_partition_between_sides(FaultName(fault_type, aim, kind), topology)]
+        return [_expand_fault_between_sides(FaultName(fault_type, aim, kind), topology)]
     known_kinds = _list_all_kinds(fault_type)
     if aim:
         require_known_name("role or node", aim, _list_aims(topology))
@@ -158,22 +159,28 @@ def _list_all_kinds(fault_type: str) -> list[str]:
     )
 
 
-def _expand_partition_between_sides(name: FaultName, topology: Topology) -> list[str]:
+def _expand_fault_between_sides(name: FaultName, topology: Topology) -> list[str]:
     sides = name.aim.split(SIDE_SEPARATOR)
-    if name.fault_type != PARTITION.name or len(sides) != 2:
+    if name.fault_type not in {PARTITION.name, REQUEST.name} or len(sides) != 2:
         raise UsageError(
-            f"{name.fault_type}:{name.aim} is not a fault: only a partition has two sides, as in partition:app/cache"
+            f"{name.fault_type}:{name.aim} is not a fault: only partitions and request faults have two sides,"
+            " as in partition:app/cache"
         )
     left, right = (
         resolve_fault_target_to_nodes(require_known_name("role or node", side, _list_aims(topology)), topology)
         for side in sides
     )
     if shared := [node for node in left if node in right]:
-        raise UsageError(f"partition:{name.aim} has {shared[0]} on both sides")
-    if name.kind:
-        kinds: Sequence[str] = [
-            require_known_name("kind of partition between two sides", name.kind, KINDS_BETWEEN_SIDES)
-        ]
+        raise UsageError(f"{name.fault_type}:{name.aim} has {shared[0]} on both sides")
+    kinds: Sequence[str]
+    if name.fault_type == REQUEST.name:
+        kinds = list_all_fault_variants(REQUEST.name)
+        if name.kind:
+            kinds = [require_known_name("kind of request fault", name.kind, kinds)]
+        if obstacle := _find_obstacle(REQUEST.name, kinds[0], sides[1], topology):
+            raise UsageError(f"request:{name.aim} faults are not possible here: {obstacle}")
+    elif name.kind:
+        kinds = [require_known_name("kind of partition between two sides", name.kind, KINDS_BETWEEN_SIDES)]
     elif len(left) == len(right) == 1:
         kinds = KINDS_BETWEEN_SIDES[:1]
     else:
@@ -226,6 +233,8 @@ def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> 
     """Returns why this fault cannot run on the node or group of nodes named `aim`, or None if it can."""
     role, nodes = resolve_fault_target_to_role(aim, topology), resolve_fault_target_to_nodes(aim, topology)
     definition = FAULT_TYPES[fault_type]
+    if definition.hits_requests and not role.serves_clients and topology.port_of(nodes[0]) == NO_PORT:
+        return f"{aim} has no port, so it receives no requests"
     is_administrative = bool(definition.real and definition.real.adapter_methods)
     names_leader = not LEADER_WORDS.isdisjoint(kind.split("-"))
     if (is_administrative or names_leader) and not role.has_leader:

@@ -34,8 +34,11 @@ from splitbrain.harness.net.netns.packet_faults import ImpairmentController
 from splitbrain.harness.net.netns.probes import NetworkProber
 from splitbrain.harness.net.netns.resets import reset_connections_between_addresses
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment, ProbeArrival
+from splitbrain.harness.net.request_faults import RequestFaultSettings
 from splitbrain.harness.process.setns import CURRENT_NETNS
 from splitbrain.harness.util.errors import HostError
+
+DETOUR_ONLY: Impairment = {}  # It leads packets through the packet fault daemon, and leaves them alone.
 
 
 def create_packet_drop_nft_table(name: str) -> AddressPairTable:
@@ -63,6 +66,7 @@ class BridgeNetwork:
         self._impairments = ImpairmentController(table_name, bridge, has_host_addresses=bool(host_addresses))
         self._response_drop_table: AddressPairTable | None = None
         self._response_drop_lock = threading.Lock()
+        self._links_by_request_fault: dict[str, set[AddressPair]] = {}
         self._prober = NetworkProber()
         try:
             with closing(NetworkInterfaces()) as interfaces:
@@ -129,6 +133,24 @@ class BridgeNetwork:
             if netns_path is not None and netns_path != CURRENT_NETNS:
                 reset_count += reset_connections_between_addresses(netns_path, (source, target))
         return reset_count
+
+    def start_request_fault(
+        self, pairs: Collection[AddressPair], fault_id: str, settings: RequestFaultSettings
+    ) -> None:
+        links = {*pairs, *((server, client) for client, server in pairs)}
+        self._impairments.add_impairment(links, DETOUR_ONLY)
+        self._links_by_request_fault[fault_id] = links
+        self._impairments.call_interceptor("start_request_fault", list(pairs), fault_id, settings)
+
+    def count_faulty_requests(self, fault_id: str) -> dict[str, int]:
+        counts: dict[str, int] = self._impairments.call_interceptor("count_faulty_requests", fault_id)
+        return counts
+
+    def stop_request_fault(self, fault_id: str) -> dict[str, int] | None:
+        counts: dict[str, int] | None = self._impairments.call_interceptor("stop_request_fault", fault_id)
+        if counts is not None:
+            self._impairments.remove_impairment(self._links_by_request_fault.pop(fault_id), DETOUR_ONLY)
+        return counts
 
     def probe_reachability(self, pairs: Collection[AddressPair]) -> dict[AddressPair, bool]:
         return self._prober.probe_reachability(pairs, self._impairments.max_delay_seconds(pairs))

@@ -7,7 +7,8 @@ for it. So it may import only a small part of the standard library.
 
 Each line on standard input lists all links that go through the daemon, with their faults, as JSON: [[source, target,
 [impairment, ...]], ...]. The daemon replies with the links that no longer need it, because they have neither faults nor
-queued packets.
+queued packets. A line of the form {"method": ..., "arguments": [...]} instead calls the `RequestInterceptor`, which
+sees each frame before the impairments apply.
 
 An impairment is a JSON object with some of these keys:
 
@@ -33,20 +34,22 @@ import socket
 import sys
 import time
 from collections.abc import Iterator
+from functools import partial
 from random import Random
 
 from splitbrain.harness.net.connection_choice import ConnectionPicker
+from splitbrain.harness.net.netns.request_interceptor import RequestInterceptor
+from splitbrain.harness.net.netns.tcp_frames import (
+    IP_ADDRESS_PAIR,
+    IP_HEADER_OFFSET,
+    VIRTIO_NET_HDR_BYTES,
+    parse_tcp_frame,
+)
+from splitbrain.harness.net.request_faults import Action
 
-# A frame from the packet socket consists of a struct virtio_net_hdr, an Ethernet header and an IPv4 packet.
-VIRTIO_NET_HDR_BYTES = 10
-ETH_HLEN = 14
-IP_HEADER_OFFSET = VIRTIO_NET_HDR_BYTES + ETH_HLEN
-IP_PROTOCOL_OFFSET = IP_HEADER_OFFSET + 9
-IP_ADDRESS_PAIR = slice(IP_HEADER_OFFSET + 12, IP_HEADER_OFFSET + 20)
 # A corrupted packet must keep its addresses and ports, so `corrupt_frame` changes only bytes from this offset on. In a
 # UDP frame, this is where the payload starts. In a TCP frame, the offset is also past the ports.
 UDP_PAYLOAD_OFFSET = IP_HEADER_OFFSET + 20 + 8
-TCP_DATA_OFFSET_BYTE = 12
 
 MAX_FRAME_BYTES = 1 << 17  # With segmentation offload, the kernel passes on frames of 64 kB plus headers.
 # The most frames to read in one go. Without a limit, a flood of incoming frames could delay the sending of queued
@@ -136,11 +139,10 @@ class ImpairedLink:
             yield departure_time + reorder_delay_seconds, frame
 
     def _is_of_picked_connection(self, frame: bytes) -> bool:
-        if (segment := _parse_tcp_segment(frame)) is None:
+        if (segment := parse_tcp_frame(frame)) is None:
             return False
-        ports, payload_bytes = segment
-        self._picker.sample_message(ports, payload_bytes)
-        return self._picker.is_picked_connection(ports)
+        self._picker.sample_message(segment.flow, len(segment.payload))
+        return self._picker.is_picked_connection(segment.flow)
 
     def _should_drop_frame(self, impairment: Impairment, rng: Random) -> bool:
         """Decides at random whether a frame is lost. Losses can come in bursts (Gilbert's two-state model).
@@ -176,15 +178,6 @@ class ImpairedLink:
         return has_paused or now - self._last_change_time > DRAIN_TIMEOUT_SECONDS
 
 
-def _parse_tcp_segment(frame: bytes) -> tuple[bytes, int] | None:
-    """Returns the packed source and target ports and the size of the payload, or None if the frame is not TCP."""
-    if frame[IP_PROTOCOL_OFFSET] != socket.IPPROTO_TCP:
-        return None
-    tcp_header_offset = IP_HEADER_OFFSET + 4 * (frame[IP_HEADER_OFFSET] & 0x0F)
-    payload_offset = tcp_header_offset + 4 * (frame[tcp_header_offset + TCP_DATA_OFFSET_BYTE] >> 4)
-    return frame[tcp_header_offset : tcp_header_offset + 4], len(frame) - payload_offset
-
-
 def corrupt_frame(frame: bytes, rng: Random) -> bytes:
     """Inverts one random byte of a frame, so that the receiver's kernel finds a bad checksum."""
     if len(frame) > UDP_PAYLOAD_OFFSET:
@@ -205,10 +198,11 @@ class FrameScheduler:
     def __init__(self, packet_socket: socket.socket) -> None:
         self._packet_socket = packet_socket
         self._links_by_packed_pair: dict[bytes, ImpairedLink] = {}
-        # Each heap entry has a departure time, a sequence number that breaks ties, and the frame.
-        self._departures: list[tuple[float, int, bytes]] = []
+        # Each heap entry has a departure time, a sequence number that breaks ties, and what sends the frame.
+        self._departures: list[tuple[float, int, Action]] = []
         self._sequence_numbers = itertools.count()
         self._rng = Random()  # noqa: S311 - The random numbers are not used for security.
+        self.interceptor = RequestInterceptor(self._forward_frame, self._call_later)
 
     def update_links(self, links: list[tuple[str, str, list[Impairment]]], now: float) -> list[tuple[str, str]]:
         """Replaces the list of links whose packets pass through this daemon, and the faults of each.
@@ -234,17 +228,24 @@ class FrameScheduler:
                 frame = self._packet_socket.recv(MAX_FRAME_BYTES, socket.MSG_DONTWAIT)
             except BlockingIOError:
                 return
-            link = self._links_by_packed_pair.get(frame[IP_ADDRESS_PAIR])
-            if link is None:
-                self._send_frame(frame)
-                continue
-            for departure_time, impaired_frame in link.schedule_frame(frame, time.monotonic(), self._rng):
-                heapq.heappush(self._departures, (departure_time, next(self._sequence_numbers), impaired_frame))
+            self.interceptor.handle_frame(frame)
+
+    def _forward_frame(self, frame: bytes) -> None:
+        link = self._links_by_packed_pair.get(frame[IP_ADDRESS_PAIR])
+        if link is None:
+            self._send_frame(frame)
+            return
+        for departure_time, impaired_frame in link.schedule_frame(frame, time.monotonic(), self._rng):
+            send = partial(self._send_frame, impaired_frame)
+            heapq.heappush(self._departures, (departure_time, next(self._sequence_numbers), send))
+
+    def _call_later(self, seconds: float, action: Action) -> None:
+        heapq.heappush(self._departures, (time.monotonic() + seconds, next(self._sequence_numbers), action))
 
     def send_due_frames(self, now: float) -> None:
         while self._departures and self._departures[0][0] <= now:
-            _, _, frame = heapq.heappop(self._departures)
-            self._send_frame(frame)
+            _, _, send = heapq.heappop(self._departures)
+            send()
 
     def _send_frame(self, frame: bytes) -> None:
         try:
@@ -258,8 +259,8 @@ class FrameScheduler:
         return max(0.0, self._departures[0][0] - now)
 
 
-def report_links_without_delayed_packets(pairs: list[tuple[str, str]]) -> None:
-    os.write(STDOUT_FILENO, json.dumps(pairs).encode() + b"\n")
+def write_reply(reply: object) -> None:
+    os.write(STDOUT_FILENO, json.dumps(reply).encode() + b"\n")
 
 
 def forward_frames_until_eof(packet_socket: socket.socket) -> None:
@@ -282,7 +283,11 @@ def forward_frames_until_eof(packet_socket: socket.socket) -> None:
                 return
             *lines, partial_line = (partial_line + data).split(b"\n")
             for line in lines:
-                report_links_without_delayed_packets(scheduler.update_links(json.loads(line), now))
+                match json.loads(line):
+                    case {"method": method, "arguments": arguments}:
+                        write_reply(getattr(scheduler.interceptor, method)(*arguments))
+                    case links:
+                        write_reply(scheduler.update_links(links, now))
         if packet_fd in ready_fds:
             scheduler.receive_frames()
             now = time.monotonic()
@@ -292,7 +297,7 @@ def forward_frames_until_eof(packet_socket: socket.socket) -> None:
 def main(argv: list[str]) -> int:
     packet_socket = socket.socket(fileno=int(argv[0]))
     # The parent process waits for this first line of output as a sign that the daemon has started.
-    report_links_without_delayed_packets([])
+    write_reply([])
     try:
         forward_frames_until_eof(packet_socket)
     except OSError as error:

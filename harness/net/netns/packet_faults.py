@@ -32,6 +32,7 @@ import threading
 import time
 from collections.abc import Collection, Iterable
 from contextlib import closing, suppress
+from typing import Any
 
 from splitbrain.harness.net.netns import packet_fault_daemon
 from splitbrain.harness.net.netns.interfaces import NetworkInterfaces
@@ -166,8 +167,18 @@ class ImpairmentController:
         `HostError` if the daemon does not reply.
         """
         links = [(*pair, self._impairments.get(pair, [])) for pair in self._diverted_pairs]
+        return {(source, target) for source, target in self._ask_daemon(links)}
+
+    def call_interceptor(self, method: str, *arguments: object) -> Any:
+        """Calls a method of the daemon's `RequestInterceptor`."""
+        with self._lock:
+            if not self._daemon:
+                raise HostError("the process that delays packets died, so the fault ended early")
+            return self._ask_daemon({"method": method, "arguments": arguments})
+
+    def _ask_daemon(self, message: object) -> Any:
         try:
-            self._control_stream.write(json.dumps(links).encode() + b"\n")
+            self._control_stream.write(json.dumps(message).encode() + b"\n")
             self._control_stream.flush()
             reply = self._control_stream.readline()
         except OSError:
@@ -175,7 +186,7 @@ class ImpairmentController:
         if not reply:
             self._stop_daemon()
             raise HostError("the process that delays packets died, or does not respond")
-        return {(source, target) for source, target in json.loads(reply)}
+        return json.loads(reply)
 
     def _poll_drained_pairs(self, daemon: subprocess.Popen[bytes]) -> None:
         """Runs in a thread, and stops routing each link through the packet fault daemon once the link is drained.

@@ -11,9 +11,11 @@ import socket
 import struct
 import time
 from collections import deque
+from functools import partial
 from random import Random
 
 from splitbrain.harness.net.connection_choice import ConnectionPicker
+from splitbrain.harness.net.request_faults import FaultyConnection, Message, RequestFault
 from splitbrain.harness.process.event_loop import EventLoop, Timer
 
 MAX_CHUNK_BYTES = 1 << 16
@@ -65,6 +67,7 @@ class ProxyLink:
         self.response_chunk_count = 0
         self.open_streams: set[RelayStream] = set()
         self.stalled_streams: set[RelayStream] = set()
+        self.request_faults: list[RequestFault] = []  # for the connections that this link's source has opened
         self._picker: ConnectionPicker | None = None
         self._dropper: ResponseDropper | None = None
         self._delays_and_jitters: list[tuple[float, float]] = []
@@ -147,6 +150,7 @@ class RelayStream:
         """Creates an idle stream. Both sockets must be non-blocking, and the target may still be connecting."""
         self.reverse_stream: RelayStream | None = None
         self.has_delivered_end = False
+        self.interceptor: StreamInterceptor | None = None
         self._loop = loop
         self._link = link
         self._source = source
@@ -183,16 +187,35 @@ class RelayStream:
             self._finish_reading()
             if self._is_source_broken:
                 chunk = None
-        elif self._link.is_fault_free and not self._queue:
+        if not self.interceptor or not self.interceptor.take_chunk(self, chunk):
+            self.forward_chunk(chunk)
+
+    def forward_chunk(self, chunk: Chunk) -> None:
+        if chunk and self._link.is_fault_free and self._is_reading and not self._queue:
             chunk = self._send_to_target(chunk)
             if not chunk:
                 return
         self._enqueue_chunk(chunk)
 
-    def stop_forwarding(self) -> None:
-        """Discards the queued chunks, and stops reading from the source."""
+    def pause_reading(self) -> None:
+        """Lets the source's buffers fill until the next chunk is forwarded."""
+        self._set_reading(enabled=False)
+
+    def reset_source(self) -> None:
+        """Sends a TCP reset to the source, and leaves the connection to the target open."""
+        self._finish_reading()
+        if self.reverse_stream is not None:
+            self.reverse_stream.discard_queue()
+        _reset_on_close(self._source)
+        self._source.close()
+
+    def discard_queue(self) -> None:
         self._cancel_pending_delivery()
         self._queue.clear()
+
+    def stop_forwarding(self) -> None:
+        """Discards the queued chunks, and stops reading from the source."""
+        self.discard_queue()
         self._link.open_streams.discard(self)
         self._finish_reading()
 
@@ -296,7 +319,7 @@ class RelayStream:
     def reset_target(self) -> None:
         """Sends a TCP reset to the target, and closes the connection."""
         self.has_delivered_end = True
-        self._target.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_WITH_ZERO_TIMEOUT)
+        _reset_on_close(self._target)
         self.close_connection()
 
     def close_connection(self) -> None:
@@ -308,6 +331,38 @@ class RelayStream:
         self._target.close()
 
 
+def _reset_on_close(connection: socket.socket) -> None:
+    with contextlib.suppress(OSError):  # A request fault may have closed the socket.
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_WITH_ZERO_TIMEOUT)
+
+
+class StreamInterceptor:
+    """Hands the chunks of both directions of a connection to the oldest request fault on its link."""
+
+    def __init__(self, client_stream: RelayStream, link: ProxyLink) -> None:
+        self._client_stream = client_stream
+        self._link = link
+        self._connections: dict[RequestFault, FaultyConnection] = {}
+
+    def take_chunk(self, stream: RelayStream, chunk: Chunk) -> bool:
+        """Returns False if there is no such fault."""
+        if not self._link.request_faults:
+            return False
+        fault, client_stream = self._link.request_faults[0], self._client_stream
+        if fault not in self._connections:
+            reset_server = partial(client_stream.forward_chunk, None)
+            self._connections = {fault: FaultyConnection(fault, client_stream.reset_source, reset_server)}
+        connection = self._connections[fault]
+        message = Message(len(chunk or b""), lambda size_bytes: stream.forward_chunk(chunk and chunk[:size_bytes]))
+        if stream is client_stream:
+            connection.handle_client_message(message)
+        else:
+            connection.handle_server_message(message)
+            if connection.is_holding_response:
+                stream.pause_reading()
+        return True
+
+
 def start_relaying(
     loop: EventLoop, client: socket.socket, server: socket.socket, forward_link: ProxyLink, return_link: ProxyLink
 ) -> None:
@@ -316,5 +371,6 @@ def start_relaying(
     return_stream = RelayStream(loop, return_link, server, client)
     forward_stream.reverse_stream = return_stream
     return_stream.reverse_stream = forward_stream
+    forward_stream.interceptor = return_stream.interceptor = StreamInterceptor(forward_stream, forward_link)
     forward_stream.start_forwarding()
     return_stream.start_forwarding()

@@ -21,10 +21,12 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
+from random import Random
 
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
 from splitbrain.harness.net.proxy.connect_intercept import IP_BIND_ADDRESS_NO_PORT
 from splitbrain.harness.net.proxy.forwarding import ProxyLink, ResponseDropper, start_relaying
+from splitbrain.harness.net.request_faults import RequestFault, RequestFaultSettings
 from splitbrain.harness.process.event_loop import EventLoop
 
 TCP_SYN_SENT = 2
@@ -224,6 +226,7 @@ class RelayNetwork:
         self._relays: dict[tuple[str, str, int], TcpRelay] = {}
         self._target_ports_by_relay_address: dict[SocketAddress, int] = {}
         self._pairs_dropping_responses: list[AddressPair] = []
+        self._request_faults: dict[str, RequestFault] = {}
 
     def link_for_pair(self, pair: AddressPair) -> ProxyLink:
         """Returns the object that holds the faults of one (source, target) direction. Creates it on first use."""
@@ -292,6 +295,26 @@ class RelayNetwork:
                 next(iter(open_streams)).reset_target()
                 reset_count += 1
         return reset_count
+
+    def start_request_fault(self, pairs: Iterable[AddressPair], fault_id: str, settings: RequestFaultSettings) -> None:
+        rng = Random()  # noqa: S311 - not used for security
+        # RPC delivers the settings as a list.
+        fault = RequestFault(RequestFaultSettings(*settings), rng, time.monotonic, self._loop.call_later)
+        self._request_faults[fault_id] = fault
+        for pair in pairs:
+            self.link_for_pair(pair).request_faults.append(fault)
+
+    def count_faulty_requests(self, fault_id: str) -> dict[str, int]:
+        return self._request_faults[fault_id].read_counts()
+
+    def stop_request_fault(self, fault_id: str) -> dict[str, int] | None:
+        if not self._request_faults[fault_id].stop():
+            return None
+        fault = self._request_faults.pop(fault_id)
+        for link in self._links.values():
+            if fault in link.request_faults:
+                link.request_faults.remove(fault)
+        return fault.read_counts()
 
     def dropped_packet_counts(self) -> dict[AddressPair, int]:
         """Returns the number of blocked stream chunks and connection attempts for each partitioned pair."""

@@ -45,6 +45,7 @@ class Reason(IntEnum):
     RAN_WITH_DAMAGE = auto()
     DIVERGED_NODE_CRASHED = auto()
     WITNESS_MISSED_UPDATE = auto()
+    REQUESTS_HIT = auto()
     WITNESS_CRASHED = auto()
     WITNESS_RESTARTED = auto()
     CUSTOM_FAULT = auto()
@@ -150,6 +151,8 @@ class _ValueJudge:
             yield from self._list_reasons_for_wrong_state(step)
         if step.effect is Effect.CUSTOM:
             yield Reason.CUSTOM_FAULT
+        if step.effect is Effect.BAD_REQUESTS and self._holders.intersection(step.nodes):
+            yield Reason.REQUESTS_HIT
         if self._removes_any(step, self._holders):
             yield Reason.HOLDER_ABSENT
         if self._holders.intersection(step.nodes):

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_MECHANISM
+from splitbrain.harness.faults.network.request import describe_faulty_requests
 from splitbrain.harness.reports.records import RecordedFault
 from splitbrain.harness.reports.steps.step import Effect, FaultStep, find_most_affected_nodes, format_clause
 from splitbrain.harness.reports.text.faults import format_fault_targets
@@ -67,6 +68,8 @@ def _classify_node_fault(fault: RecordedFault) -> tuple[Effect, str]:
     fault_type, nodes = fault.type, fault.nodes
     names = join_with_and(sorted(nodes) or ["the cluster"])
     generic = f"{fault.display_name} began on {names}"
+    if fault_type.hits_requests:
+        return Effect.BAD_REQUESTS, describe_faulty_requests(fault.kind, nodes, fault.resolved, "were")
     if fault_type.rolling:
         return Effect.RESTARTS, generic
     if fault_type.kills_nodes:

@@ -24,6 +24,7 @@ class Effect(StrEnum):
     PAUSE = "paused"
     CUT_OFF = "cut off"
     BAD_LINKS = "bad links"  # Messages are delayed, duplicated, or lost at times.
+    BAD_REQUESTS = "request faults"
     DISK_ERROR = "disk errors"
     SLOWDOWN = "slowed"  # the disk or the CPU
     DAMAGE = "files damaged"

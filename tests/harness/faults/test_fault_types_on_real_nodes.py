@@ -22,6 +22,7 @@ CONCURRENT_GROUPS = (
     ("kill", "disk", "stall"),
     ("power",),
     ("stop",),
+    ("request",),
     ("slow", "transfer"),
     ("restart", "clock"),
     ("rot", "pause", "snapshot"),

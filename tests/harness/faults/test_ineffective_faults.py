@@ -17,6 +17,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.file_damage import FileDamage
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
+from splitbrain.harness.faults.network import request
 from splitbrain.harness.faults.process import memory
 from splitbrain.harness.net.network_rpc_client import RemoteNetwork
 from splitbrain.harness.nodes.cluster_node import ClusterNode
@@ -61,6 +62,7 @@ DISABLING_PATCHES: dict[str, dict[tuple[Any, str], Callable[..., Any]]] = {
     "packets": {(RemoteNetwork, "add_impairment"): do_nothing, (RemoteNetwork, "remove_impairment"): do_nothing},
     "clog": {(RemoteNetwork, "add_impairment"): do_nothing, (RemoteNetwork, "remove_impairment"): do_nothing},
     "reset": {(RemoteNetwork, "reset_connections"): lambda *_: 0},
+    "request": {(request, "_list_address_pairs"): lambda *_: []},
     "members": {(ClusterOperator, "request_membership_change"): do_nothing},
     "transfer": {(ClusterOperator, "transfer_leadership"): pretend_to_transfer_leadership},
     "snapshot": {(ClusterOperator, "take_snapshot"): do_nothing},

@@ -134,7 +134,7 @@ def test_a_second_outage_of_a_limited_role_waits_for_the_first():
         ("kill:app:every", SHOP, "unknown kind of kill fault 'every'"),
         ("kill:app:leader", SHOP, "app has no leader"),
         ("kill:leader", SHOP, "db has no leader"),
-        ("kill:app/cache", SHOP, "only a partition has two sides"),
+        ("kill:app/cache", SHOP, "only partitions and request faults have two sides"),
         ("partition:app/app1", SHOP, "app1 on both sides"),
         ("partition:app/", SHOP, "unknown role or node ''"),
         ("partition:app:halves", SHOP, "app has only 2 nodes"),
