@@ -38,6 +38,13 @@ def is_exit_justified_by_fault(log: RunLog, node: str, at_ns: int) -> bool:
     return False
 
 
+def find_removed_nodes(log: RunLog) -> set[str]:
+    """Returns the nodes that a fault has begun to remove, and that have not been seen as voters since."""
+    leaving = {step.fault: step.resolved[LEAVING] for step in log.fault_steps if LEAVING in step.resolved}
+    restored = {step.fault for step in log.fault_steps if step.phase == FaultPhase.HEAL_CONFIRMED}
+    return {node for fault, nodes in leaving.items() if fault not in restored for node in nodes}
+
+
 def _can_excuse_exit(fault: Fault, steps: list[FaultProgress], node: str) -> bool:
     if any(node in step.resolved.get(LEAVING, ()) for step in steps):
         return True

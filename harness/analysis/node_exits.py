@@ -21,6 +21,7 @@ from splitbrain.harness.analysis.corrupted_nodes import (
 )
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.fault_history import (
+    find_removed_nodes,
     is_exit_justified_by_fault,
 )
 from splitbrain.harness.analysis.findings import Finding
@@ -49,6 +50,8 @@ def record_node_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
         log.findings.append(_failed_assertion_finding(event, assertion))
     elif not event.fields.get("starts_again") or _is_exit_caused_by_host(event):
         log.findings.append(_permanent_exit_finding(log, event))
+    elif event.node in find_removed_nodes(log):
+        return  # A node that is no member need not run. If it never returns, the fault's recovery is missing.
     elif _has_crashed_while_serving(event) and not is_exit_justified_by_fault(log, event.node, now_ns):
         log.crashes.setdefault(event.node, node_exit)
         log.crash_times.setdefault(event.node, []).append(now_ns)

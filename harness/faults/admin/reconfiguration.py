@@ -68,8 +68,7 @@ class Reconfiguration:
         leaving = sorted(set(self._ctx.admin.nodes).difference(voters).union(resolved.get(LEAVING, ())))
         if leaving != resolved.get(LEAVING, []):
             resolved[LEAVING] = leaving
-            if leaving != sorted(resolved.get("nodes", ())):  # The targets are known already.
-                self._lifecycle.report_phase(FaultPhase.STEP)
+            self._lifecycle.report_phase(FaultPhase.STEP)
 
     def describe_state(self) -> Evidence:
         evidence: Evidence = {"membership": self._ctx.admin.fetch_membership()}

@@ -41,7 +41,7 @@ def test_a_removed_leader_is_a_voter_again_after_the_fault_heals(watched: Cluste
     restored = watched.await_phase(removal, FaultPhase.HEAL_CONFIRMED).evidence
     assert restored["voters"] == list(NODES)
     assert restored["configured"] > evidence["configured"]
-    assert watched.phases(removal) == ALL_PHASES
+    assert [phase for phase in watched.phases(removal) if phase != FaultPhase.STEP] == ALL_PHASES
 
 
 def test_a_second_membership_fault_waits_until_the_first_has_healed(watched: ClusterObserver) -> None:

@@ -134,6 +134,15 @@ def test_only_the_node_that_a_compound_fault_removes_may_exit(run):
     assert [finding.node for finding in run.analyze_findings()] == ["n2"]
 
 
+def test_node_that_was_not_added_again_is_not_accused(run):
+    run.add_fault("members", "n1", 3, 5)
+    run.log.fault_steps.pop()  # No recovery was seen.
+    run.log.fault_steps[0].resolved["leaving"] = ["n1"]
+    run.exit_node("n1", 4, PANIC, crashed=True)
+    run.log.unresponsive_nodes = [("register", "n1")]
+    assert not any(finding.is_violation for finding in run.analyze_findings())
+
+
 def test_failed_start_gives_its_first_error_and_blames_no_fault(run):
     parameters = {"phase": "catch-up", "method": "kill before", "point": "create snap/*.snap"}
     run.log.schedule = (Fault("crash-1", "crash", "kill", ("one",), parameters, 0, 1),)
