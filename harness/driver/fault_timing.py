@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Set as AbstractSet
 
 from splitbrain.harness.analysis.failover import find_leader_isolation_period
+from splitbrain.harness.analysis.fault_history import find_removed_nodes
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import REAL_TIME, ClusterTiming, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -91,6 +92,8 @@ class FaultTiming:
         fault = log.fault_by_id(fault_id)
         if FAULT_TYPES[fault.family].exclusive or (absence := find_leader_isolation_period(fault, log)) is None:
             return None
+        if absence.replaced_at_ns is None and find_removed_nodes(log):
+            return None  # The remaining members may be too few to elect a leader.
         if log.planned_faults_end_ns:
             latest_ns = self._latest_end_ns
         else:
