@@ -82,6 +82,8 @@ MINIO_21526 = Signature(headline=r"^Condition ignored: .* put:if-version althoug
 MINIO_DISCONNECT = Signature(checks=frozenset({"history"}), headline=r"(?i)\blost\b|^Key omitted: .* get")
 MINIO = Release("minio-server", "2025.01.20", Origin.CONDA_FORGE)
 S3_ADAPTERS = Path(__file__).parents[1] / "examples" / "s3"
+# MERGE updates a row that has changed since the snapshot. Only the control shows that an anomaly is due to that.
+POSTGRESQL_MERGE = Signature(checks=frozenset({"history"}))
 
 
 def planted_cases() -> list[Case]:
@@ -140,6 +142,13 @@ CASES = (
         faulty=Release("seaweedfs", "4.09", Origin.CONDA_FORGE),
         fixed=Release("seaweedfs", "4.18", Origin.CONDA_FORGE),
         bugs={"seaweedfs-8800": SEAWEEDFS_8800},
+    ),
+    *known_cases(
+        str(Path(__file__).parents[1] / "examples" / "postgresql" / "postgresql_store.py"),
+        nodes=1,
+        faulty=Release("postgresql", "15.17", Origin.CONDA_FORGE),
+        fixed=Release("postgresql", "15.18", Origin.CONDA_FORGE),
+        bugs={"postgresql-merge": POSTGRESQL_MERGE},
     ),
     Case("minio-21526", Group.KNOWN, str(S3_ADAPTERS / "minio_store.py"), 1, (MINIO_21526,), release=MINIO),
     Case("minio-disconnect", Group.KNOWN, str(S3_ADAPTERS / "minio_store.py"), 4, (MINIO_DISCONNECT,), release=MINIO),
