@@ -29,6 +29,8 @@ class Signature(msgspec.Struct, frozen=True):
     not_evidence: str | None = None  # one that the evidence does not contain
     log: str | None = None  # one that the log of the finding's node contains, or any node's if the finding names none
     headline: str | None = None  # one that the finding's headline contains
+    any_log: str | None = None  # one that the log of any node contains
+    workloads: frozenset[str] | None = None
 
     def matches(self, finding: Finding, run_folder: Path) -> bool:
         if self.headline is not None and not re.search(self.headline, finding.headline or ""):
@@ -39,10 +41,13 @@ class Signature(msgspec.Struct, frozen=True):
             return False
         if self.not_evidence is not None and re.search(self.not_evidence, finding.evidence):
             return False
-        if self.log is None:
-            return True
-        logs = run_folder.glob(f"nodes/{finding.node or '*'}/*.log")
-        return any(re.search(self.log, log.read_text(errors="replace")) for log in logs)
+        if self.workloads is not None and finding.subject not in self.workloads:
+            return False
+        for pattern, node in ((self.log, finding.node or "*"), (self.any_log, "*")):
+            logs = run_folder.glob(f"nodes/{node}/*.log")
+            if pattern is not None and not any(re.search(pattern, log.read_text(errors="replace")) for log in logs):
+                return False
+        return True
 
 
 class Case(msgspec.Struct, frozen=True):
@@ -67,8 +72,10 @@ ANY_PLANTED_BUG = Signature(not_evidence="the disk failed: ")
 ETCD_10219 = Signature(checks=frozenset({"exit", "liveness", "log"}), log=r"state\.commit \d+ is out of range")
 # A leader that hangs in a sync revokes the leases that its successor has renewed.
 ETCD_15247 = Signature(checks=frozenset({"history"}), evidence=r"^Gone early: ")
+# Only the member that serves a transaction notices that it reads a compacted revision. The others apply its updates.
+ETCD_18667 = Signature(checks=frozenset({"replicas"}), any_log=r"failed to apply request.* txn:<.*has been compacted")
 # The two bugs that lose acknowledged writes leave no trace in a log. Only their controls show that the loss is theirs.
-ETCD_14370 = Signature(checks=frozenset({"history"}))
+ETCD_14370 = Signature(checks=frozenset({"history"}), workloads=frozenset({"register", "append", "kv"}))
 ZOOKEEPER_4643 = Signature(checks=frozenset({"history", "replicas"}))
 ZOOKEEPER_4394 = Signature(
     evidence=r'syncWithLeader|"pif" is null', log=r"NullPointerException.*\n\s+at \S*Learner\.syncWithLeader"
@@ -81,6 +88,7 @@ MINIO_21526 = Signature(headline=r"^Condition ignored: .* put:if-version althoug
 # An overwrite whose client disconnects removes the object. Any other loss would match, too.
 MINIO_DISCONNECT = Signature(checks=frozenset({"history"}), headline=r"(?i)\blost\b|^Key omitted: .* get")
 MINIO = Release("minio-server", "2025.01.20", Origin.CONDA_FORGE)
+ETCD_GRPC_ADAPTER = str(Path(__file__).parents[1] / "examples" / "etcd" / "etcd_grpc.py")
 S3_ADAPTERS = Path(__file__).parents[1] / "examples" / "s3"
 # MERGE updates a row that has changed since the snapshot. Only the control shows that an anomaly is due to that.
 POSTGRESQL_MERGE = Signature(checks=frozenset({"history"}))
@@ -116,7 +124,7 @@ CASES = (
         bugs={"etcd-14370": ETCD_14370},
     ),
     *known_cases(
-        str(Path(__file__).parents[1] / "examples" / "etcd" / "etcd_grpc.py"),
+        ETCD_GRPC_ADAPTER,
         nodes=3,
         faulty=Release("etcd", "3.4.23", Origin.DEBIAN_12),
         fixed=Release("etcd", "3.5.16", Origin.DEBIAN_13),
@@ -149,6 +157,14 @@ CASES = (
         faulty=Release("postgresql", "15.17", Origin.CONDA_FORGE),
         fixed=Release("postgresql", "15.18", Origin.CONDA_FORGE),
         bugs={"postgresql-merge": POSTGRESQL_MERGE},
+    ),
+    Case(
+        "etcd-18667",
+        Group.KNOWN,
+        ETCD_GRPC_ADAPTER,
+        3,
+        (ETCD_18667,),
+        release=Release("etcd", "3.4.23", Origin.DEBIAN_12),
     ),
     Case("minio-21526", Group.KNOWN, str(S3_ADAPTERS / "minio_store.py"), 1, (MINIO_21526,), release=MINIO),
     Case("minio-disconnect", Group.KNOWN, str(S3_ADAPTERS / "minio_store.py"), 4, (MINIO_DISCONNECT,), release=MINIO),
