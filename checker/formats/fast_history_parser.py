@@ -81,6 +81,7 @@ class FastRunEvent(FastEvent, kw_only=True):
     workload: str
     patience: msgspec.Raw = msgspec.Raw()
     final: Any = None
+    readonly: Any = None
     attempts: msgspec.Raw = msgspec.Raw()
     waited: msgspec.Raw = msgspec.Raw()
     request_kinds: msgspec.Raw = msgspec.Raw()

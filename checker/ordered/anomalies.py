@@ -128,6 +128,8 @@ class Anomalies:
                 verdict.core, verdict.first_impossible = [op.as_dict() for op in core], wrong.as_dict()
 
     def _is_symptom(self, anomaly: Anomaly) -> bool:
+        is_failed_update = anomaly.rule == rules.REFUSED and ":if-" not in anomaly.kinds[0]
+        is_independent = is_failed_update or anomaly.rule in _OF_ONE_RESPONSE | _OF_FATE
         for other in self._earliest.values():
             if other.rule == anomaly.rule and set(other.kinds) < set(anomaly.kinds):
                 return True  # A simpler request goes wrong in the same way.
@@ -136,8 +138,8 @@ class Anomalies:
             if anomaly.rule == REVISION_WENT_BACK and other.rule in _OF_FATE and anomaly.kinds == ("read",):
                 return True
             # Once a revision stands for two states, any response may contradict any other.
-            is_independent = anomaly.rule in {*_OF_ONE_RESPONSE, *_OF_FATE, rules.REFUSED}
-            if other.rule == REVISION_REUSED and other.returned < anomaly.returned and not is_independent:
+            is_later = other.returned < anomaly.returned or anomaly.rule == WRONG_VERSION
+            if other.rule == REVISION_REUSED and is_later and not is_independent:
                 return True
         return False
 

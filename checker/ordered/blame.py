@@ -26,12 +26,15 @@ class Mismatch(NamedTuple):
 
 def blame_mismatch(mismatch: Mismatch, round_: RoundAccesses, anomalies: Anomalies) -> None:
     access, key, could_hold, _ = mismatch
-    if not access.guard & key.all or could_hold(key.all & ~access.guard):
+    contradicts_itself = not key.all & ~access.forbidden  # such as a create that returns the entry that it replaced
+    if not access.guard & key.all or (not contradicts_itself and could_hold(key.all & ~access.guard)):
         rule = names.WRONG_ENTRY if key.missing & access.forbidden else names.KEY_OMITTED
     elif not access.is_applied:
         rule = rules.REFUSED_WRONGLY
+    elif key.missing & access.guard and could_hold(key.missing):
+        rule = names.MISSING_KEY_MATCHED
     else:
-        rule = names.MISSING_KEY_MATCHED if could_hold(key.missing) else names.CONDITION_IGNORED
+        rule = names.CONDITION_IGNORED
     anomalies.blame(rule, access.call, key.name, partial(explain_mismatch, mismatch, round_))
 
 

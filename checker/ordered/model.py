@@ -6,6 +6,7 @@ linearization. All other rounds, and those that fail, are searched by real time.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Hashable, Sequence
 from itertools import islice
 from typing import Any
@@ -83,6 +84,7 @@ class _HistoryCheck:
         self._meter = meter
         self._allows_stale_reads = allows_stale_reads
         self._rounds = split_into_rounds(history)
+        self._blamed_kinds: Counter[str] = Counter()
         self._wrong_gets: list[tuple[Mismatch, RoundAccesses]] = []
 
     def check_rounds(self) -> None:
@@ -127,7 +129,7 @@ class _HistoryCheck:
         self, prefix: Hashable, round_: RoundAccesses, misfits: Sequence[tuple[Access, int]] = ()
     ) -> None:
         """Explains each key by the first of: a wrong get, the misfits of the replay, the rest of the search."""
-        check = RealTimeCheck(round_, self.anomalies, self._meter)
+        check = RealTimeCheck(round_, self.anomalies, self._meter, self._blamed_kinds)
         check.run()
         if check.is_undecided:
             self.undecided.append(f"round {quote(prefix)} has too many concurrent requests or unknown outcomes")

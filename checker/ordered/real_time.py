@@ -1,12 +1,14 @@
 """Checks a round by real time: key by key, and then as a whole if some accesses to several keys are atomic.
 
 To find the access to blame, all requirements are dropped and then put back one by one: those of plain gets first, since
-a wrong get is not the fault of an unusual request. The search then goes on without that kind of request.
+a wrong get is not the fault of an unusual request, and those of the most suspect kind of request last. The search then
+goes on without the culprit's kind.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 
@@ -26,7 +28,9 @@ _MOMENT = "during the request"
 
 
 class RealTimeCheck:
-    def __init__(self, round_: RoundAccesses, anomalies: Anomalies, meter: BudgetMeter) -> None:
+    def __init__(self, round_: RoundAccesses, anomalies: Anomalies, meter: BudgetMeter, blamed: Counter[str]) -> None:
+        """`blamed` counts the culprits of all rounds by their kind of request."""
+        self._blamed = blamed
         self.wrong_gets: list[Mismatch] = []  # not yet reported, since other rounds help to tell their fate
         self.mismatches: list[Mismatch] = []  # not yet reported, since revisions may tell more
         self.is_undecided = False
@@ -63,7 +67,8 @@ class RealTimeCheck:
                 self.wrong_gets.append(mismatch)
                 return
             self.mismatches.append(mismatch)
-            accesses = [access.drop_requirements() if _name_kind(access) == kind else access for access in accesses]
+            self._blamed[kind] += 1
+            accesses = _excuse_kind(accesses, kind)
 
     def _check_whole(self, accesses: list[Access]) -> None:
         initial = self._round.states.initial
@@ -88,12 +93,19 @@ class RealTimeCheck:
         self.is_undecided |= verdict == UNKNOWN
         if verdict != INVALID:
             return None
-        strict = sorted(accesses, key=lambda access: (_name_kind(access) != GET, access.returned))
+        ranks = {GET: 0, self._choose_suspect_kind(accesses, initial): 2}
+        strict = sorted(accesses, key=lambda access: (ranks.get(_name_kind(access), 1), access.returned))
         lenient = [access.drop_requirements() for access in strict]
         index = bisect_left(
             range(1, len(strict)), True, key=lambda count: self._is_invalid(strict[:count] + lenient[count:], initial)
         )
         return strict[index], strict[:index] + lenient[index + 1 :]
+
+    def _choose_suspect_kind(self, accesses: Sequence[Access], initial: int) -> str | None:
+        """Of the kinds that alone explain the contradiction, prefers one that was wrong before, then a conditional."""
+        kinds = {_name_kind(access) for access in accesses if access.forbidden or access.counts} - {GET}
+        ranked = sorted(kinds, key=lambda kind: (-self._blamed[kind], ":if-" not in kind, kind))
+        return next((kind for kind in ranked if can_guess_order(_excuse_kind(accesses, kind), initial)), None)
 
     def _could_hold(self, culprit: Access, others: Sequence[Access], key: KeyBits, bits: int) -> bool:
         bits &= culprit.forbidden  # The others are already ruled out.
@@ -111,6 +123,10 @@ def restrict_to_key(accesses: Sequence[Access], key: KeyBits) -> list[Access]:
         for access in accesses
         if (access.forbidden | access.clears) & mask
     ]
+
+
+def _excuse_kind(accesses: Sequence[Access], kind: str) -> list[Access]:
+    return [access.drop_requirements() if _name_kind(access) == kind else access for access in accesses]
 
 
 def _name_kind(access: Access) -> str:

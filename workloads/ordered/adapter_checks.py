@@ -18,7 +18,7 @@ from splitbrain.workloads.ordered.rounds import DELETES
 from splitbrain.workloads.ordered.versions import SeenVersions
 from splitbrain.workloads.request_kinds import GeneratorSettings, select_request_kinds
 
-MAX_DRAWS = 3000
+MAX_DRAWS = 5000
 TRIES_PER_KIND = 3
 MAX_SECONDS = 10.0
 ADVICE = "Compare the method with its description in docs/ordered.md"
@@ -67,7 +67,9 @@ def _select_operations(client: CheckClient) -> Iterator[Op]:
         keys.setdefault(op.key, set()).update(read["key"] for read in reads)
         size = sizes.setdefault(op.key, op.value.get("size", 0))  # A round starts with a put.
         has_enough_keys = len(keys[op.key]) > max(2, op.value.get("limit", 0))
-        if not has_enough_keys or all(tries[kind] >= TRIES_PER_KIND for kind in kinds):
+        # One option could hide that another is ignored.
+        is_simple = op.f == "transaction" or sum(kind.startswith(f"{op.f}:") for kind in kinds) <= 1
+        if not (has_enough_keys and is_simple) or all(tries[kind] >= TRIES_PER_KIND for kind in kinds):
             continue
         tries.update((kind, tries[kind] + 1) for kind in kinds)
         for key in sorted(keys[op.key]):

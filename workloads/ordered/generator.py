@@ -20,7 +20,7 @@ from splitbrain.workloads.ordered.rounds import Round
 from splitbrain.workloads.request_kinds import GeneratorSettings
 
 NAME = "ordered"
-OPENING_RACE_PROBABILITY = 0.5  # Only at the start of a round is a key certain to be missing.
+OPENING_RACE_PROBABILITY = 0.5
 MAX_RACE_LENGTH = 5
 # Earlier rounds are read again, since a fault may have damaged keys that nobody overwrites any more.
 REVISIT_PROBABILITY = 0.05
@@ -84,9 +84,10 @@ class OrderedGenerator:
 
     def _draw_requests(self, round_: Round, f: str, free: int, race_probability: float) -> list[Op]:
         key = round_.draw_key()
+        is_contested = f == "put" and key in round_.contested_keys
         first = round_.draw_request(f, key)
         requests = [(f, first)]
-        if self._draw.random() < race_probability:
+        if is_contested or self._draw.random() < race_probability:
             has_condition = "if" in first or "guards" in first
             for _ in range(min(free, self._draw.randint(2, MAX_RACE_LENGTH)) - 1):
                 if has_condition and self._draw.random() < 3 / 4:

@@ -47,6 +47,8 @@ class Round:
         self._keys, self._bounds = self._draw_keys()
         self.remaining_requests = len(self._keys) * draw.choice(REQUESTS_PER_KEY)
         self.race_probability = draw.choice(RACE_PROBABILITIES)
+        # These are first created by a race: only a fresh key is certain to be missing.
+        self.contested_keys = [key for key in self._keys if self._uses("put:if-absent")]
         sizes = [size for kind, sizes in SIZES_BY_KIND.items() if self._uses(kind) for size in sizes]
         self._size = draw.choice(sizes or [0])
 
@@ -62,6 +64,9 @@ class Round:
         request = self._draw_transaction() if f == "transaction" else self._draw_step(f, key)
         if f in {"put", "delete"} and self._draw.random() < CONDITION_PROBABILITY and (test := self._draw_condition(f)):
             request["if"] = test
+        if f == "put" and key in self.contested_keys:
+            self.contested_keys.remove(key)
+            request["if"] = dict(CONDITIONS["if-absent"])
         if self._uses(f"{f}:multipart"):
             request["multipart"] = True
         if f in {"get", "scan"} and self._uses(f"{f}:old"):
