@@ -61,7 +61,7 @@ def test_adapter_gets_only_the_options_that_it_names():
     class Store(System):
         ordered_requests = ("scan:limit",)
 
-    assert set(read_capabilities(Store()).skip_requests) == OPT_IN_KINDS.keys() - {"scan:limit"}
+    assert set(read_capabilities(Store()).skip_requests) == {*OPT_IN_KINDS, "key:missing"} - {"scan:limit"}
     Store.ordered_requests = ("scan:limt",)
     with pytest.raises(AdapterError, match="scan:limt"):
         read_capabilities(Store())

@@ -39,8 +39,8 @@ class Round:
         self._kinds = {kind for kind in kinds if draw.random() < (share if ":" in kind else OPERATION_PROBABILITY)}
         self._kinds |= {"get", "put"}
         self._may_be_missing = "key:missing" in kinds
-        if not self._may_be_missing:
-            by_version = {kind for kind in self._kinds if kind.endswith(":if-version")}
+        by_version = {kind for kind in self._kinds if kind.endswith(":if-version")}
+        if by_version and not self._may_be_missing:
             self._kinds -= draw.choice((DELETES, by_version))
         self.functions = [f for f in WEIGHTS if f in self._kinds]
         self.prefix = f"ord{number}{'/' if 'key:path' in self._kinds else '-'}"

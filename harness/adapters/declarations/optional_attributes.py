@@ -204,6 +204,8 @@ def _list_undeclared_ordered_requests(adapter: System) -> dict[str, str]:
         if str(kind) not in REQUEST_KINDS:
             raise DeclarationError(f"ordered_requests has {kind!r}; it can have {', '.join(OPT_IN_KINDS)}")
     reasons = dict.fromkeys(OPT_IN_KINDS, "not in the adapter's ordered_requests")
+    if not any(kind.endswith(":if-version") for kind in declared):
+        reasons["key:missing"] = reasons["put:if-version"]
     if adapter.settings.get("cluster") not in {"local", "docker", "sim"} and hasattr(adapter, "ordered_compact"):
         reasons["compact"] = "it would affect other data of an external cluster; ordered_requests can allow it"
     return {kind: reason for kind, reason in reasons.items() if kind not in declared}
