@@ -70,6 +70,13 @@ _BASIC_STEPS = (
     CheckStep("appending to lists", value_checks.check_list_reads_and_appends, ("append", "elements")),
 )
 _GENERAL_STEPS = (
+    CheckStep(
+        "reading through another node",
+        value_checks.check_nodes_share_data,
+        ("write", "read"),
+        applies_to=lambda fixture: fixture.capabilities.protocol and len(fixture.nodes) > 1,
+        tests_client=False,
+    ),
     CheckStep("trying all other operations", check_operation_results, applies_to=list_supported_operation_sequences),
     CheckStep(
         "reading what other clients write",

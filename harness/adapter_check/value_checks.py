@@ -177,6 +177,16 @@ def check_reads_are_fresh(fixture: CheckFixture, collector: FindingCollector) ->
                 _report_stale_read(fixture, collector, read, key, actual, value, home=fixture.home)
 
 
+def check_nodes_share_data(fixture: CheckFixture, collector: FindingCollector) -> None:
+    """Checks that the nodes form one cluster. A protocol client would just as well talk to separate stores."""
+    key, value, writer, reader = fixture.new_key(), fixture.new_value(), fixture.witness, fixture.home
+    fixture.run_or_raise("write", key, value, home=writer)
+    if fixture.read_until_equal("read", key, value, home=reader) is None:
+        problem = f"starts nodes that do not share their data: {reader} lacks what was written at {writer}"
+        advice = "Let the nodes join each other, or test a single one with --nodes 1"
+        collector.add_finding("command", problem, advice, "the store does not replicate")
+
+
 def check_clients_use_all_nodes(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Adds a note to the report if all clients contact the same node, which would leave the other nodes untested."""
     probe = find_write_that_works_on_empty_key(fixture)

@@ -16,6 +16,7 @@ from functools import cached_property, partial
 from typing import Any
 
 from splitbrain.harness.adapters.api import AllNodes, CasMismatch, Node, NotDone
+from splitbrain.harness.adapters.clients.statements import get_statement_log
 from splitbrain.harness.adapters.protocol_clients.base import SETUP_REQUEST_SECONDS, Probe, ProtocolClient, Unsupported
 from splitbrain.harness.adapters.protocol_clients.s3.bucket import (
     DEFAULT_REGION,
@@ -51,7 +52,7 @@ class S3(ProtocolClient):
 
     client_timeout_seconds = 2.0
     # `set` is no default: it lists thousands of objects many times a second, which starves the other workloads.
-    protocol_workloads = (("ordered",), ("register", "read-write"), ("strings",))
+    protocol_workloads = (("ordered", "strings"), ("register", "read-write"))
     ordered_requests: Sequence[str] = (
         *("get:keys-only", "put:if-absent", "put:if-version", "put:multipart", "delete:if-version"),
         *("scan:after", "scan:limit", "scan:paged", "scan:delimiter", "value:large"),
@@ -146,7 +147,7 @@ class S3(ProtocolClient):
         bucket = self._find_bucket(node, key)
         if request.multipart:
             test = "absent" if condition and condition.exists is False else "version"
-            if condition is None or self._is_on(f"s3:multipart-if-{test}"):
+            if condition is None or self._use_if_on(f"s3:multipart-if-{test}"):
                 return bucket.put_multipart(key, body, condition)
         if condition is None and self._takes_spelling(node, "s3:copy"):
             return bucket.put_by_copy(key, body)
@@ -169,17 +170,17 @@ class S3(ProtocolClient):
     def _sender(self) -> S3Sender:
         return S3Sender(self.access_key, self.secret_key, self.region)
 
-    def _is_on(self, kind: str) -> bool:
-        return kind not in self.settings.get("disabled_requests", ())
+    def _use_if_on(self, kind: str) -> bool:
+        """Returns whether the kind of request is on. If so, the current operation counts as one."""
+        if kind in self.settings.get("disabled_requests", ()) or (kind == VERSIONED and self.is_external):
+            return False
+        get_statement_log().request_kinds.add(kind)
+        return True
 
     def _takes_spelling(self, node: Node, kind: str) -> bool:
         """Depends on the operation's id alone, so that a replay sends the same requests."""
         draw = zlib.crc32(f"{kind} {node.client.removeprefix(self.run_prefix)} {node.operation}".encode())
-        return draw % SPELLING_PERIOD == 0 and self._is_on(kind)
-
-    @property
-    def _has_versioned_bucket(self) -> bool:
-        return self._is_on(VERSIONED) and not self.is_external
+        return draw % SPELLING_PERIOD == 0 and self._use_if_on(kind)
 
     def _open_bucket(self, node: Node, *, is_versioned: bool = False) -> Bucket:
         return Bucket(self._sender, node, f"{self.bucket}-versioned" if is_versioned else self.bucket, self.run_prefix)
@@ -187,7 +188,7 @@ class S3(ProtocolClient):
     def _find_bucket(self, node: Node, key: str) -> Bucket:
         """The keys of one scan share their first number, and so their bucket."""
         number = KEY_NUMBER.match(key)
-        return self._open_bucket(node, is_versioned=bool(number and int(number[1]) % 2 and self._has_versioned_bucket))
+        return self._open_bucket(node, is_versioned=bool(number and int(number[1]) % 2 and self._use_if_on(VERSIONED)))
 
     def _create_versioned_bucket(self, bucket: Bucket) -> None:
         if self.is_external:
@@ -204,7 +205,7 @@ class S3(ProtocolClient):
         plain, versioned = self._open_bucket(node), self._open_bucket(node, is_versioned=True)
         plain.create_unless_exists(self.region)
         plain.put(f"{self.run_prefix}ready", b"x")
-        if self._has_versioned_bucket:
+        if self._use_if_on(VERSIONED):
             with suppress(Unsupported):  # The probe reports that.
                 self._create_versioned_bucket(versioned)
                 versioned.put("ready", b"x")

@@ -23,6 +23,7 @@ from botocore.serialize import create_serializer
 from botocore.utils import percent_encode_sequence
 
 from splitbrain.harness.adapters.api import HttpResponse, Node, NotDone, close_http_connection, http_request
+from splitbrain.harness.adapters.clients.statements import record_statement
 
 # The errors of the S3 API reference that reject a request before it changes anything. All others leave the outcome
 # open: InternalError, SlowDown and ServiceUnavailable may follow a partial write, and NoSuchUpload a completed one.
@@ -94,6 +95,7 @@ class S3Sender:
         method, path, headers, body = request["method"], request["url_path"], request["headers"], request["body"]
         if query := request["query_string"]:
             path += ("&" if "?" in path else "?") + percent_encode_sequence(query)
+        record_statement(", ".join([f"{method} {path}", *(f"{name}: {value}" for name, value in headers.items())]))
         if operation in OPERATIONS_WITH_MD5:
             headers["Content-MD5"] = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
         if self._signer:

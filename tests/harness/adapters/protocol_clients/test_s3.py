@@ -16,6 +16,7 @@ from splitbrain.harness.adapter_check.conformance import run_adapter_check
 from splitbrain.harness.adapter_check.step_catalog import list_steps, list_steps_before_run
 from splitbrain.harness.adapters.api import CasMismatch, Node, NotDone
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
+from splitbrain.harness.adapters.clients.statements import start_statement_log
 from splitbrain.harness.adapters.declarations.misspellings import describe_misspelled_attributes
 from splitbrain.harness.adapters.loader import AdapterError, read_capabilities
 from splitbrain.harness.adapters.preparation.dependencies import install_libraries
@@ -71,6 +72,7 @@ def test_spellings_mean_the_same_and_can_be_turned_off(store, server, node, are_
     if are_on:
         store.settings = {}
     server.page_size = 1
+    log = start_statement_log("")
     for number in range(12):
         client, key = replace(node, operation=number), f"k{number} +%é<"
         store.write(client, key, "1")
@@ -86,6 +88,8 @@ def test_spellings_mean_the_same_and_can_be_turned_off(store, server, node, are_
     sent = {word for request in server.requests for word in (request.bucket, *request.query, *request.headers)}
     signs = {"splitbrain-versioned", "delete", "marker", "encoding-type", "Range", "x-amz-copy-source"}
     assert sent & signs == (signs if are_on else set())
+    assert len(log.request_kinds) == len(sent & signs)
+    assert len(log.statements) == len(server.requests)
 
 
 @pytest.mark.parametrize("multipart", [True, False])
@@ -227,13 +231,15 @@ def test_libraries_follow_from_imports(tmp_path, source, libraries):
 
 
 @pytest.mark.thorough
-def test_a_bug_of_the_store_is_not_blamed_on_the_adapter(tmp_path):
+@pytest.mark.parametrize("nodes, warning", [(1, "only inherits"), (2, "--nodes 1")])
+def test_the_check_tells_a_bug_of_the_store_from_separate_stores(tmp_path, nodes, warning):
     command = f"[{sys.executable!r}, '-P', {s3_server.__file__!r}, node.host, node.port, 'garbles-values']"
     (tmp_path / "store.py").write_text(f"{ADAPTER}    def command(self, node, nodes): return {command}")
     adapter = find_and_set_up_adapter(str(tmp_path / "store.py"), "", {"cluster": "local", "seed": 1}, print)
-    result = run_adapter_check(adapter, open_local_cluster, print, list_steps()[:1], node_count=1)
+    steps = list_steps() if nodes == 1 else list_steps_before_run(adapter.capabilities)
+    result = run_adapter_check(adapter, open_local_cluster, print, steps[:1], node_count=nodes)
     assert not result.findings
-    assert "only inherits" in result.warning_messages[0]
+    assert warning in result.warning_messages[0]
 
 
 @pytest.mark.thorough
@@ -246,7 +252,7 @@ def test_a_run_leaves_out_what_an_external_server_lacks(server, node, tmp_path):
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
     assert "assuming that listings are up to date" in result.stderr
-    assert "ordered, read-write and strings" in result.stderr
+    assert "ordered and read-write" in result.stderr
     assert "the probe left out cas and put:if-version" in result.stdout
     assert all((request.key or request.query.get("prefix", "sb")).startswith("sb") for request in server.requests)
     assert all("probe" in request.key for request in server.requests if "If-Match" in request.headers)
