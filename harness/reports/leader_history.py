@@ -32,7 +32,7 @@ def list_claimed_leaderships(run: RunFiles) -> list[NodeInterval]:
     """
     downtimes = list_downtimes(run)
     pauses = sorted(list_pauses(run), key=lambda pause: pause.start_ns)
-    leaderships = []
+    leaderships: list[NodeInterval] = []
     for election in list_elections(run):
         end_times_ns = [event["t"] for event in run.cluster_events if _ends_leadership(event, election)]
         end_times_ns += [
