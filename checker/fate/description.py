@@ -85,7 +85,7 @@ def list_fate_lines(fate: Fate) -> list[str]:
             ("sent, outcome unknown", replace(event, return_time=None, return_index=None))
             for event in fate.unknown_updates
         ),
-        ("first wrong response", fate.first_wrong),
+        ("wrong response" if fate.earlier_wrong else "first wrong response", fate.first_wrong),
         ("seen again", fate.seen_again),
     ]
     is_over = fate.anomaly is Anomaly.STALE and all(last.has_update is not False for last in fate.last_responses)

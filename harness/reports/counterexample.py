@@ -25,6 +25,7 @@ from splitbrain.harness.reports.text.operations import (
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 MAX_STATE_LENGTH = 90
+MAX_LISTED_STATES = 6
 
 
 class CounterexampleRow(msgspec.Struct, frozen=True):
@@ -173,7 +174,10 @@ def _summarize_retries(operation: RecordedOperation) -> str:
 
 
 def _format_possible_states(verdict: dict[str, Any]) -> str:
-    states = " or ".join(_abbreviate_state(str(state)) for state in verdict.get("possible_states") or [])
+    names = [_abbreviate_state(str(state)) for state in verdict.get("possible_states") or []]
+    if len(names) > MAX_LISTED_STATES:
+        names[MAX_LISTED_STATES - 2 : -1] = [ELLIPSIS]
+    states = " or ".join(names)
     if states and not verdict.get("possible_states_complete", True):
         states += " or others"
     return states

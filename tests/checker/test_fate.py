@@ -109,7 +109,7 @@ def test_fate_tells_the_story_of_the_value() -> None:
         "update: append of 2 (n1, at event 5)",
         "last good response: read [1 2] (n3, at event 9)",
         "sent, outcome unknown: append of 9 (n1, at event 10)",
-        "first wrong response: read [1] (n2, at event 13)",
+        "wrong response: read [1] (n2, at event 13)",
         "final read, without it: read [1 3] (n1, at event 17)",
     ]
 

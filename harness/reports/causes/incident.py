@@ -97,6 +97,8 @@ def _build_response_incident(run: RunFiles, finding: Finding | None, wrong: Reco
     earlier = [operation for operation in core if operation.type == "ok" and operation.last_event_ns <= wrong.start_ns]
     returned = wrong.completion.value if wrong.completion else None
     updates = [operation for operation in earlier if not operation.is_read and operation.invocation.value != returned]
+    if not updates and verdict.get("rule") == rules.TWICE:  # The two removals of an element overlapped.
+        updates = [operation for operation in earlier if not operation.is_read]
     # A cycle of transactions leads back to its oldest update. Other counterexamples end with the missing update.
     update = updates[0 if wrong.invocation.f == "txn" else -1] if updates else None
     last_good = next((operation for operation in earlier[-1:] if operation.is_read), None)

@@ -60,11 +60,13 @@ def list_observations(
         label = "wrong response" if incident.fate or find_nonlinearizable_operation(run) else "last response involved"
         for operation in filter(None, (incident.update, last_good, wrong)):
             text = _describe_response(run, operation, incident) + _describe_circumstances(run, operation, told)
-            if incident.fate and operation is last_good:
+            if incident.fate and incident.update and operation is last_good:
                 text = f"last seen at {operation.node or 'an unnamed node'}"
             yield Observation(operation.last_event_ns, f"{label}: {text}" if operation is wrong else text)
         if incident.fate and (unknown := _observe_unknown_updates(incident.fate, incident.start_ns)):
             yield unknown
+        if incident.fate and (earlier := _observe_earlier_wrong(incident.fate, incident.start_ns)):
+            yield earlier
 
 
 def summarize_end_state(run: RunFiles, incident: Incident) -> Iterator[str]:
@@ -105,6 +107,15 @@ def _describe_final_state(response: LastResponse, fate: Fate) -> str:
     if response.has_update:
         return "had the update"
     return "still lagged" if fate.anomaly is Anomaly.STALE else "lacked the update"
+
+
+def _observe_earlier_wrong(fate: Fate, start_ns: int) -> Observation | None:
+    """A deposed leader may go on showing a value long after another node has responded without it."""
+    event = fate.earlier_wrong
+    if event is None or event.return_time is None or event.return_time < start_ns:
+        return None
+    text = f"first wrong response for this key: {event.text} at {event.node or 'an unnamed node'}"
+    return Observation(event.return_time, text)
 
 
 def _observe_unknown_updates(fate: Fate, start_ns: int) -> Observation | None:

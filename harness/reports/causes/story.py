@@ -96,7 +96,10 @@ def _list_suspect_nodes(incident: Incident, told: Sequence[FaultStep]) -> list[s
     hit = list(told[0].nodes) if told else []
     if incident.symptom in {Symptom.WRONG_STATE, Symptom.EXTRA_EFFECT}:
         involved.reverse()
-        involved = [*([node for node in involved if node in hit] or hit), *involved]
+        victims = [node for node in involved if node in hit] or hit
+        if incident.last_good and incident.last_good.node in hit:
+            victims = [*victims, incident.last_good.node]
+        involved = [*victims, *involved]
     return [node for node in dict.fromkeys(involved) if node] or hit
 
 

@@ -131,3 +131,9 @@ def test_porcupine_export_annotates_faults_and_elections(violation_run: Path) ->
     annotations = {(item["Tag"], item["Description"]): item for item in visualization["Annotations"]}
     assert annotations["nemesis", "isolate-leader"]["BackgroundColor"] == "#E9DCA0"
     assert annotations["n5", "leader of term 2"]["Start"] == annotations["n5", "leader of term 2"]["End"]
+
+
+def test_long_list_of_possible_states_is_shortened(violation_run: Path, tmp_path: Path) -> None:
+    folder = shutil.copytree(violation_run, tmp_path / "run")
+    update_json_file(folder / "checks" / "register.json", possible_states=list(range(28, 54)))
+    assert build_counterexample_table_rows(read_run(folder))[-1].states == "28 or 29 or 30 or 31 or … or 53"

@@ -99,6 +99,34 @@ def test_power_cut_that_the_value_survived_is_not_the_suspect(load):
     assert story.lines[2:4] == ["5.010 s: last seen at n1.", "6.000 s: sent, with unknown outcome: write of 3."]
 
 
+def test_killed_node_that_last_had_the_value_is_worth_a_look(load):
+    operations = [*LOST_WRITE, (3.0, 3.01, "read", None, 2, "n3")]
+    assert tell_story(load(operations, node_fault("kill", ["n2", "n3"], 4, 5))).nodes == ["n2", "n3", "n1"]
+
+
+def test_story_has_the_first_wrong_response_although_the_value_was_seen_later(load):
+    earlier = [(3.0, 3.01, "read", None, 1, "n2"), (3.1, 3.11, "read", None, 2, "n1")]
+    later = [(second, second + 0.01, "read", None, 1, f"n{second % 2 + 1}") for second in range(10, 30)]
+    assert tell_story(load([*LOST_WRITE, *earlier, *later])).lines[2:5] == [
+        "3.010 s: first wrong response for this key: read 1 at n2.",
+        "3.110 s: last seen at n1.",
+        "9.010 s: wrong response: n2 returned 1.",
+    ]
+
+
+def test_story_of_a_counter_has_the_last_good_sum(load):
+    operations = [(1.0, 1.01, "add", 3, None, "n1"), (2.0, 2.01, "read", None, 3, "n1")]
+    story = tell_story(load([*operations, (3.0, 3.01, "read", None, 0, "n1")], model="counter"))
+    assert story.lines[1:3] == ["2.010 s: n1 returned 3.", "3.010 s: wrong response: n1 returned 0."]
+
+
+def test_story_of_an_element_that_two_clients_took_at_once_begins_with_its_insertion(load):
+    removals = [(3.0, 3.2, "dequeue", None, 7, "n2"), (3.1, 3.3, "dequeue", None, 7, "n3")]
+    story = tell_story(load([(1.0, 1.01, "enqueue", 7, 7, "n1"), *removals], kill("n1", 2), model="queue"))
+    assert story.lines[1] == "1.010 s: n1 acknowledged enqueue 7."
+    assert story.nodes == ["n1", "n3"]
+
+
 def test_only_final_reads_say_what_a_node_has_at_the_end(load):
     run = load(LOST_WRITE)
     for response in run.invalid_verdict["fate"]["last_responses"]:

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.text.findings import format_finding_as_line, format_finding_for_terminal
+from splitbrain.harness.reports.text.findings import (
+    describe_failure_signature,
+    format_finding_as_line,
+    format_finding_for_terminal,
+)
 
 STALE_READ_EXPLANATION = (
     "Read by process 9 of key r2 returned 59 at 2.231 s, a stale read: only 72 was possible, because write 72 had"
@@ -44,3 +48,8 @@ def test_broken_invariant_is_split_into_clauses_only_if_it_is_long() -> None:
     assert format_finding_for_terminal(long_finding) == [f"safety: read-safety: {clauses[0]}", *clauses[1:]]
     short_finding = Finding(Outcome.VIOLATION, Check.INVARIANT, "read-safety", evidence="; ".join(clauses[:2]))
     assert format_finding_for_terminal(short_finding) == [format_finding_as_line(short_finding)]
+
+
+def test_anomalies_of_counters_and_queues_are_named_in_words() -> None:
+    for rule in ("wrong-sum", "wrong-order", "found-nothing"):
+        assert rule not in describe_failure_signature(rule)
