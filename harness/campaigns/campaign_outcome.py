@@ -27,6 +27,7 @@ from splitbrain.harness.campaigns.tallies import CampaignResults, FailureGroup
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
+from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.counterexample import list_faults_active_at_violation
 from splitbrain.harness.reports.run_loader import read_run
 
@@ -123,9 +124,6 @@ def _summarize_group(
             break
         campaigns_with_failure += 1
         first_seen = format_date_and_revision(campaign.began, campaign.revision)
-    experiment = read_experiment(Path(example.run)) if example.run and example.is_primary else None
-    # If an experiment has decided, it would mislead to name the faults that happened to be active.
-    is_decided = experiment is not None and experiment.conclusion != Conclusion.UNDECIDED
     return GroupSummary(
         id=group.id,
         signature=signature,
@@ -138,16 +136,35 @@ def _summarize_group(
         note=format_notes_on_known_failures(report.known, group.build_signatures),
         cells=[format_campaign_configuration_label(report.metadata.cells[index].plan) for index in group.cell_indexes],
         reason=example.reason,
-        active_faults=[] if is_decided else _read_faults_active_at_violation(example.run),
+        active_faults=_read_faults_active_at_violation(example.run),
         command=example.command,
         run=_make_path_relative(example.run, report.folder.parent),
         scenario=_make_path_relative(example.scenario, report.folder.parent),
         story=example.story,
-        cause="\n".join(experiment.lines) if experiment else "",
+        cause=_describe_cause(example.run) if example.run and example.is_primary else "",
         first_seen=first_seen,
         last_without=last_without,
         earlier_campaigns=campaigns_with_failure,
     )
+
+
+def _describe_cause(run_folder: str) -> str:
+    experiment = read_experiment(Path(run_folder))
+    lines = experiment.lines if experiment else []
+    is_decided = experiment is not None and experiment.conclusion != Conclusion.UNDECIDED
+    if not is_decided and (step := _read_suspect_step(run_folder)):
+        lines = [*(lines or ["not known"]), f"before it: {step}"]
+    return "\n".join(lines)
+
+
+@functools.cache
+def _read_suspect_step(run_folder: str) -> str:
+    """Returns the opening of a run's story, or "" if that names no fault step or the run is unreadable."""
+    try:
+        story = tell_story(read_run(Path(run_folder)))
+    except (OSError, ValueError):
+        return ""
+    return story.lines[0].removesuffix(".") if story and story.told_steps else ""
 
 
 @functools.cache

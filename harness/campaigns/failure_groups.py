@@ -70,7 +70,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     builds: dict[str, int]
     cells: list[str]
     reason: str
-    # The faults that were active when the example run had its violation.
+    # The faults that were active when the example run had its violation. Only programs see them: they are no cause.
     active_faults: list[str] = msgspec.field(name="during")
     command: str
     run: str = ""  # The folder of a run that shows this failure, relative to the results folder.
@@ -85,15 +85,12 @@ class GroupSummary(msgspec.Struct, frozen=True):
     earlier_campaigns: int = msgspec.field(default=0, name="nights")
     build_signatures: list[tuple[str, str]] = msgspec.field(default_factory=list, name="shown")
     note: str = ""  # The user's note from the list of known failures.
-    cause: str = ""  # what an experiment has shown
+    cause: str = ""  # what an experiment has shown, or else the fault step that came before the failure
     earlier_entries: list[str] = []  # known signatures that may have meant this new failure; `triage` sets them
 
     @property
     def title(self) -> str:
-        """Returns a readable name for the failure, with the faults that were active when it occurred."""
-        if not self.active_faults:
-            return describe_failure_signature(self.signature)
-        return f"{describe_failure_signature(self.signature)}, during {' and '.join(self.active_faults)}"
+        return describe_failure_signature(self.signature)
 
     @property
     def all_signatures(self) -> list[str]:

@@ -230,7 +230,7 @@ class CampaignResults:
         if row.run:
             run_folder = str(self.folder / row.run)
             command = format_command_to_repeat_run(
-                self.cells[result.cell].plan, Path(run_folder), result.record.command
+                self.cells[result.cell].plan, Path(run_folder), result.record.command, row.outcome
             )
         example = FailureExample(
             result.cell,

@@ -43,6 +43,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.crashes.records import CrashParameters
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
 from splitbrain.harness.run_dir import relative_to_cwd
@@ -259,15 +260,18 @@ def _format_replay_command(source: ReplaySource, results_folder: Path, **options
     return shlex.join(arguments)
 
 
-def format_command_to_repeat_run(plan: Plan, run_folder: Path, original_command: str) -> str:
+def format_command_to_repeat_run(plan: Plan, run_folder: Path, original_command: str, outcome: str) -> str:
     """Returns the command that repeats a run.
 
     This is usually the original command. But some commands, such as `--faults chaos` on real nodes, prefer faults that
     earlier runs have not tried. They would inject different faults the next time, so a `replay` command is returned.
     """
-    if should_track_faults_across_runs(plan):
-        return shlex.join([PROGRAM, "replay", relative_to_cwd(run_folder), "--cluster", plan.cluster])
-    return original_command
+    if not should_track_faults_across_runs(plan):
+        return original_command
+    command = [PROGRAM, "replay", relative_to_cwd(run_folder), "--cluster", plan.cluster]
+    if outcome == Outcome.VIOLATION:
+        command += ["--budget", REPLAY_BUDGET]
+    return shlex.join(command)
 
 
 def has_expected_failure(expected: Failure | None, result: RunResult) -> bool:

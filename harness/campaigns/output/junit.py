@@ -74,9 +74,9 @@ def _generate_test_case_per_run(report: CampaignReport, cell_index: int) -> Iter
             for signature, reason in failures.items()
             if report.results.qualify_signature(cell_index, signature) not in known_signatures
         ]
-        command = (
-            format_command_to_repeat_run(cell.plan, Path(record.run), record.command) if record.run else record.command
-        )
+        command = record.command
+        if record.run:
+            command = format_command_to_repeat_run(cell.plan, Path(record.run), command, record.outcome)
         lines = [*dict.fromkeys([*new_reasons, *record.reasons]), f"run: {record.run}", f"again: {command}"]
         case = _make_test_case(report, cell, f"seed {record.seed}", record.wall_seconds)
         _add_outcome_element(case, record.outcome, lines, is_known=bool(failures) and not new_reasons)

@@ -19,6 +19,8 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, read_campaign_summary
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, write_known_failures
 from splitbrain.harness.campaigns.tallies import group_failures_by_similar_symptoms
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.findings import format_finding_as_line
 from tests.support.harness.fake_campaign import (
@@ -140,3 +142,16 @@ def test_active_faults_of_a_store_without_leaders_do_not_mention_leaders(monkeyp
     monkeypatch.setattr(report_module, "read_run", lambda _: SimpleNamespace(metadata={"plan": {"led": False}}))
     monkeypatch.setattr(report_module, "list_faults_active_at_violation", lambda _: [fault])
     assert report_module._read_faults_active_at_violation("a run") == ["partial"]
+
+
+def test_group_without_an_experiment_names_the_suspect_step_but_no_cause() -> None:
+    verdict, step = report_module._describe_cause(str(Path(__file__).parents[3] / "results/sample")).splitlines()
+    assert verdict == "not known"
+    assert step.startswith("before it: ")
+    assert "cut off" in step
+
+
+@pytest.mark.parametrize("outcome, has_budget", [(Outcome.VIOLATION, True), (Outcome.INCONCLUSIVE, False)])
+def test_violation_under_chaos_is_replayed_until_it_comes_back(outcome, has_budget) -> None:
+    command = format_command_to_repeat_run(Plan(faults=("chaos",)), Path("a-run"), "", outcome)
+    assert ("--budget" in command) == has_budget
