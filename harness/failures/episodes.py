@@ -56,12 +56,14 @@ def build_repeating_scenario(scenario: Scenario, episodes: Sequence[Episode], se
         explicit_fields=(),
     )
     round_ns = first_end_ns - LOAD_BEFORE_FAULTS_NS + round(scale * GAP_BETWEEN_ROUNDS_NS)
+    # The run is never extended, so a short baseline without faults would be inconclusive at a low rate.
+    baseline_end_ns = 0 if faults else faults_end_ns
     return replace(
         scenario,
         plan=plan,
         faults=faults,
         operations=None,
-        periods=(0, faults_end_ns, faults_end_ns),
+        periods=(baseline_end_ns, faults_end_ns, faults_end_ns),
         round_ns=round_ns if faults else 0,
     )
 

@@ -209,3 +209,8 @@ def test_runs_that_cannot_start_do_not_look_like_a_fix(replay):
 @pytest.mark.parametrize("arguments", [("--times", "2"), ("--cluster", "sim")])
 def test_budget_conflicts_with_times_and_the_simulator(replay, arguments):
     assert replay(lambda _: [], "--budget", "1", *arguments) == (2, "", [])
+
+
+def test_run_without_episodes_has_all_its_time_to_meet_the_requirements_of_the_baseline():
+    baseline_end_ns, _, _ = build_repeating_scenario(SCENARIO, [], 10).periods
+    assert baseline_end_ns == 9 * SECOND
