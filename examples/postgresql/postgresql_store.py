@@ -1,6 +1,7 @@
 """One PostgreSQL server: use `--nodes 1`. `initdb` and `postgres` must be in PATH.
 
-Debian has them in /usr/lib/postgresql/VERSION/bin. Chaos varies the isolation level unless `--set` gives it.
+Debian has them in /usr/lib/postgresql/VERSION/bin. If you are root, the user `nobody` must be able to run them.
+Chaos varies the isolation level unless `--set` gives it.
 """
 
 from splitbrain.protocols import Postgres
@@ -23,6 +24,7 @@ exec postgres -D db -h "$1" -p "$2" -k '' -c max_connections=200 -c shared_buffe
 
 class SingleServer(Postgres):
     run_as = "nobody"  # PostgreSQL refuses to run as root.
+    recovery_timeout_seconds = 60  # `initdb` and the recovery after a crash sync a thousand files.
     settings = {"isolation": LEVELS}
     varied = {"isolation": LEVELS}
 

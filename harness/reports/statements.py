@@ -27,7 +27,8 @@ def list_sent_statements(run: RunFiles) -> list[SentStatements]:
     cycle = [operation for operation, _ in find_dependency_cycle(run)]
     titles = {}
     for number, operation in enumerate(cycle or list_counterexample_operations(run), start=1):
-        title = f"process {operation.invocation.process} at {operation.start_ns / SECOND:.3f} s, {operation.type}"
+        period = f"{operation.start_ns / SECOND:.3f} to {operation.last_event_ns / SECOND:.3f} s"
+        title = f"process {operation.invocation.process}, {period}, {operation.type}"
         titles[operation.invocation.op] = f"T{number}, {title}" if cycle else title
     statements = {log.op: log.statements for log in iter_jsonl_records(path, StatementLog) if log.op in titles}
     return [SentStatements(title, statements[op]) for op, title in titles.items() if op in statements]

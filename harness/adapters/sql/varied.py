@@ -24,6 +24,7 @@ LIST_SUFFIX = "[]"  # A list and a register may have the same name.
 # Nobody has written these, so the checker reports a read that has them.
 ROW_SEPARATOR = " another-row "
 NULL = "NULL"
+MAX_LOCKING_STEPS = 8  # Longer transactions, such as the final reads, would nearly always conflict.
 DELETE = Spelling("", "", [standard.DELETE])
 
 V = TypeVar("V", bound=Variant)
@@ -88,7 +89,8 @@ class VariedSql:
         # The same reads recur all the time, and should not always be spelled alike.
         subject = log.op if is_read_only else str(self._draw(repr(steps)))
         style = self._choose([style for style in self._styles if is_read_only or not style.is_read_only], subject)
-        spelled = [self._spell_step(step, style, f"{subject}/{index}") for index, step in enumerate(steps)]
+        may_lock = not style.is_read_only and len(steps) <= MAX_LOCKING_STEPS
+        spelled = [self._spell_step(step, f"{subject}/{index}", may_lock=may_lock) for index, step in enumerate(steps)]
         if style.autocommits and not _is_one_statement(spelled):
             style = self._styles[0]
         variants: list[Variant] = [style, *(step.schema for step in spelled), *(step.spelling for step in spelled)]
@@ -153,13 +155,13 @@ class VariedSql:
             send(template)
         return result
 
-    def _spell_step(self, step: Sequence[Any], style: Style, subject: str) -> SpelledStep:
+    def _spell_step(self, step: Sequence[Any], subject: str, *, may_lock: bool) -> SpelledStep:
         function, key, value = step
         schema = self._choose(self.schemas, key)
         spellings = [
             spelling
             for spelling in {"r": self._reads, "delete": [DELETE]}.get(function, self._updates)
-            if spelling.needs not in schema.lacks and not (spelling.locks and style.is_read_only)
+            if spelling.needs not in schema.lacks and (may_lock or not spelling.locks)
         ]
         # Half of a key's steps have the same spelling, which would otherwise seldom race with itself.
         spelling = self._choose(spellings, subject if self._draw(subject) % 2 else f"{key}/{function}")

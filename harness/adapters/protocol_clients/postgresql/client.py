@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from functools import cached_property, partial
 from typing import Any
+from weakref import WeakSet
 
 import psycopg
 
@@ -48,6 +49,8 @@ MISSING_FEATURE = re.compile(r"not (yet )?(supported|implemented)|unsupported|un
 REFUSED_LOGIN = re.compile(r"password|authentication|does not exist|pg_hba|invalid connection option")
 LOGIN_GRACE_SECONDS = 10.0  # A server may create its users after it has opened its port.
 SETUP_POLL_SECONDS = 0.25
+
+_configured_clients: WeakSet[TimedConnection] = WeakSet()
 
 
 class Postgres(ProtocolClient):
@@ -134,8 +137,6 @@ class Postgres(ProtocolClient):
         try_statement(client, DISABLE_JIT)
         # The server may never learn that a client has gone, and would keep its locks.
         try_statement(client, f"set idle_in_transaction_session_timeout = {round(2000 * seconds)}")
-        if "sql:autocommit" in self._sql.enabled_kinds and not self._is_probing:
-            self._set_default_level(client)
         return client
 
     def transact(self, client: TimedConnection, steps: Sequence[Any], lists: object) -> list[Any]:
@@ -181,6 +182,10 @@ class Postgres(ProtocolClient):
         return bool(self.settings.get("is_probe"))
 
     def _open_session(self, client: TimedConnection) -> PsycopgSession:
+        # Not in `connect`, which an adapter may replace: statements without BEGIN would run at a weaker level.
+        if "sql:autocommit" in self._sql.enabled_kinds and not self._is_probing and client not in _configured_clients:
+            self._set_default_level(client)
+            _configured_clients.add(client)
         return PsycopgSession(client, self._level)
 
     def _open_ordered_table(self, client: TimedConnection) -> OrderedTable:

@@ -7,6 +7,7 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -18,9 +19,12 @@ from splitbrain.harness.adapters.sql.dialect import READ_COMMITTED, SERIALIZABLE
 from splitbrain.harness.adapters.sql.varied import VariedSql
 from splitbrain.harness.cluster import OperationRequest
 from splitbrain.harness.commands.run_output import print_overview
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
 from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.util.units import SECOND
 from splitbrain.sql import DUCKDB, MARIADB, POSTGRESQL, SQLITE, Duplicate, OptionalVariedSql, Result, Session
 from tests.support.harness.run_file_edits import write_jsonl
@@ -155,3 +159,13 @@ def test_a_violation_shows_what_the_client_sent(session, tmp_path: Path, capsys)
     output = capsys.readouterr().out
     assert "select '[b]';" in output
     assert "vacuum" not in output
+
+
+def test_a_stored_run_is_replayed_without_newer_kinds() -> None:
+    adapter = MagicMock()
+    adapter.capabilities.request_kinds = {"sql:old": "", "sql:new": ""}
+    adapter.capabilities.describe_topology.return_value = Plan().topology
+    adapter.with_settings.side_effect = InterruptedError  # ends the run before it starts any node
+    with pytest.raises(InterruptedError):
+        run_scenario(generate_scenario(Plan(adapter_requests=("sql:old",))), MagicMock(), adapter=adapter)
+    assert adapter.with_settings.call_args.kwargs["disabled_requests"] == ["sql:new"]
