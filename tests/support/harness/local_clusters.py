@@ -23,7 +23,13 @@ from splitbrain.harness.util.units import SECOND
 NODES = ("n1", "n2", "n3")
 TIMEOUT_SECONDS = 30.0
 STATUS_TIMEOUT_SECONDS = 0.5
-INTERMEDIATE_PHASES = {FaultPhase.REQUESTED, FaultPhase.INSTALLED, FaultPhase.TOOK_EFFECT, FaultPhase.HEALED}
+INTERMEDIATE_PHASES = {
+    FaultPhase.REQUESTED,
+    FaultPhase.INSTALLED,
+    FaultPhase.STEP,
+    FaultPhase.TOOK_EFFECT,
+    FaultPhase.HEALED,
+}
 # Isolating one of three nodes separates its 2 addresses (node and clients) from 4 others, in both directions. That
 # makes 16 pairs, minus the 4 pairs between two client addresses.
 PAIRS_BLOCKED_BY_ISOLATION = 12
