@@ -10,6 +10,7 @@ from splitbrain.harness.analysis.stale_read_roles import was_elected_during_oper
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_unreachable_required_peers
 from splitbrain.harness.reports.causes.incident import Incident, Symptom, get_watch_name
+from splitbrain.harness.reports.causes.suspects import RECORDING_DELAY_NS
 from splitbrain.harness.reports.counterexample import find_dependency_cycle, find_nonlinearizable_operation
 from splitbrain.harness.reports.leader_history import find_latest_election, list_claimed_leaderships
 from splitbrain.harness.reports.records import RecordedOperation
@@ -180,7 +181,8 @@ def _describe_circumstances(run: RunFiles, operation: RecordedOperation, steps: 
     cut_peers = {peer for step in in_force if step.effect is Effect.CUT_OFF for peer in step.list_affected_peers(node)}
     if peers := list_unreachable_required_peers(run, node, sorted(cut_peers)):
         return f" while cut off from {join_with_and(peers)}"
-    if any(step.effect is Effect.PAUSE and node in step.nodes and step.overlaps(start_ns, end_ns) for step in steps):
+    pause_ends_ns = [step.end_ns for step in steps if step.effect is Effect.PAUSE and node in step.nodes]
+    if any(at_ns is not None and start_ns <= at_ns <= end_ns + RECORDING_DELAY_NS for at_ns in pause_ends_ns):
         return f", requested at {format_time(start_ns)}, before its pause ended"
     return ""
 
@@ -205,7 +207,8 @@ def _describe_role(run: RunFiles, operation: RecordedOperation, since_ns: int) -
     if is_claiming:
         return f"deposed; {election.node} led by {format_time(election.start_ns)}"
     if any(claim.contains_time(operation.start_ns) for claim in claims):
-        return "deposed during the request"
+        # Without a successor, the node may only have been paused or killed while its response was on the way.
+        return "leader" if election.node == node else "deposed during the request"
     return None if election.node == node else f"last known leader: {election.node}"
 
 

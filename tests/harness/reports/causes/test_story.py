@@ -99,6 +99,11 @@ def test_power_cut_that_the_value_survived_is_not_the_suspect(load):
     assert story.lines[2:4] == ["5.010 s: last seen at n1.", "6.000 s: sent, with unknown outcome: write of 3."]
 
 
+def test_leader_that_is_paused_while_its_response_is_on_the_way_has_not_been_deposed(load):
+    story = tell_story(load(LOST_WRITE, node_fault("pause", ["n1"], 2.009, 5), leaders=[(0, "n1"), (4, "n2")]))
+    assert "2.010 s: n1 (leader) acknowledged write 2." in story.lines
+
+
 def test_killed_node_that_last_had_the_value_is_worth_a_look(load):
     operations = [*LOST_WRITE, (3.0, 3.01, "read", None, 2, "n3")]
     assert tell_story(load(operations, node_fault("kill", ["n2", "n3"], 4, 5))).nodes == ["n2", "n3", "n1"]
