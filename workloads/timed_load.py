@@ -11,6 +11,7 @@ from splitbrain.workloads.mix import WorkloadMix
 
 POLL_INTERVAL_NS = 20 * MILLISECOND
 RESERVED_CLIENTS_PER_NODE = 2
+MIN_RESERVED_CLIENTS = 8  # With fewer, the updates on a slow disk would leave no client for the reads.
 # Like a real client, the updates of a key mostly stay with a node while it responds. If they went to all nodes in turn,
 # an old and a new leader would both see renewals, and neither would end the lease.
 STAY_PROBABILITY = 0.9
@@ -18,7 +19,8 @@ STAY_PROBABILITY = 0.9
 
 def choose_reserved_workers(writers: int, node_count: int) -> range:
     """Returns the last of the workers that may write, but no more than a third. They belong to different nodes."""
-    return range(writers - min(RESERVED_CLIENTS_PER_NODE * node_count, writers // 3), writers)
+    wanted = max(MIN_RESERVED_CLIENTS, RESERVED_CLIENTS_PER_NODE * node_count)
+    return range(writers - min(wanted, writers // 3), writers)
 
 
 class TimedLoad:

@@ -9,6 +9,7 @@ from typing import Any
 import redis
 from redis._parsers import _RESP2Parser
 
+from splitbrain.harness.adapters.api import NotDone
 from splitbrain.harness.adapters.protocol_clients.redis.options import build_connection_options
 from splitbrain.harness.adapters.protocol_clients.redis.session import Command, ErrorReply
 
@@ -35,6 +36,10 @@ class SocketWire:
             self._connection.connect()
 
     def exchange(self, commands: Sequence[Command]) -> list[Any]:
+        try:
+            self._connection.can_read(0)
+        except redis.ConnectionError as error:  # Otherwise each restart would leave one unknown outcome per client.
+            raise NotDone("the server had closed the connection") from error
         with _raising_os_errors():
             self._connection.send_packed_command(self._connection.pack_commands(commands))
             return [self._connection.read_response() for _ in commands]
