@@ -186,6 +186,8 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     """
     compose: ComposeDeclaration | None = None
     protocol: ProtocolDeclaration | None = None
+    opt_in_workloads: tuple[str, ...] = ()
+    """Workloads that a shipped adapter has gained, and that run only if they are named."""
 
     def describe_topology(self, node_ids: Sequence[str]) -> Topology:
         """Returns the cluster's nodes, grouped by kind (role).
@@ -410,6 +412,7 @@ class _OptionalDeclarations(TypedDict):
     has_local_state: bool
     notes: list[str]
     protocol: ProtocolDeclaration | None
+    opt_in_workloads: tuple[str, ...]
 
 
 def _read_optional_declarations(system: System) -> _OptionalDeclarations:
@@ -428,6 +431,7 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
             "has_local_state": optional_attributes.has_method_with_node_argument(system, "local_state"),
             "notes": optional_attributes.describe_ignored_attributes(system),
             "protocol": read_protocol_declaration(system),
+            "opt_in_workloads": getattr(system, "_opt_in_workloads", ()),
         }
     except optional_attributes.DeclarationError as error:
         raise AdapterError(f"{type(system).__name__}.{error}") from error

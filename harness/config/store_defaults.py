@@ -244,6 +244,7 @@ def _choose_default_workloads(
     delete_workload = WORKLOADS[WORKLOADS_WITH_DELETES[0]]
     if choose_consistency_model_to_check(consistency_model, delete_workload) not in {LINEARIZABLE, STALE_READS}:
         groups = [[name for name in group if name not in WORKLOADS_WITH_DELETES] for group in groups]
+    supported = [name for name in supported if name not in capabilities.opt_in_workloads]
     candidates = [[name for name in group if name in supported] for group in groups]
     return tuple(names[0] for names in candidates if names) or tuple(supported[:1])
 

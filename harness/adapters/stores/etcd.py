@@ -159,6 +159,8 @@ class EtcdExtended(Etcd, ExtendedOperations, SupportsMembership, SupportsJoin):
     """`--system etcd`: adds ordered keys, leases, leadership transfers and changes of members."""
 
     removal_is_final = True
+    # Both show known bugs of etcd 3.4, which would fail commands and campaigns that were written for a release.
+    _opt_in_workloads = ("ordered", "lease")
     # The check refuses changes for five seconds after any member has reconnected, which is most of a run.
     environment: Mapping[str, str] = {**Etcd.environment, "ETCD_STRICT_RECONFIG_CHECK": "false"}
 

@@ -3,11 +3,14 @@
 from pathlib import Path
 from unittest.mock import Mock
 
+import pytest
+
 from splitbrain.harness.adapters.api import Node, System
 from splitbrain.harness.adapters.loader import read_capabilities
 from splitbrain.harness.adapters.stores.etcd import Etcd, EtcdExtended
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
+from splitbrain.harness.util.errors import UsageError
 
 
 def test_a_subclass_that_writes_elsewhere_does_not_inherit_delete():
@@ -61,7 +64,11 @@ def test_a_subclass_of_etcd_gets_new_operations_only_if_it_opts_in(monkeypatch):
     exclusions = {"-members", "-replace", "-transfer"}
     assert released.workloads == ("register", "append", "kv")
     assert exclusions.issubset(released.faults)
-    assert "ordered" in opted_in.workloads
+    assert opted_in.workloads == released.workloads
+    ordered = Plan(system="mine.py", workloads=("ordered",))
+    assert fit_plan_to_adapter(ordered, read_capabilities(OptedIn())).workloads == ("ordered",)
+    with pytest.raises(UsageError, match="needs methods"):
+        fit_plan_to_adapter(ordered, read_capabilities(Released()))
     assert exclusions.isdisjoint(opted_in.faults)
 
     assert Released.connect is System.connect  # Its methods still get a `Node`.
