@@ -71,7 +71,7 @@ ANY_PLANTED_BUG = Signature(not_evidence="the disk failed: ")
 # A node that was killed while it received a snapshot has a commit index beyond its log.
 ETCD_10219 = Signature(checks=frozenset({"exit", "liveness", "log"}), log=r"state\.commit \d+ is out of range")
 # A leader that hangs in a sync revokes the leases that its successor has renewed.
-ETCD_15247 = Signature(checks=frozenset({"history"}), evidence=r"^Gone early: ")
+ETCD_15247 = Signature(checks=frozenset({"history"}), evidence=r"A renewal of .* found nothing")
 # Only the member that serves a transaction notices that it reads a compacted revision. The others apply its updates.
 ETCD_18667 = Signature(checks=frozenset({"replicas"}), any_log=r"failed to apply request.* txn:<.*has been compacted")
 # The two bugs that lose acknowledged writes leave no trace in a log. Only their controls show that the loss is theirs.

@@ -45,16 +45,17 @@ def add_anomalies(verdict: Verdict, anomalies: Iterable[LeaseAnomaly]) -> None:
             verdict.anomalies[rule]["count"] += 1
             continue
         core = [*sorted({op.invoked: op for op in evidence}.values(), key=lambda op: op.invoked), read]
-        key = "the key" if read.key is None else str(read.key)
+        key = "nil" if read.key is None else str(read.key)
         headline = _HEADLINES[rule].format(node=read.node or "the store", key=key)
-        explanation = " ".join([f"{headline}.", *map(_describe_operation, core)])
+        explanation = " ".join(map(_describe_operation, core))
         if rule == NEVER_EXPIRED:
-            explanation += f" There had been no fault and no new leader for {read.value['quiet']:g} s."
+            quiet = f"{read.value['quiet']:g} s without a fault or a new leader"
+            explanation = f"The key {key} was still there after {quiet}. {explanation}"
         example = {"headline": headline, "explanation": explanation, "node": read.node, "time": read.return_time}
         verdict.anomalies[rule] = {"count": 1, "forbidden": True, "example": {**example, "key": key}}
         if verdict.verdict != INVALID:
             verdict.verdict, verdict.key = INVALID, read.key
-            verdict.reason = verdict.explanation = explanation
+            verdict.reason = verdict.explanation = f"{headline}. {explanation}"
             verdict.core, verdict.first_impossible = [op.as_dict() for op in core], read.as_dict()
 
 

@@ -45,6 +45,7 @@ from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFault
 from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"
+TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 TIME_SHARES = {"compound": 0.37, "crash": 0.32, MIXTURE: 0.18, "request": 0.08, "maintenance": 0.05}
 # Crash faults need more testing time than scripted scenarios (`compound` faults). A node can be crashed at about a
 # hundred different file system calls, but there are only about a dozen scenarios. So once a store has been tested for
@@ -166,26 +167,25 @@ class _EpisodePlanner:
         start_ns = round(max(WARM_UP_SECONDS, self._plan.opening_seconds) * SECOND)
         planned_seconds = 0.0
         while self._weighted_time_used and planned_seconds < OVERBOOKING_FACTOR * self._plan.seconds:
-            gap_seconds = GAP_AFTER_MIXTURE_SECONDS
             if pending_opt_in_kinds and planned_seconds >= OPT_IN_KINDS_AFTER_SHARE * self._plan.seconds:
                 episode_type, episode = MIXTURE, [self._plan_fault_of_kind(pending_opt_in_kinds.pop(0), start_ns)]
             elif kind := self._timer_faults.take_due_kind(planned_seconds):
                 fault = self._timer_faults.prolong(self._plan_fault_of_kind(kind, start_ns), start_ns)
-                episode_type, episode, gap_seconds = MIXTURE, [fault], AFTERMATH_SECONDS
+                episode_type, episode = TIMER_FAULT, [fault]
             else:
                 episode_type, episode = self._plan_least_used_episode(start_ns)
             end_ns = max((fault.until for fault in episode if isinstance(fault.until, int)), default=start_ns)
             if end_ns > self._plan.faults_end_ns:
                 return faults or self._truncate_episode(episode)
             faults += episode
-            if episode_type in {MIXTURE, REQUEST.name}:
+            if episode_type in {MIXTURE, REQUEST.name, TIMER_FAULT}:
+                gap_seconds = AFTERMATH_SECONDS if episode_type == TIMER_FAULT else GAP_AFTER_MIXTURE_SECONDS
                 end_ns += self._to_scaled_ns(gap_seconds)
                 episode_seconds = (end_ns - start_ns) / SECOND
             else:
                 episode_seconds = max((end_ns - start_ns) / SECOND, self._estimate_script_seconds(episode_type))
-            self._weighted_time_used[episode_type] += (
-                episode_seconds / _select_time_shares(self._search_history)[episode_type]
-            )
+            if share := _select_time_shares(self._search_history).get(episode_type):
+                self._weighted_time_used[episode_type] += episode_seconds / share
             planned_seconds += episode_seconds
             start_ns = end_ns + 1
         return faults

@@ -36,7 +36,7 @@ class TimerFaults:
         self._fault_types = [name for name in FAULT_TYPE_CYCLE if name in kinds_by_type and self._timer_seconds]
         self._count = 0
         # Early in the run, since the faults at the end of a schedule may never start.
-        self._first_seconds = self._rng.uniform(-0.1, 0.3) * min(plan.seconds, SECONDS_PER_FAULT)
+        self._first_seconds = self._rng.uniform(-0.1, 0.2) * min(plan.seconds, SECONDS_PER_FAULT)
 
     def take_due_kind(self, planned_seconds: float) -> str | None:
         """Returns the name of the next long fault, if one is due after so many seconds of faults."""
@@ -50,7 +50,7 @@ class TimerFaults:
 
     def prolong(self, fault: Fault, start_ns: int) -> Fault:
         seconds = self._timer_seconds * self._rng.uniform(*LENGTH_IN_TIMERS) + FAILOVER_SECONDS * self._plan.time_scale
-        duration_ns = max(SECOND, min(round(seconds * SECOND), self._plan.faults_end_ns - start_ns))
+        duration_ns = max(SECOND, min(round(round(seconds, 1) * SECOND), self._plan.faults_end_ns - start_ns))
         if fault.family == STALL.name:
             fault = replace(fault, parameters={**fault.parameters, "slow_ns": duration_ns})
         return replace(fault, until=start_ns + duration_ns)
