@@ -55,7 +55,7 @@ class Session:
         try:
             cursor = self.connection.execute(sql, parameters)
             rows = cursor.fetchall()
-        except turso.Error as error:
+        except Exception as error:  # `BusySnapshot` is no `turso.Error`.
             if "UNIQUE constraint failed" in str(error):
                 raise Duplicate from error
             if is_conflict(error):
