@@ -80,7 +80,10 @@ def main() -> None:
 def chaos_plan_for_bug(bug: str, seed: int, strategy: str = "") -> Plan:
     """Returns the plan for one seed of simulated chaos. An empty `bug` selects the correct build."""
     build = f"bug:{bug}" if bug else "current"
-    return Plan(cluster="sim", faults=(CHAOS,), seed=seed, build=build, strategy=strategy)
+    plan = Plan(cluster="sim", faults=(CHAOS,), seed=seed, build=build, strategy=strategy)
+    if bug and BUGS[bug].workload:
+        return msgspec.structs.replace(plan, workloads=(BUGS[bug].workload,), explicit_fields=("workloads",))
+    return plan
 
 
 def write_detections(rows: list[Detection]) -> None:

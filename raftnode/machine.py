@@ -346,6 +346,7 @@ class Machine:
     recreate_expired_session: Callable[[], Session | None] = recreate_expired_session
     save_sessions: Callable[[dict[str, Session]], Mapping[str, SavedSession]] = save_sessions
     restore_state: Callable[[State, dict[str, Value], dict[str, SavedSession]], State] = restore_state
+    execute_query: Callable[[SortedStore, Query, int], Answer] = execute_query
 
 
 KEY_VALUE = Machine()

@@ -42,6 +42,7 @@ class Bug:
     breaks: str = ""  # The Raft rule that the bug violates, with its section in the Raft paper or thesis.
     caught_by: str = ""  # The workload and faults that expose the bug, or the simulator invariant that detects it.
     source: str = "no known public bug"  # Similar bugs that have been reported in real systems.
+    workload: str = ""  # The workload that it needs, if the default ones do not show it.
 
     @property
     def command(self) -> str:
@@ -49,6 +50,8 @@ class Bug:
         if self.needs_scenario:
             return f"./splitbrain selftest tests/raftnode/test_bugs.py -k {self.name}"
         command = f"./splitbrain run --build bug:{self.name}"
+        if self.workload:
+            command += f" --workload {self.workload}"
         if self.bare:
             return command
         return f"{command} --cluster sim --faults chaos --seeds 1..10000"
@@ -62,6 +65,7 @@ def plant_bug(
     *,
     bare: bool = False,
     needs_scenario: bool = False,
+    workload: str = "",
 ) -> Callable[[Callable[P, R]], Bug]:
     """Returns a decorator that turns a faulty function into a deliberately buggy variant of the Raft node.
 
@@ -76,7 +80,7 @@ def plant_bug(
     def plant(buggy: Callable[P, R]) -> Bug:
         record = replace(getattr(CURRENT, record_name), **{field_name: buggy})
         build = replace(CURRENT, name=f"bug:{name}", limits=limits, **{record_name: record})
-        return Bug(name, number, build, bare, needs_scenario)
+        return Bug(name, number, build, bare, needs_scenario, workload=workload)
 
     return plant
 

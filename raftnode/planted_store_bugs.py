@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from itertools import takewhile
 
 from msgspec import structs
 
@@ -15,6 +16,7 @@ from .machine import (
     KEY_VALUE,
     Session,
     State,
+    execute_query,
     get_cached_response_for_retry,
     json_equal,
     key_satisfies_txn_condition,
@@ -33,7 +35,9 @@ from .messages import (
     Overwritten,
     Persist,
     Put,
+    Query,
     SavedSession,
+    Scan,
     Txn,
     Value,
 )
@@ -47,6 +51,7 @@ from .planted_bug_decorators import (
     plant_bug,
 )
 from .safety_rules import RAFT, Quorum, VoterSets, max_value_reached_by_quorum
+from .sorted_store import SortedStore
 from .storage import DURABLE
 
 # Settings that make snapshot transfers frequent. Nodes take a snapshot every 20 entries, and keep only 2 of the log
@@ -297,6 +302,40 @@ def split_txn_into_two_log_entries(entry: Entry) -> tuple[Entry, ...]:
     # gets a dummy read in place of the operation that went into the first.
     second = Txn(other_compares, (Get(first[0].key), *rest), txn.otherwise)
     return (Entry(entry.term, Txn(txn.compares, first)), Entry(entry.term, second, entry.identity))
+
+
+# --- scans ------------------------------------------------------------------------------------------------------------
+
+
+@document_broken_rule("a page starts after the key in `after`, so that paging returns each key once (the HTTP API)")
+@document_how_detected("ordered: a scan returns the key after which it should start; no fault is needed")
+@plant_bug("scan-repeats-cursor", 0, KEY_VALUE.execute_query, workload="ordered")
+def start_page_at_cursor(data: SortedStore, query: Query, index: int) -> Answer:
+    """Starts a page at the last key of the previous page, instead of after it."""
+    if isinstance(query, Scan) and query.after in data:
+        earlier_keys = takewhile(query.after.__gt__, data.keys_from(query.prefix, behind=False))
+        query = structs.replace(query, after=max(earlier_keys, default=""))
+    return execute_query(data, query, index)
+
+
+@document_broken_rule("a scan goes on after the key in `after`, whether or not that key exists (the HTTP API)")
+@document_how_detected("ordered: a scan omits a key, since the one before it has been deleted; no fault is needed")
+@plant_bug("scan-skips-after-delete", 0, KEY_VALUE.execute_query, workload="ordered")
+def skip_first_key_after_seek(data: SortedStore, query: Query, index: int) -> Answer:
+    """Seeks the last key of the previous page and skips one key. If that key is gone, it skips the next one instead."""
+    if isinstance(query, Scan) and query.after:
+        query = structs.replace(query, after=next(data.keys_from(query.after, behind=False), query.after))
+    return execute_query(data, query, index)
+
+
+@document_broken_rule("a key that equals the prefix of a scan has that prefix (the HTTP API)")
+@document_how_detected("ordered: a scan omits the key that equals its prefix; no fault is needed")
+@plant_bug("scan-omits-prefix-key", 0, KEY_VALUE.execute_query, workload="ordered")
+def start_scan_after_prefix(data: SortedStore, query: Query, index: int) -> Answer:
+    """Treats the prefix like the last key of a previous page, and starts after it."""
+    if isinstance(query, Scan):
+        query = structs.replace(query, after=max(query.after, query.prefix))
+    return execute_query(data, query, index)
 
 
 # --- snapshots --------------------------------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ suspended, a deposed leader can return a stale value.
 
 from __future__ import annotations
 
-from .machine import PAGE_BYTES, execute_query, json_size
+from .machine import PAGE_BYTES, json_size
 from .messages import NotLeader, Query, Read, ReadIndex, ReadIndexReply, Request, Scan, Unconfirmed
 from .replica import (
     LEADER,
@@ -172,7 +172,7 @@ def serve_reads(core: Core) -> None:
             if budget_bytes <= 0 or not core.rules.has_applied_up_to_read_index(core.applied, index):
                 postponed.append((index, token, query))
                 continue
-            answer = execute_query(core.state.data, query, core.applied)
+            answer = core.machine.execute_query(core.state.data, query, core.applied)
             reply_to_request(core, token, answer)
             if type(query) is Scan:
                 budget_bytes -= PAGE_BYTES

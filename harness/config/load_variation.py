@@ -67,7 +67,7 @@ def list_optional_requests(plan: Plan) -> list[str]:
 
 def list_disabled_requests_of_workload(plan: Plan, name: str) -> list[str]:
     omitted = select_request_kinds(_list_optional_requests_of_workload(name), plan.omitted_requests)
-    return [*plan.skip_requests, *dict(plan.unsupported_requests), *omitted]
+    return [*plan.skip_requests, *plan.list_unsupported_requests(), *omitted]
 
 
 def list_enabled_requests(plan: Plan) -> list[str]:

@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 
 import msgspec
 
+from splitbrain.harness.adapters.builtin.ordered_requests import UNSUPPORTED_KINDS
 from splitbrain.harness.adapters.catalog import BUILTIN, DEFAULT_BUILD
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.node_counts import NodeCounts
@@ -186,7 +187,13 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def disabled_requests(self) -> dict[str, str]:
         """Returns the kinds of request that are off in the whole run, each with the reason."""
         omitted = dict.fromkeys(self.omitted_requests, "left out by the search in this run")
-        return omitted | dict(self.unsupported_requests) | dict.fromkeys(self.skip_requests, "skipped on request")
+        return omitted | self.list_unsupported_requests() | dict.fromkeys(self.skip_requests, "skipped on request")
+
+    def list_unsupported_requests(self) -> dict[str, str]:
+        """Includes those of the built-in store, since a simulated run loads no adapter."""
+        if self.system == BUILTIN and "ordered" in self.workloads:
+            return dict(self.unsupported_requests) | dict.fromkeys(UNSUPPORTED_KINDS, "not for the built-in store")
+        return dict(self.unsupported_requests)
 
     def list_request_kinds(self) -> list[str]:
         """Returns the kinds of request of the workloads and the adapter, including the disabled ones."""

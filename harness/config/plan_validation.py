@@ -9,6 +9,7 @@ import msgspec
 
 from splitbrain.harness.adapters.builtin.builds import validate_build_for_simulator
 from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
+from splitbrain.harness.adapters.builtin.ordered_requests import UNSUPPORTED_KINDS
 from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
 from splitbrain.harness.adapters.declarations.consistency_levels import explain_why_workload_is_unsupported
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
@@ -116,7 +117,7 @@ def _validate_builtin_store_requests(workload: Workload) -> None:
             raise UsageError("the built-in Raft store has no watches; choose a store with them, such as --system etcd")
         if workload.model == "lease":
             raise UsageError("the keys of the built-in Raft store never expire; choose another store with --system")
-        if request_name not in OPERATIONS:
+        if request_name not in OPERATIONS and not (workload.model == "ordered" and kind in UNSUPPORTED_KINDS):
             raise UsageError(
                 f"workload {workload.name!r} has the operation {kind!r}, but the built-in Raft store has no request for"
                 f" {request_name!r}: let `adapter_methods` of the workload name one of"

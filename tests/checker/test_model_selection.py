@@ -201,6 +201,7 @@ EXAMPLES: list[tuple[str, str, list[Step]]] = [
         [(0, "put", {"value": "a", "version": 0}, None), (1, "get", None, {"value": "a", "version": 1})],
     ),
     ("watch", "watch", [(0, "write", 7, 2), (1, "watch", None, {"stream": 1, "events": [[2, "", 7]]})]),
+    ("ordered", "ordered", [(0, "put", {"key": "a", "value": 1}, {}), (1, "scan", {}, {"entries": [["a", 1, None]]})]),
     ("comments", "comments", [(0, "write", 1, 1), (0, "write", 2, 2), (1, "read", None, [1, 2])]),
     ("sequential", "sequential", [(0, "write", 5, 5), (1, "read", 5, [5, [None, "5_0"]])]),
 ]

@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from benchmarks.ordered_histories import WITH_REVISIONS, MemoryStore, Simulation
+from splitbrain.harness.adapters.builtin.adapter import Splitbrain
 from splitbrain.harness.adapters.clients.ordered_calls import ORDERED_OPERATIONS, OrderedOperation, ReplyError
 from splitbrain.harness.adapters.loader import AdapterError, read_capabilities
 from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
@@ -44,6 +45,17 @@ def test_replay_uses_the_versions_of_its_own_run():
     recorded = replace(put, value={"key": "a", "value": 2, "if": {"version": 3, "age": 1}})
     assert versions.bind(recorded).value["if"]["version"] == 70
     assert versions.bind(Op("ordered", "get", "r/", {"key": "a", "at": 9999, "age": 0})).value["at"] == 80
+
+
+def test_subclass_of_the_built_in_adapter_has_to_opt_in():
+    class Earlier(Splitbrain):
+        pass
+
+    class Willing(Splitbrain):
+        ordered_requests = ()
+
+    has_workload = ["ordered_get" in read_capabilities(each()).methods for each in (Splitbrain, Earlier, Willing)]
+    assert has_workload == [True, False, True]
 
 
 def test_scan_with_a_stuck_cursor_ends():

@@ -18,7 +18,8 @@ from tests.support.sampling import seeds
 SUPPORTED_WORKLOADS = [
     name
     for name, workload in WORKLOADS.items()
-    if {workload.asked(f) for f in workload.kinds} <= OPERATIONS and not workload.eventual
+    if {workload.asked(f) for f in set(workload.kinds) - workload.optional_operations} <= OPERATIONS
+    and not workload.eventual
 ]
 # The planted bug that each workload has to expose. For all others, it is "quorum-half".
 BUG_BY_WORKLOAD = {

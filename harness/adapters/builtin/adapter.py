@@ -9,6 +9,7 @@ from typing import Any
 from splitbrain.harness.adapters.api import Members, Node, NotDone, Position, System, http_request
 from splitbrain.harness.adapters.builtin.client import StoreClient
 from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
+from splitbrain.harness.adapters.builtin.ordered_requests import ORDERED_REQUESTS
 from splitbrain.harness.adapters.protocols.administration import (
     SupportsFailpoints,
     SupportsJoin,
@@ -33,6 +34,12 @@ class Splitbrain(
     events = True
     maintenance: Sequence[str] = ("take_snapshot",)
     _client, _operations = StoreClient, OPERATIONS
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        """A subclass gets the workload `ordered` only if it declares `ordered_requests`."""
+        super().__init_subclass__(**kwargs)
+        if not hasattr(cls, "ordered_requests"):
+            cls._operations = frozenset(cls._operations).difference(ORDERED_REQUESTS)
 
     def prepare(self) -> Mapping[str, Any]:
         # This import is slow, and the client processes, which also load this adapter, do not need it.

@@ -13,6 +13,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from splitbrain.harness.adapters.builtin.ordered_requests import ORDERED_REQUESTS
 from splitbrain.harness.adapters.clients.results import ACCOUNTS, OPENING_BALANCE
 from splitbrain.harness.cluster import STATUS_OK, STATUS_REJECTED, OperationAttempt, OperationRequest
 from splitbrain.harness.util.units import SECOND
@@ -20,7 +21,9 @@ from splitbrain.raftnode.attempts import Asker, Got, HttpRequest, KnownNodes, Pl
 
 STATE_MISMATCH_ERRORS = frozenset({"key-not-found", "conditions-failed", "cas-mismatch"})
 """The error codes which mean that the store is working, but that its data is not what the request expected."""
-READ_OPERATIONS = frozenset({"read", "peek", "elements", "members", "read-pair", "total", "contains", "balances"})
+READ_OPERATIONS = frozenset(
+    {"read", "peek", "elements", "members", "read-pair", "total", "contains", "balances", "ordered-get", "ordered-scan"}
+)
 """These operations change nothing, and therefore need no session."""
 # The URL of a stale read contains this placeholder. Before sending, it is replaced with the highest log index that the
 # client has seen. The node must not respond with a state older than that index.
@@ -310,6 +313,7 @@ REQUESTS: dict[str, ScriptFactory] = {
     "release-again": _reentrant_lock_script(-1),
     "balances": _read_balances,
     "transfer": _transfer_money,
+    **ORDERED_REQUESTS,
 }
 """Maps each operation that the built-in store supports to the function that generates its HTTP requests."""
 
