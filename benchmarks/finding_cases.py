@@ -96,7 +96,8 @@ POSTGRESQL_MERGE = Signature(checks=frozenset({"history"}))
 
 def planted_cases() -> list[Case]:
     control = Case("correct", Group.PLANTED, BLACK_BOX_ADAPTER, 3, (ANY_PLANTED_BUG,), is_control=True)
-    bugs = [msgspec.structs.replace(control, name=name, build=f"bug:{name}", is_control=False) for name in BUGS]
+    names = [name for name, bug in BUGS.items() if not bug.workload]  # The adapter has only the basic operations.
+    bugs = [msgspec.structs.replace(control, name=name, build=f"bug:{name}", is_control=False) for name in names]
     return [control, *bugs]
 
 

@@ -38,7 +38,7 @@ def list_responses(run: RunFiles, wrong: RecordedOperation, key: Any, fate: Fate
     ]
     if ordered := parse_ordered_operation(wrong):  # Its `key` is a prefix of several keys.
         name = ordered[0].key
-        operations = [other for other in operations if other.invocation.value.get("key") == name] if name else [wrong]
+        operations = [other for other in operations if name and other.invocation.value.get("key") == name]
     operations.sort(key=lambda operation: operation.last_event_ns)
     return [describe_response(operation, key, fate) for operation in operations]
 
