@@ -236,7 +236,7 @@ class FrameScheduler:
             self._send_frame(frame)
             return
         for departure_time, impaired_frame in link.schedule_frame(frame, time.monotonic(), self._rng):
-            send = partial(self._send_frame, impaired_frame)
+            send: Callable[[], None] = partial(self._send_frame, impaired_frame)
             heapq.heappush(self._departures, (departure_time, next(self._sequence_numbers), send))
 
     def _call_later(self, seconds: float, action: Action) -> None:
