@@ -115,7 +115,7 @@ class Anomalies:
             example = examples[kind] = {
                 "headline": headline,
                 "explanation": "\n".join([evidence.text, *map(_describe_operation, core)]),
-                "key": f"{wrong.key or ''}{anomaly.key}",
+                "key": get_prefix(wrong) + anomaly.key,
                 "node": wrong.node,
                 "time": wrong.return_time,
                 "invoke_time": wrong.invoke_time,
@@ -142,6 +142,10 @@ class Anomalies:
             if other.rule == REVISION_REUSED and is_later and not is_independent:
                 return True
         return False
+
+
+def get_prefix(op: Op) -> str:
+    return "" if op.key is None else str(op.key)
 
 
 def _select_kinds(rule: str, call: Call, key: str) -> tuple[str, ...]:

@@ -35,12 +35,12 @@ def decode_calls(history: History, rows: Sequence[int]) -> list[Call]:
             request = msgspec.convert(value, Request)
             response = msgspec.convert(result, Response) if is_ok else None
             problem = _find_problem(f, request, response)
+            calls.append(Call(row, f, request, response, has_failed, invoked, returned))
         except msgspec.ValidationError as error:
             problem = f"the request or the response is not as in docs/ordered.md: {error}"
         if problem:
             op = history.operations[row]
             raise HistoryError(f"{f} of process {op.process}: {problem}", op.line)
-        calls.append(Call(row, f, request, response, has_failed, invoked, returned))
     return calls
 
 

@@ -14,7 +14,7 @@ from ..history import INFO, History, Op
 from ..history_columns import NEVER
 from ..models.registers import Register
 from .accesses import BEFORE_HISTORY, RoundAccesses
-from .anomalies import Anomalies, Anomaly, Evidence
+from .anomalies import Anomalies, Anomaly, Evidence, get_prefix
 from .blame import Mismatch, blame_mismatch
 from .real_time import restrict_to_key
 from .states import KeyBits
@@ -41,7 +41,7 @@ def report_wrong_gets(
         row, fate = rows[wrong.invoked], describe_case(case, classifier)
         fate = replace(fate, key=history.operations[row].key)  # Reports find the operations by this key.
         proof = [rows[op.invoked] for op in (case.wrong[0].source, case.miss.update) if op is not None]
-        name = str(case.key).removeprefix(str(fate.key or ""))
+        name = str(case.key).removeprefix(get_prefix(history.operations[row]))
         explain = partial(Evidence, f"The response lacks an earlier update. {case.reason}", proof)
         anomalies.add(Anomaly(RULE_BY_ANOMALY[case.anomaly], (), row, wrong.returned or NEVER, name, explain, fate))
     classified = {case.key for case in classifier.cases}
@@ -51,7 +51,7 @@ def report_wrong_gets(
 
 
 def _name_key(op: Op, key: KeyBits) -> str:
-    return f"{op.key or ''}{key.name}"
+    return get_prefix(op) + key.name
 
 
 def _iter_register_operations(round_: RoundAccesses, key: KeyBits, history: History) -> Iterator[Op]:

@@ -103,7 +103,7 @@ class RevisionClock:
             explain = partial(Evidence, text, [int(rows[other])])
             anomalies.add(Anomaly(rule, kinds, int(rows[index]), int(returned[index]), "", explain))
 
-        for index, other in zip(behind, np.searchsorted(highest, highest[last[behind]]), strict=True):
+        for index, other in zip(behind.tolist(), np.searchsorted(highest, highest[last[behind]]), strict=True):
             text = f"The request got revision {revisions[index]}, but was sent after a response with {highest[other]}."
             report(REVISION_WENT_BACK, ("update" if is_change[index] else "read",), index, other, text)
         changes = np.flatnonzero(is_change)

@@ -95,5 +95,5 @@ def list_sample_updates(marker: int) -> Iterator[UpdateProbe]:
 
     for f, value in (("ordered-put", put), ("ordered-transaction", {"then": [{"f": "put", **put}]})):
         yield UpdateProbe(f, value, "ordered-get", has_marker, undo=reset, reader_value=key)
-    for f, value in (("ordered-delete", key), ("ordered-delete-range", {"prefix": "-"})):
-        yield UpdateProbe(f, value, "ordered-get", is_missing, setup=(reset,), undo=reset, reader_value=key)
+    for f, target in (("ordered-delete", key), ("ordered-delete-range", {"prefix": "-"})):
+        yield UpdateProbe(f, target, "ordered-get", is_missing, setup=(reset,), undo=reset, reader_value=key)

@@ -101,7 +101,7 @@ class Round:
         return pool[:count], pool[: count + 2]
 
     def _draw_step(self, f: str, key: str) -> Record:
-        step = self._draw_range(f) if f in {"scan", "delete-range"} else {"key": key}
+        step: Record = self._draw_range(f) if f in {"scan", "delete-range"} else {"key": key}
         if f == "put":
             step["value"] = next(self._values)
         if self._uses(f"{f}:count"):

@@ -133,7 +133,7 @@ class OrderedGuarantees(NamedTuple):
 
     @classmethod
     def of_adapter(cls, adapter: object) -> OrderedGuarantees:
-        return cls(*(getattr(adapter, name, default) for name, default in cls._field_defaults.items()))
+        return cls._make(getattr(adapter, name, default) for name, default in cls._field_defaults.items())
 
 
 @declaration_only
