@@ -26,6 +26,7 @@ from .models.embedded_keys import split_keys_from_values
 from .models.key_value import KeyValue
 from .models.registers import Register
 from .models.results.inference import ECHOED_AMOUNTS
+from .models.revisions.version_examples import pick_examples
 from .models.revisions.version_fields import FIELDS, VersionLayout, is_error_field_set
 from .models.revisions.versioned import Versioned
 from .models.unknown_initial_value import UnknownInitModel
@@ -290,7 +291,7 @@ def _may_have_ignored_conditions(history: History, verdict: Verdict) -> bool:
     if not any(ignored.kind == IgnoredKind.RESULT or ignored.name in FIELDS for ignored in verdict.ignored):
         return False
     operations = list(history)
-    layout = VersionLayout(operations)
+    layout = VersionLayout(operations, pick_examples(history))
     sent = {layout.written_version(op) for op in operations} - {None}
     reported = {layout.parse_call(op).version for op in operations} - {None}
     return len(sent | reported) > 1 and not sent.isdisjoint(reported)

@@ -112,7 +112,7 @@ def check(
     keyed, normalized = _normalize_keys_and_functions(history, model)
     validate_operations(normalized, model)
     require_keys_on_reads(normalized, model)
-    interpretations = _list_interpretations(keyed, normalized, model)
+    interpretations = _list_interpretations(keyed, normalized, model, meter)
     attempt = _InterpretationSearch(meter, workers, progress, history.final_indexes).find_best_attempt(interpretations)
     verdict = attempt.verdict
     if verdict.verdict == INVALID and attempt.key_checks is not None:
@@ -285,12 +285,14 @@ class _InterpretationSearch:
         if whole_history_verdict is not None:
             return _InterpretationVerdict(interpretation, interpretation.model, whole_history_verdict)
         model = interpretation.model.prepared(history)
-        untried = KeyResult(GaveUp("not tried"))
+        untried, replayed = KeyResult(GaveUp("not tried")), KeyResult(Valid(()), "replay")
         key_checks = [
-            KeyCheck(key, ops, untried) for key, ops in split_into_independent_objects(history, model).items()
+            KeyCheck(key, ops, replayed if key in interpretation.valid_keys else untried)
+            for key, ops in split_into_independent_objects(history, model).items()
         ]
+        undecided = [key_check for key_check in key_checks if key_check.result is untried]
         try:
-            KeyScheduler(model, key_checks, meter, self._workers, self._progress).run()
+            KeyScheduler(model, undecided, meter, self._workers, self._progress).run()
         except KeyboardInterrupt:
             raise Interrupted(self._interrupted_verdict(history, model, key_checks, meter)) from None
         return _InterpretationVerdict(
@@ -343,9 +345,11 @@ def _normalize_keys_and_functions(history: History, model: Model) -> tuple[Histo
     return keyed, translate_operation_names_for_model(keyed, model)
 
 
-def _list_interpretations(keyed: History, normalized: History, model: Model) -> list[Interpretation]:
+def _list_interpretations(
+    keyed: History, normalized: History, model: Model, meter: BudgetMeter
+) -> list[Interpretation]:
     if isinstance(model, Versioned):
-        return model.interpretations(normalized)
+        return model.interpretations(normalized, meter)
     return inference.list_result_interpretations(keyed, normalized, model)
 
 
@@ -456,7 +460,7 @@ def find_linearization_witness(
     """
     meter = BudgetMeter(budget or Budget())
     keyed, normalized = _normalize_keys_and_functions(history, model)
-    for interpretation in _list_interpretations(keyed, normalized, model):
+    for interpretation in _list_interpretations(keyed, normalized, model, meter):
         if interpretation.is_fallback or interpretation.model.judge(interpretation.history, meter) is not None:
             return None
         prepared_model = interpretation.model.prepared(interpretation.history)

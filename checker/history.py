@@ -31,7 +31,6 @@ from .history_columns import (
     UNKNOWN,
     Columns,
     ColumnsBuilder,
-    decode_optional_int,
 )
 from .ignored_input import Ignored
 from .questions import InputError
@@ -56,6 +55,10 @@ OPS_PER_BLOCK = 4096
 
 _TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE}
 _TYPE_NAMES = (OK, FAIL, INFO)
+_NUMBERS_FOR_NONE = {
+    "returned": NEVER,
+    **dict.fromkeys(("invoke_index", "return_index", "invoke_time", "return_time", "line"), UNKNOWN),
+}
 _LOG_FUNCTIONS = ("send", ":send", "poll", ":poll")
 _OMITTED_FROM_JSON = frozenset({"invoked", "returned", "workload", "line", *EXTRA_FIELDS})
 
@@ -297,18 +300,12 @@ class ColumnarOperations(Sequence[Op]):
         return chain.from_iterable(self._decode_rows(start, start + OPS_PER_BLOCK) for start in block_starts)
 
     def _decode_rows(self, start: int, stop: int) -> list[Op]:
-        columns = self.columns
-        absent_column = [NONE_CODE] * (min(stop, len(self)) - start)
-        arrays = columns.arrays()
-        column_lists = []
-        for name in FIELDS:
-            column = arrays[name]
-            if column is None:
-                column_lists.append(absent_column)
-            else:
-                column_lists.append(column[start:stop].tolist())
-        rows = enumerate(zip(*column_lists, strict=True), start)
-        return [self._inexact_ops.get(number) or build_operation_from_row(row, columns) for number, row in rows]
+        stop = min(stop, len(self))
+        rows = zip(*(_decode_column(self.columns, name, start, stop) for name in FIELDS), strict=True)
+        operations = list(map(_build_operation, rows))
+        if self._inexact_ops:
+            return list(map(self._inexact_ops.get, range(start, stop), operations))
+        return operations
 
 
 class HistoryBuilder:
@@ -580,31 +577,45 @@ def require_history_instance(history: object) -> None:
         )
 
 
-def build_operation_from_row(row: Sequence[int], columns: Columns) -> Op:
-    """Creates the operation that a row of `columns` stands for."""
-    process, f, key, value, result, error, type_code, invoked, returned = row[:9]
+def _decode_column(columns: Columns, name: str, start: int, stop: int) -> Iterable[Any]:
+    column = getattr(columns, name)
+    if column is None:
+        return [None] * (stop - start)
+    numbers: list[int] = column[start:stop].tolist()
+    if name in _NUMBERS_FOR_NONE:
+        absent = _NUMBERS_FOR_NONE[name]
+        return [None if number == absent else number for number in numbers] if absent in numbers else numbers
+    if name == "process":
+        return map(columns.decode_process, numbers)
+    if name in {"f", "type"}:
+        names = columns.names if name == "f" else _TYPE_NAMES
+        return [names[number] for number in numbers]
+    return numbers if name == "invoked" else columns.values.decode_all(numbers)
+
+
+def _build_operation(row: Sequence[Any]) -> Op:
+    process, f, key, value, result, error, type_name, invoked, returned = row[:9]
     invoke_index, return_index, invoke_time, return_time, line, node, op, workload, fields, result_fields = row[9:]
-    values = columns.values
     return Op(
-        process=columns.decode_process(process),
-        f=columns.names[f],
-        key=values.frozen_value(key),
-        value=values[value],
-        type=_TYPE_NAMES[type_code],
-        result=values[result],
-        error=values[error],
+        process=process,
+        f=f,
+        key=freeze(key),
+        value=value,
+        result=result,
+        error=error,
+        type=type_name,
         invoked=invoked,
-        returned=None if returned == NEVER else returned,
-        invoke_index=decode_optional_int(invoke_index),
-        return_index=decode_optional_int(return_index),
-        invoke_time=decode_optional_int(invoke_time),
-        return_time=decode_optional_int(return_time),
-        node=values[node],
-        op=values[op],
-        workload=values[workload] or "",
-        line=decode_optional_int(line),
-        fields=values[fields] if fields else None,
-        result_fields=values[result_fields] if result_fields else None,
+        returned=returned,
+        invoke_index=invoke_index,
+        return_index=return_index,
+        invoke_time=invoke_time,
+        return_time=return_time,
+        line=line,
+        node=node,
+        op=op,
+        workload=workload or "",
+        fields=fields,
+        result_fields=result_fields,
     )
 
 

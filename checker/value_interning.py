@@ -204,6 +204,10 @@ class ValueTable:
             return _unpack(stored)
         return stored
 
+    def decode_all(self, codes: Sequence[int]) -> list[Any]:
+        stored, forms = self._stored, self._storage_forms
+        return [stored[code] if forms[code] == _STORED_AS_OBJECT else self[code] for code in codes]
+
     def intern(self, value: Any) -> int:
         """Returns the value's integer ID, assigning a new ID if needed. Raises `TypeError` for an unhashable value."""
         kind = type(value)

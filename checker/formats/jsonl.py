@@ -7,10 +7,12 @@ import re
 from collections.abc import Sequence
 from contextlib import suppress
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any, BinaryIO
 
 import msgspec
 
+from ..garbage_collection import pause_cycle_collector
 from ..history import EVENT_FIELDS, History, HistoryError, extract_nonstandard_event_fields
 from .fast_history_parser import FastEvent, FastHistoryBuilder, FastPathError, FastRunEvent
 from .reader_helpers import NumberedEvents, TruncatedInputError, iter_numbered_lines, make_malformed_line_error
@@ -25,6 +27,13 @@ _OBJECT_START = re.compile(r"\s*\{")
 _SEPARATOR = re.compile(r"[\s,]*")
 _EVENT_DECODERS = msgspec.json.Decoder(FastEvent), msgspec.json.Decoder(FastRunEvent)
 _MAP_DECODER = msgspec.json.Decoder(dict[str, Any])
+
+
+class _ExtendedEvent(FastEvent, forbid_unknown_fields=False):
+    """An event whose non-standard fields are decoded separately."""
+
+
+_EXTENDED_DECODER = msgspec.json.Decoder(_ExtendedEvent)
 
 
 def read_events(text: str) -> NumberedEvents:
@@ -59,6 +68,7 @@ def convert_nan_or_infinity_to_string(name: str) -> str:
     return f"##{name}"
 
 
+@pause_cycle_collector()
 def read_json_lines_fast(source: Source) -> History:
     """Reads ordinary JSON lines. Raises `FastPathError` if the input needs the general reader."""
     pairing = FastHistoryBuilder()
@@ -97,7 +107,10 @@ def _decode_lines(block: bytes) -> Sequence[FastEvent]:
     for decoder in _EVENT_DECODERS:
         with suppress(msgspec.ValidationError):
             return decoder.decode_lines(block)
-    return [convert_json_object_to_event_struct(fields) for fields in _MAP_DECODER.decode_lines(block)]
+    events = _EXTENDED_DECODER.decode_lines(block)
+    for event, fields in zip(events, _MAP_DECODER.decode_lines(block), strict=True):
+        event.extra = _extract_extra_fields(fields)
+    return events
 
 
 def convert_json_object_to_event_struct(fields: dict[str, Any]) -> FastEvent:
@@ -107,10 +120,28 @@ def convert_json_object_to_event_struct(fields: dict[str, Any]) -> FastEvent:
     name for a standard one, such as `register` for `key`.
     """
     event = msgspec.convert({name: fields[name] for name in EVENT_FIELDS.intersection(fields)}, FastEvent)
-    event.extra = extract_nonstandard_event_fields(fields)
-    if any(map(is_result_column_name, fields)) or (event.extra is not None and rename_aliased_fields(dict(fields))):
-        raise FastPathError
+    event.extra = _extract_extra_fields(fields)
     return event
+
+
+def _extract_extra_fields(fields: dict[str, Any]) -> dict[str, Any] | None:
+    if EVENT_FIELDS.issuperset(fields):
+        return None
+    null_names = tuple(name for name in fields if fields[name] is None) if None in fields.values() else ()
+    names, may_have_alias = _classify_field_names(tuple(fields), null_names)
+    if may_have_alias and rename_aliased_fields(dict(fields)):
+        raise FastPathError
+    return {name: fields[name] for name in names} or None
+
+
+@lru_cache(1 << 10)
+def _classify_field_names(names: tuple[str, ...], null_names: tuple[str, ...]) -> tuple[tuple[str, ...], bool]:
+    """Returns the names of an event's extra fields, and whether one of them may stand for a standard field."""
+    if any(map(is_result_column_name, names)):
+        raise FastPathError
+    event = {name: None if name in null_names else "" for name in names}
+    extra_names = tuple(extract_nonstandard_event_fields(event) or ())
+    return extra_names, bool(extra_names) and rename_aliased_fields(event)
 
 
 def write_json_lines(history: History, file: BinaryIO) -> list[str]:

@@ -22,7 +22,7 @@ import msgspec
 import numpy as np
 
 from ..budget import BudgetMeter
-from ..history import FAIL, ColumnarOperations, History, HistoryError, Op, freeze
+from ..history import FAIL, ColumnarOperations, History, HistoryError, Op, freeze, renumber_ops_for_selected_rows
 from ..history_columns import Columns
 from ..questions import InputError
 from ..value_interning import Flags, Integers, Shape
@@ -315,7 +315,8 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
         if may_be_rejected is None:
             return history
         is_suspect |= may_be_rejected
-    return (operations[row] for row in np.flatnonzero(is_suspect).tolist())
+    rows = np.flatnonzero(is_suspect)
+    return ColumnarOperations(columns.take(rows), renumber_ops_for_selected_rows(history.kept, rows))
 
 
 def can_use_fast_path_method(model: type[Model], method_name: str, dependencies: set[str]) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from ..explain import rules
@@ -66,10 +66,16 @@ def describe_process_and_time(op: Op) -> str:
     return f"process {op.process} {time}"
 
 
-def build_watch_verdict(anomalies: Iterable[WatchAnomaly], model_name: str, operation_count: int) -> Verdict:
+def build_watch_verdict(
+    anomalies: Iterable[WatchAnomaly],
+    model_name: str,
+    operation_count: int,
+    restore: Callable[[Op], Op] = lambda op: op,
+) -> Verdict:
     """Builds the verdict for the watch anomalies that were found. Its explanation describes the earliest violation.
 
     `Verdict.anomalies` counts each kind of anomaly, and keeps the first example for each `WatchAnomaly.cause`.
+    `restore` returns the whole operation, if the anomalies hold stripped ones.
     """
     verdict = Verdict(verdict=VALID, model=model_name, way=ALGORITHM, operations=operation_count)
     for anomaly in sorted(anomalies, key=lambda anomaly: anomaly.operations[-1].returned or 0):
@@ -85,6 +91,6 @@ def build_watch_verdict(anomalies: Iterable[WatchAnomaly], model_name: str, oper
         if is_forbidden and verdict.verdict == VALID:
             verdict.verdict = INVALID
             verdict.reason = verdict.explanation = message
-            verdict.core = [op.as_dict() for op in {op.invoked: op for op in anomaly.operations}.values()]
-            verdict.first_impossible = anomaly.operations[-1].as_dict()
+            verdict.core = [restore(op).as_dict() for op in {op.invoked: op for op in anomaly.operations}.values()]
+            verdict.first_impossible = restore(last).as_dict()
     return verdict

@@ -9,15 +9,21 @@ The sequence may skip revision numbers. Those revisions may belong to other keys
 from __future__ import annotations
 
 import math
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections import defaultdict, deque
 from collections.abc import Hashable, Iterator, Sequence
+from functools import cached_property
+from itertools import groupby
+from operator import attrgetter, itemgetter
 
 from ..budget import BudgetMeter
 from ..history import FAIL, Op
 from . import anomalies
 from .anomalies import WatchAnomaly, describe_key_change, describe_process_and_time
 from .watch_event_types import Delivery, KeyChange, KeyUpdate, Stream
+
+_get_revision = attrgetter("revision")
+_get_key = attrgetter("key")
 
 
 class ChangeLog:
@@ -35,8 +41,9 @@ class ChangeLog:
         self._observed: dict[KeyChange, tuple[Stream, Op]] = {}
         self._indeterminate: dict[tuple[str, Hashable], deque[Op]] = defaultdict(deque)
         self._failed: dict[tuple[str, Hashable], Op] = {}
-        self._revisions_by_key: dict[str, list[tuple[int | None, Op]]] = defaultdict(list)
+        self._numbered_updates: list[tuple[KeyChange, Op]] = []
         self._latest_by_content: dict[tuple[str, Hashable], KeyChange] = {}
+        self._indexed_count = 0  # how many of the numbered updates are in `_latest_by_content`
         self._changes_by_filter: dict[tuple[str, bool], list[KeyChange]] = {}
         self._discard_times: dict[tuple[str, int], dict[int, int]] = {}
         for update in meter.iter_with_budget(sorted(updates, key=lambda update: update.op.invoked)):
@@ -47,9 +54,8 @@ class ChangeLog:
                 self._match_with_indeterminate_update(change, stream, delivery.op)
             elif self._acknowledged[change].invoked > (delivery.op.returned or 0):
                 self.anomalies.append(_describe_invented_event(change, stream, delivery.op))
-        for (key, _), ops in self._indeterminate.items():
-            self._revisions_by_key[key] += [(None, op) for op in ops]
         self.anomalies += self._find_decreasing_revisions(first_deliveries)
+        first_deliveries.clear()
         self.anomalies += self._find_rival_changes()
         self._changes_sorted_by_key = sorted((*self._acknowledged, *self._observed), key=_get_key)
 
@@ -57,15 +63,27 @@ class ChangeLog:
         if update.revision is not None:
             change = KeyChange(update.revision, update.key, update.value)
             self._acknowledged[change] = update.op
-            self._add_change(change, update.op)
+            self._numbered_updates.append((change, update.op))
         elif update.op.type == FAIL:
             self._failed[update.key, update.value] = update.op
         else:
             self._indeterminate[update.key, update.value].append(update.op)
 
-    def _add_change(self, change: KeyChange, update: Op) -> None:
-        self._revisions_by_key[change.key].append((change.revision, update))
-        self._latest_by_content[change.key, change.value] = change
+    def _find_latest_change(self, content: tuple[str, Hashable]) -> KeyChange | None:
+        """Looks up a key and a value. The index is built on demand, because a valid history never needs it."""
+        for change, _ in self._numbered_updates[self._indexed_count :]:
+            self._latest_by_content[change.key, change.value] = change
+        self._indexed_count = len(self._numbered_updates)
+        return self._latest_by_content.get(content)
+
+    @cached_property
+    def _revisions_by_key(self) -> dict[str, list[tuple[int | None, Op]]]:
+        revisions: dict[str, list[tuple[int | None, Op]]] = defaultdict(list)
+        for change, op in self._numbered_updates:
+            revisions[change.key].append((change.revision, op))
+        for (key, _), ops in self._indeterminate.items():
+            revisions[key] += [(None, op) for op in ops]
+        return revisions
 
     def _match_with_indeterminate_update(self, change: KeyChange, stream: Stream, receiver: Op) -> None:
         """Matches a watch event to the indeterminate update that caused it, or records an anomaly if there is none.
@@ -76,11 +94,11 @@ class ChangeLog:
         content = change.key, change.value
         candidates = self._indeterminate[content]
         if candidates and candidates[0].invoked < (receiver.returned or 0):
-            self._add_change(change, candidates.popleft())
+            self._numbered_updates.append((change, candidates.popleft()))
             self._observed[change] = stream, receiver
             return
         delivered = f"{stream.name} delivered {describe_key_change(change)} to {describe_process_and_time(receiver)}."
-        if change.value is not None and (other := self._latest_by_content.get(content)):
+        if change.value is not None and (other := self._find_latest_change(content)):
             message = f"{delivered} But that write has revision {other.revision}. {self.describe_evidence(other)}"
             self.anomalies.append(WatchAnomaly(anomalies.DIVERGED, message, [self.get_witness(other), receiver]))
         elif (failed := self._failed.get(content)) and failed.invoked < (receiver.returned or 0):
@@ -138,12 +156,13 @@ class ChangeLog:
 
     def iter_numbered_updates(self) -> Iterator[tuple[int, Op]]:
         """Yields each update that has a revision from its response or from a watch, with that revision."""
-        for updates in self._revisions_by_key.values():
-            yield from ((revision, op) for revision, op in updates if revision is not None)
+        return ((change.revision, op) for change, op in self._numbered_updates)
 
     def _find_changes_of_keys(self, stream: Stream) -> list[KeyChange]:
         changes = self._changes_sorted_by_key
         first = bisect_left(changes, stream.key, key=_get_key)
+        if not stream.is_prefix:
+            return changes[first : bisect_right(changes, stream.key, first, key=_get_key)]
         end = bisect_left(changes, True, first, key=lambda change: not stream.covers_key(change.key))
         return changes[first:end]
 
@@ -199,14 +218,6 @@ class ChangeLog:
         return f"A watch delivered revision {change.revision} to {witness}."
 
 
-def _get_revision(change: KeyChange) -> int:
-    return change.revision
-
-
-def _get_key(change: KeyChange) -> str:
-    return change.key
-
-
 def _find_earliest_discard_times(updates: Sequence[tuple[int | None, Op]], kept_versions: int) -> dict[int, int]:
     """Maps each revision of one key to the earliest event index at which the store may have discarded it.
 
@@ -228,12 +239,18 @@ def _find_earliest_discard_times(updates: Sequence[tuple[int | None, Op]], kept_
 
 def _find_first_deliveries(streams: Sequence[Stream], meter: BudgetMeter) -> dict[KeyChange, tuple[Stream, Delivery]]:
     """Maps each change to the first watch event that reported it. The result is ordered by the time of arrival."""
-    deliveries = [(stream, delivery) for stream in streams for delivery in stream.deliveries]
-    deliveries.sort(key=lambda pair: pair[1].op.returned or 0)
+    batches = [
+        (returned or 0, stream, list(batch))
+        for stream in streams
+        for returned, batch in groupby(stream.deliveries, attrgetter("op.returned"))
+    ]
+    batches.sort(key=itemgetter(0))
     first_deliveries: dict[KeyChange, tuple[Stream, Delivery]] = {}
-    for stream, delivery in meter.iter_with_budget(deliveries):
-        if delivery.change is not None and stream.covers_key(delivery.change.key):
-            first_deliveries.setdefault(delivery.change, (stream, delivery))
+    for _, stream, deliveries in meter.iter_with_budget(batches):
+        for delivery in deliveries:
+            change = delivery.change
+            if change is not None and change not in first_deliveries and stream.covers_key(change.key):
+                first_deliveries[change] = stream, delivery
     return first_deliveries
 
 

@@ -10,6 +10,7 @@ Each watch is checked on its own. If all of them pass, they also agree with each
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import pairwise
 
 from ..budget import BudgetMeter
 from . import anomalies
@@ -19,8 +20,23 @@ from .watch_event_types import Delivery, KeyChange, Stream
 
 
 def find_stream_anomalies(stream: Stream, log: ChangeLog, meter: BudgetMeter) -> Iterator[WatchAnomaly]:
+    meter.check_deadline()
+    if not stream.deliveries or _is_slice_of_log(stream, log):
+        return
     yield from _find_misplaced_events(stream, meter)
     yield from _find_gaps(stream, log, meter)
+
+
+def _is_slice_of_log(stream: Stream, log: ChangeLog) -> bool:
+    """Quickly recognizes the usual watch, which has delivered just the known changes, in order."""
+    first, last = stream.deliveries[0], stream.deliveries[-1]
+    if _check_start(stream, first):
+        return False
+    changes = [delivery.change for delivery in stream.deliveries if delivery.change is not None]
+    if len(changes) < len(stream.deliveries) and any(a > b for a, b in pairwise(map(_rank, stream.deliveries))):
+        return False
+    start = first.revision + (first.change is None) if stream.start is None else stream.start
+    return changes == log.list_changes(stream, start, last.revision + 1)
 
 
 def _describe_event(delivery: Delivery) -> str:
@@ -93,8 +109,6 @@ def _check_order(stream: Stream, delivery: Delivery, highest: Delivery | None) -
 
 def _find_gaps(stream: Stream, log: ChangeLog, meter: BudgetMeter) -> Iterator[WatchAnomaly]:
     """Finds the changes that a watch skipped and never delivered. Reports one anomaly per gap, not per change."""
-    if not stream.deliveries:
-        return
     delivered = {delivery.change for delivery in stream.deliveries if delivery.change is not None}
     delivered_by_revision = {change.revision: change for change in delivered}
     next_revision = stream.deliveries[0].revision + 1 if stream.start is None else stream.start

@@ -13,6 +13,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Sequence
 from itertools import accumulate
+from operator import attrgetter
 
 from ..budget import BudgetMeter
 from ..history import OK
@@ -23,19 +24,24 @@ from .watch_event_types import KeyUpdate, Stream
 def find_passed_delete(
     updates: Sequence[KeyUpdate], streams: Sequence[Stream], log: ChangeLog, meter: BudgetMeter
 ) -> KeyUpdate | None:
+    deletes = [
+        update for update in updates if update.value is None and update.revision is None and update.op.type == OK
+    ]
+    if not deletes:
+        return None
     invocations = sorted((op.invoked, revision) for _, _, revision, op in updates if revision is not None)
     lowest_from = list(accumulate((revision for _, revision in reversed(invocations)), min))[::-1]
     sightings = [(op.invoked, revision) for revision, op in log.iter_numbered_updates()]
-    sightings += [(op.returned or 0, revision) for stream in streams for revision, _, op in stream.deliveries]
+    for stream in streams:
+        by_revision = sorted(stream.deliveries, key=attrgetter("revision"))
+        sightings += {delivery.op.returned or 0: delivery.revision for delivery in by_revision}.items()
     sightings.sort()
     horizons = list(accumulate((revision for _, revision in sightings), max))
     completions_by_key: dict[str, list[tuple[int, int]]] = defaultdict(list)
     for key, value, revision, op in sorted(updates, key=lambda update: update.op.returned or 0):
         if value is not None and revision is not None:
             completions_by_key[key].append((op.returned or 0, revision))
-    for delete in meter.iter_with_budget(updates):
-        if delete.value is not None or delete.revision is not None or delete.op.type != OK:
-            continue
+    for delete in meter.iter_with_budget(deletes):
         writes = completions_by_key[delete.key]
         earlier_count = bisect_left(writes, (delete.op.invoked,))
         if not earlier_count:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Hashable, Sequence
 from typing import NamedTuple
 
+import msgspec
+
 from ..history import Op
 
 
@@ -25,7 +27,7 @@ class KeyUpdate(NamedTuple):
     op: Op
 
 
-class Delivery(NamedTuple):
+class Delivery(msgspec.Struct, frozen=True, gc=False):
     """One event that a watch delivered. `change` is None if the event is a progress notification.
 
     `op` is the client operation that received the event.

@@ -8,9 +8,12 @@ from typing import Any
 
 import pytest
 
+from benchmarks.revision_histories import VersionedKeys, iter_events
 from splitbrain.checker import History, ModelError, Verdict, check, make_model
 from splitbrain.checker.models.base import Start
 from splitbrain.checker.models.catalog import infer_model_name
+from splitbrain.checker.models.revisions.version_examples import pick_examples
+from splitbrain.checker.models.revisions.version_fields import VersionLayout
 from tests.support.checker.concurrent_clients import Event, record_history, sequential_events
 
 Call = tuple[Event, Event]
@@ -356,3 +359,55 @@ def test_condition_may_list_several_etags(etags: Any, header: str, current: str)
 
 def test_comma_inside_an_etag_makes_no_list() -> None:
     assert verdict_of(FIRST, put("b", {"etag": "e2"}, if_match='"e0,e1"')).verdict == "invalid"
+
+
+def as_columns(events: Any) -> History:
+    return History.of_columns(History.from_events(events).columns)
+
+
+def test_examples_show_the_same_layout_as_all_operations() -> None:
+    cases = [*VALID.values(), *(calls for calls, _ in INVALID.values())]
+    rng = Random(1)
+    for calls in cases:
+        history = as_columns(sequential_events(*calls, *calls, *rng.choice([[], rng.choice(cases)])))
+        examples = pick_examples(history)
+        assert vars(VersionLayout(history, examples)) == vars(VersionLayout(history, list(history))), calls
+    assert len(pick_examples(as_columns(iter_events(VersionedKeys(), 500)))) < 20
+
+
+@pytest.mark.parametrize("field", ["version", "mod_revision", "etag"])
+def test_a_long_history_with_timeouts_needs_only_the_replay(field: str) -> None:
+    history = as_columns(iter_events(VersionedKeys(field, keys=2, delete_share=0.03), 1000, info_share=0.05))
+    verdict = check(history, make_model("versioned"))
+    assert (verdict.verdict, verdict.way) == ("valid", "replay")
+
+
+@pytest.mark.parametrize("seeds", [60, pytest.param(2000, marks=pytest.mark.thorough)])
+def test_the_replay_changes_no_verdict(seeds: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    def decide(history: History, init: Any, min_ops: int) -> tuple[Any, ...]:
+        monkeypatch.setattr("splitbrain.checker.models.revisions.versioned._MIN_OPS_TO_REPLAY", min_ops)
+        try:
+            verdict = check(history, make_model("versioned", init), workers=1)
+        except ModelError as question:
+            return (str(question),)
+        return verdict.verdict, verdict.explanation, verdict.warnings, verdict.ignored
+
+    verdicts = set()
+    for seed in range(seeds):
+        rng = Random(seed)
+        if seed % 2:
+            store = SimulatedStore(rng, rng.choice(["counter", "revision", "tag", "hash"]))
+            events = record_history(rng, store.request, store.execute, 14)
+        else:
+            keys = VersionedKeys(rng.choice(["version", "mod_revision", "etag"]), 2, rng.choice([0, 0.1]))
+            events = list(iter_events(keys, 24, 3, 0.15, seed))
+        victim = rng.choice([event for event in events if event["type"] != "invoke"])
+        donor = rng.choice([event for event in events if event["type"] != "invoke" and event["f"] == victim["f"]])
+        for name in ("type", "value", "error", "version", "revision", "mod_revision", "etag"):
+            if name != "value" or victim["f"] == "get":
+                victim[name] = donor.get(name)
+        history, init = as_columns(events), rng.choice([None, None, Start.UNKNOWN])
+        outcome = decide(history, init, 0)
+        assert outcome == decide(history, init, 1000), seed
+        verdicts.add(outcome[0])
+    assert verdicts >= {"valid", "invalid"}

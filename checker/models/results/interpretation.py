@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Hashable, Iterable, Sequence
 from typing import NamedTuple
 
 from ...history import History, Op
@@ -49,6 +49,7 @@ class Interpretation(NamedTuple):
     # numbers and the results of updates. If the simpler history is invalid, so is the full history. If the simpler
     # history is valid, the full history may still be invalid.
     relaxed: Interpretation | None = None
+    valid_keys: Collection[Hashable] = ()  # the keys that the model has already proved valid by a replay
 
 
 def summarize_unchecked_results(name: str, operations: Iterable[Op]) -> list[Ignored]:

@@ -13,6 +13,8 @@ from collections.abc import Hashable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
+import msgspec
+
 from ...history import FAIL, INFO, OK, Op, freeze
 from ..base import is_integer
 from ..results.http_status import USUAL_STATUSES
@@ -41,7 +43,9 @@ For example, `if_revision` refers to a revision field, even if the responses als
 _NONE_MATCH_NAMES = ("if_none_match", "if_absent", "if_not_exists")
 _ERROR_NAMES = ("err", "error")
 _STATUS_NAMES = (*_ERROR_NAMES, "status", "status_code", "code")
+_STATUS_SET = frozenset(_STATUS_NAMES)
 _VALUE_NAMES = ("value", "val", "data", "body")
+_SCALAR_TYPES = frozenset({int, str, bool, type(None)})  # Testing for these is much faster than for `Mapping`.
 _ANY = "*"
 _ANY_ZOOKEEPER_VERSION = -1
 _NO_ERROR = frozenset({"", "-", "0", "ok", "no", "false", "none", "null", "nil", "<nil>"})
@@ -156,6 +160,7 @@ code, that code is appended after a `#`.
 _HTTP_CODE = re.compile(r"\W*(?:http[\W_]*)?(\d{3})(?![a-z0-9]|-[0-9a-f]{4})", re.IGNORECASE)
 """Matches a leading HTTP status code, but not an ETag or a UUID that merely starts with three digits."""
 _STATUS_STRING = re.compile(r"OK|Err[A-Z]\w*")
+_WHOLE_NUMBER = re.compile(r"0|-?[1-9][0-9]{0,18}")
 _QUOTED_ETAG = re.compile(r'(?:W/)?"[^"]*"')
 
 
@@ -175,10 +180,12 @@ def is_error_field_set(content: Any) -> bool:
 
 def normalize_version(version: Any) -> Hashable:
     """Returns a version in the form in which versions are compared: 7, "7" and W/"7" are the same."""
+    if version is None or type(version) is int:
+        return version
     if not isinstance(version, str):
         return freeze(version)
     text = version.removeprefix("W/").strip('"')
-    if re.fullmatch(r"0|-?[1-9][0-9]{0,18}", text):
+    if _WHOLE_NUMBER.fullmatch(text):
         return int(text)
     return text
 
@@ -188,6 +195,8 @@ def _parse_version_list(content: Any, version_name: str) -> tuple[Hashable, ...]
 
     An array or an unquoted list is split only if the versions are ETags, since other versions may have several parts.
     """
+    if content is None or type(content) is int or (type(content) is str and content.isalnum()):
+        return (normalize_version(content),)
     versions = [content]
     if isinstance(content, str) and not _QUOTED_ETAG.sub("", content).strip(", \t"):
         versions = _QUOTED_ETAG.findall(content)
@@ -198,19 +207,24 @@ def _parse_version_list(content: Any, version_name: str) -> tuple[Hashable, ...]
     return tuple(dict.fromkeys(map(normalize_version, versions or [content])))
 
 
-def _extract_protocol_fields(mapping: Any) -> dict[str, Any]:
+def extract_protocol_fields(mapping: Mapping[Any, Any] | None) -> dict[str, Any]:
     """Returns the entries of a map that this module recognizes, such as a version, a status or the value.
 
     Their names are normalized. For example, "If-Match" and "ifMatch" both become "if_match".
     """
-    if not isinstance(mapping, Mapping):
-        return {}
-    named = ((_CANONICAL_NAMES.get(name), part) for name, part in mapping.items())
-    return {name: part for name, part in named if name is not None and part is not None}
+    parts = {}
+    if mapping:
+        for name, part in mapping.items():
+            if part is not None and name in _CANONICAL_NAMES:
+                parts[_CANONICAL_NAMES[name]] = part
+    return parts
 
 
 def _get_first_present_field(parts: Mapping[str, Any], names: Iterable[str]) -> Any:
-    return next((parts[name] for name in names if name in parts), None)
+    for name in names:
+        if name in parts:
+            return parts[name]
+    return None
 
 
 def is_tuple_ending_with_status(result: Any) -> bool:
@@ -224,7 +238,25 @@ def _is_versioned_pair(value: Any) -> bool:
     return isinstance(value, list | tuple) and len(value) == 2 and is_integer(normalize_version(value[1]))
 
 
-class ParsedPayload(NamedTuple):
+def describe_shape(content: Any) -> Hashable:
+    """Returns what `VersionLayout` needs to know about a value to find its fields. See `version_examples.py`."""
+    if content is None or type(content) is int:
+        return type(content)
+    if isinstance(content, (dict, Mapping)):
+        return tuple([(name, _describe_entry_shape(name, part)) for name, part in content.items()])
+    if is_tuple_ending_with_status(content):
+        return len(content), describe_shape(content[0])
+    return "pair" if _is_versioned_pair(content) else parse_success_flag(content)
+
+
+def _describe_entry_shape(name: Any, part: Any) -> Hashable:
+    canonical_name = _CANONICAL_NAMES.get(name)
+    if part is None or canonical_name in _VALUE_NAMES:
+        return describe_shape(part)
+    return canonical_name in {"status", "code"} and _is_status(part)
+
+
+class ParsedPayload(msgspec.Struct, gc=False):
     """A request or a response, split into the stored value and protocol fields such as a version or a status."""
 
     value: Any
@@ -243,30 +275,37 @@ class VersionLayout:
       response.)
     - `reads_have_store_revision`: if true, a read reports the revision of the whole store, as etcd's response header
       does. If false, a read reports the revision of its key.
+
+    `examples` has at least one operation of each shape (`version_examples.py`).
     """
 
     def __init__(
-        self, operations: Sequence[Op] = (), *, versions_are_new: bool = False, reads_have_store_revision: bool = False
+        self,
+        operations: Iterable[Op] = (),
+        examples: Sequence[Op] = (),
+        *,
+        versions_are_new: bool = False,
+        reads_have_store_revision: bool = False,
     ) -> None:
         self.versions_are_new = versions_are_new
         self.reads_have_store_revision = reads_have_store_revision
         outer_names = {
             name
-            for op in operations
-            for name in (*_extract_protocol_fields(op.fields), *_extract_protocol_fields(op.result_fields))
+            for op in examples
+            for name in (*extract_protocol_fields(op.fields), *extract_protocol_fields(op.result_fields))
         }
         # Look for versions inside values, as in {"value": "a", "version": 3}, only if the operations have no separate
         # version field. Otherwise a "version" entry inside a value is just user data.
         self.has_inline_versions = outer_names.isdisjoint(VERSION_NAMES)
         self._has_inline_conditions = self.has_inline_versions or not any(
-            _extract_protocol_fields(op.fields) for op in operations if op.f not in READS
+            extract_protocol_fields(op.fields) for op in examples if op.f not in READS
         )
-        updates = [op for op in operations if op.f in WRITES]
+        updates = [op for op in examples if op.f in WRITES]
         self._has_pairs = outer_names.isdisjoint((*VERSION_NAMES, *_MATCH_NAMES)) and all(
             _is_versioned_pair(op.value) for op in updates
         )
-        requests = [self.parse_request(op).parts for op in operations]
-        responses = [self.parse_response(op).parts for op in operations]
+        requests = [self.parse_request(op).parts for op in examples]
+        responses = [self.parse_response(op).parts for op in examples]
         self.names = {name for parts in (*requests, *responses) for name in parts}
         self.version_name = _choose_version_name(self.names)
         self.has_match_conditions = not self.names.isdisjoint(_MATCH_NAMES)
@@ -275,27 +314,35 @@ class VersionLayout:
         self._results_are_counts = False
         self._results_are_statuses = False
         self._results_are_values = False
-        self._setnx_acknowledges = any(op.f == "setnx" and parse_success_flag(op.result) for op in operations)
-        self._classify_results(operations)
+        self._setnx_acknowledges = any(op.f == "setnx" and parse_success_flag(op.result) for op in examples)
+        results = (self.parse_response(op).value for op in examples if op.f not in READS and op.type == OK)
+        may_be_informative = any(result is not None and parse_success_flag(result) is None for result in results)
+        self._has_informative_results = False
+        if may_be_informative:
+            self._classify_results(operations)
 
-    def _classify_results(self, operations: Sequence[Op]) -> None:
+    def _classify_results(self, operations: Iterable[Op]) -> None:
         """Guesses what it means when an update returns a bare value, and sets the `_results_are_*` flags.
 
         A number returned by a put could be a version, a count of changed rows, a stored value or an HTTP status. The
         rest of the history gives clues. For example, the results are probably versions if the same numbers appear in
         version fields.
         """
-        results = {
-            normalize_version(result) for result in map(self.get_informative_result, operations) if result is not None
-        }
-        calls = [self.parse_call(op) for op in operations]
-        versions = collect_versions(calls)
-        values = {normalize_version(self.parse_request(op).value) for op in operations if op.f in WRITES}
+        results, values = set(), set()
+        only_creates = True
+        for op in operations:
+            if op.f in WRITES:
+                values.add(normalize_version(self.parse_request(op).value))
+            if (result := self.get_informative_result(op)) is not None:
+                results.add(normalize_version(result))
+                only_creates &= op.f in CREATES
+        self._has_informative_results = bool(results)
         self._results_are_counts = bool(results) and results <= {0, 1}
-        if not self._results_are_counts:
-            self._results_are_versions = not results.isdisjoint(versions) and not results <= values
+        if results and not self._results_are_counts:
+            self._results_are_versions = not results <= values and any(
+                not results.isdisjoint(collect_versions([self.parse_call(op)])) for op in operations
+            )
             self._results_are_statuses = not self._results_are_versions and results <= USUAL_STATUSES
-            only_creates = all(op.f in CREATES for op in operations if self.get_informative_result(op) is not None)
             self._results_are_values = only_creates and results <= values and not self._results_are_statuses
 
     def get_informative_result(self, op: Op) -> Any:
@@ -316,10 +363,13 @@ class VersionLayout:
             return None
         return result
 
-    def uses_plain_results(self) -> bool:
-        return self._results_are_versions or self._results_are_counts or self._results_are_statuses
+    def ignores_plain_results(self) -> bool:
+        are_used = self._results_are_versions or self._results_are_counts or self._results_are_statuses
+        return self._has_informative_results and not are_used
 
     def parse_request(self, op: Op) -> ParsedPayload:
+        if type(op.value) in _SCALAR_TYPES and not self._has_pairs:
+            return ParsedPayload(op.value, extract_protocol_fields(op.fields))
         payload = ParsedPayload(op.value, {})
         if op.f in WRITES and self._has_pairs:
             payload = ParsedPayload(op.value[0], {"version": op.value[1]})
@@ -332,18 +382,20 @@ class VersionLayout:
             payload = ParsedPayload(None, {"version": op.value})
         elif self._has_inline_conditions:
             payload = _split_payload(op.value)
-        return payload._replace(parts=_extract_protocol_fields(op.fields) | payload.parts)
+        return ParsedPayload(payload.value, extract_protocol_fields(op.fields) | payload.parts, payload.unused)
 
     def parse_response(self, op: Op) -> ParsedPayload:
-        outer = _extract_protocol_fields(op.result_fields)
+        outer = extract_protocol_fields(op.result_fields)
         if op.type == OK:
             result = op.result
         else:
             result = outer.pop("value", None)
+        if op.f not in READS and (result is op.value or (result is not None and freeze(result) == freeze(op.value))):
+            return ParsedPayload(None, outer)  # The response only repeats the request, so it carries no information.
+        if type(result) in _SCALAR_TYPES:
+            return ParsedPayload(result, outer)
         payload = ParsedPayload(result, {})
-        if op.f not in READS and freeze(result) == freeze(op.value):
-            payload = ParsedPayload(None, {})  # The response only repeats the request, so it carries no information.
-        elif is_tuple_ending_with_status(result) and len(result) == 1:
+        if is_tuple_ending_with_status(result) and len(result) == 1:
             payload = ParsedPayload(None, {"status": result[0]})
         elif is_tuple_ending_with_status(result):
             payload = ParsedPayload(result[0], {"version": result[1], "status": result[2]})
@@ -351,7 +403,7 @@ class VersionLayout:
             payload = ParsedPayload(result[0], {"version": result[1]})
         elif self.has_inline_versions or op.f not in READS:
             payload = _split_payload(result)
-        return payload._replace(parts=outer | payload.parts)
+        return ParsedPayload(payload.value, outer | payload.parts, payload.unused)
 
     def written_version(self, op: Op) -> Hashable:
         """Returns the version that was sent with an update, if the meaning of that version is ambiguous.
@@ -366,7 +418,9 @@ class VersionLayout:
         return normalize_version(self.parse_request(op).parts.get(self.version_name))
 
     def parse_call(self, op: Op) -> VersionedCall:
-        request, response = self.parse_request(op), self.parse_response(op)
+        return self.build_call(op, self.parse_request(op), self.parse_response(op))
+
+    def build_call(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> VersionedCall:
         outcome = self._infer_outcome(op, request, response)
         conditions = _explicit_conditions(op, request.parts, self.version_name)
         version = normalize_version(response.parts.get(self.version_name))
@@ -374,7 +428,7 @@ class VersionLayout:
         if op.f in READS or self.has_match_conditions or self.versions_are_new:
             if version is None:
                 version = requested
-            if outcome is CallOutcome.REFUSED and op.f in WRITES and not conditions and requested is not None:
+            if requested is not None and outcome is CallOutcome.REFUSED and op.f in WRITES and not conditions:
                 conditions.append(VersionCondition(ConditionKind.PRECEDES, requested))
         elif requested is not None and requested != _ANY_ZOOKEEPER_VERSION:
             conditions.append(VersionCondition(ConditionKind.EQUALS, requested))
@@ -436,6 +490,8 @@ class VersionLayout:
         return self._results_are_values and self.get_informative_result(op) is not None
 
     def _infer_outcome(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> CallOutcome:
+        if op.type == OK and op.error is None and _is_plain_success(op.f, request, response):
+            return CallOutcome.APPLIED
         if op.type == INFO:
             return CallOutcome.UNKNOWN
         if isinstance(op.error, CallOutcome):
@@ -471,6 +527,16 @@ class VersionLayout:
         return CallOutcome.REFUSED
 
 
+def _is_plain_success(f: str, request: ParsedPayload, response: ParsedPayload) -> bool:
+    """Quickly recognizes the usual `ok` operation, in which nothing could be a status."""
+    if f in {"head", "setnx"} or not (_STATUS_SET.isdisjoint(request.parts) and _STATUS_SET.isdisjoint(response.parts)):
+        return False
+    value = response.value
+    if f in READS:
+        return not (isinstance(value, str) and value.startswith("Err"))
+    return value is None or value is True
+
+
 def _choose_version_name(names: set[str]) -> str:
     """Returns which of a history's field names holds the versions, such as "etag", or "" if none does."""
     words = [word for name in _MATCH_NAMES if name in names for word in name.split("_")]
@@ -486,13 +552,21 @@ def _split_payload(content: Any) -> ParsedPayload:
     """
     if not isinstance(content, Mapping):
         return ParsedPayload(content, {})
-    parts = {name: part for name, part in _extract_protocol_fields(content).items() if name in _PROTOCOL_NAMES}
-    rest = {name: part for name, part in content.items() if _CANONICAL_NAMES.get(name) not in _PROTOCOL_NAMES}
-    value_name = next((name for name in rest if _CANONICAL_NAMES.get(name) in _VALUE_NAMES), None)
+    parts: dict[str, Any] = {}
+    rest = {}
+    value_name = None
+    for name, part in content.items():
+        canonical_name = _CANONICAL_NAMES.get(name, "")
+        if canonical_name not in _PROTOCOL_NAMES:
+            rest[name] = part
+            if value_name is None and canonical_name in _VALUE_NAMES:
+                value_name = name
+        elif part is not None:
+            parts[canonical_name] = part
     if value_name is not None and (len(rest) < len(content) or len(rest) == 1):
         unused = [name for name in rest if name != value_name and _CANONICAL_NAMES.get(name) != "key"]
         return ParsedPayload(rest[value_name], parts, unused)
-    if parts.keys() <= set(_STATUS_NAMES) and rest:
+    if parts.keys() <= _STATUS_SET and rest:
         # In a map such as {"item": 7, "status": "paid"}, "status" is probably user data and not the response's status,
         # because the map has no version or condition. So treat the whole map as the stored value.
         return ParsedPayload(content, {})
@@ -523,6 +597,8 @@ def _explicit_conditions(op: Op, parts: Mapping[str, Any], version_name: str) ->
 
     For example, an If-Match field requires a certain version, and a `create` operation requires the key to be absent.
     """
+    if not parts and op.f not in CREATES:
+        return []
     conditions = []
     match, *alternatives = _parse_version_list(_get_first_present_field(parts, _MATCH_NAMES), version_name)
     if alternatives:

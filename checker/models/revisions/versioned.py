@@ -10,26 +10,30 @@ from __future__ import annotations
 
 import copy
 import enum
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any, NamedTuple
 
 import msgspec
 
+from ...budget import BudgetMeter, OutOfBudgetError
+from ...garbage_collection import pause_cycle_collector
 from ...history import FAIL, INFO, OK, ColumnarOperations, History, Op, freeze
-from ...ignored_input import Ignored, IgnoredKind
-from ...value_interning import thaw
+from ...history_columns import Columns
+from ...value_interning import Flags, thaw
 from ..base import Model, ModelError, Start, State, format_frozen_value, is_integer
 from ..registers import Register
-from ..results.interpretation import Interpretation, MeaningChoice, summarize_unchecked_results
+from ..results.interpretation import Interpretation, MeaningChoice
 from ..results.meanings import find_updates_rejected_under_contention
+from .version_calls import ParsedHistory, ParsedOp, is_refused_without_condition
+from .version_examples import pick_examples
 from .version_fields import (
     CREATES,
     DELETES,
     FIELDS,
     READS,
-    VERSION_NAMES,
     WRITES,
     CallOutcome,
     ConditionKind,
@@ -39,6 +43,7 @@ from .version_fields import (
     collect_versions,
     is_tuple_ending_with_status,
 )
+from .version_replay import VersionReplay
 
 _SAMPLE_SIZE = 1000
 """How many operations are searched for versions inside their values, if the history has no separate version field."""
@@ -47,8 +52,11 @@ _MIN_OPS_TO_RELAX = 500
 
 Smaller histories are quick to check anyway, and their violations are better explained in terms of versions.
 """
+_MIN_OPS_TO_REPLAY = 500
+"""The minimum number of operations at which `VersionReplay` is tried before the general searches."""
 _NO_VERSION = (0, "")
 """The versions that stand for a missing key."""
+_EXISTENCE_TESTS = (ConditionKind.EXISTS, ConditionKind.ABSENT)
 _REFUSALS = frozenset({CallOutcome.REFUSED, CallOutcome.MISSING, CallOutcome.DECLINED})
 
 
@@ -97,6 +105,9 @@ class SpecialValue(enum.Enum):
     ANYTHING = "an initial state that no response has revealed"
 
 
+_MISSING_VALUES = (SpecialValue.NEVER_WRITTEN, SpecialValue.DELETED)
+
+
 class HiddenVersion(msgspec.Struct, frozen=True):
     """Stands for a key's version when the exact version is unknown, for example after a write timed out.
 
@@ -120,7 +131,7 @@ class VersionedEntry(NamedTuple):
 
     @property
     def exists(self) -> bool:
-        return self.value not in {SpecialValue.NEVER_WRITTEN, SpecialValue.DELETED}
+        return self.value not in _MISSING_VALUES
 
 
 class Versioned(Model):
@@ -162,13 +173,13 @@ number.
         functions = set(history.functions())
         if not functions <= self.functions or not _may_have_versions(history):
             return False
-        operations = list(history)
-        layout = VersionLayout(operations)
+        operations, examples = history.operations, pick_examples(history)
+        layout = VersionLayout(operations, examples)
         if layout.has_conditions:
             return True
         if not functions.isdisjoint(CREATES):
             return not _reads_return_collections(layout, operations)
-        if any(is_tuple_ending_with_status(op.result) for op in operations if op.f in READS) and layout.version_name:
+        if any(is_tuple_ending_with_status(op.result) for op in examples if op.f in READS) and layout.version_name:
             return True
         calls = [layout.parse_call(op) for op in operations]
         if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
@@ -192,47 +203,74 @@ number.
         """
         return self
 
-    def interpretations(self, history: History) -> list[Interpretation]:
+    @pause_cycle_collector()
+    def interpretations(self, history: History, meter: BudgetMeter) -> list[Interpretation]:
         """Lists the possible assumptions about how this history's store handles versions, the strictest first.
 
         For example, a strict assumption is that each write increases the version by exactly 1. A lenient one allows any
         increase. Likewise, a strict assumption is that the store rejects a write only if its condition is false. A
-        lenient one also lets the store reject a write that raced with another update.
+        lenient one also lets the store reject a write that raced with another update. If a replay proves
+        the strictest assumptions right, no others are listed.
 
         Raises `ModelError` if a choice made with `--meaning` does not fit the history.
         """
-        operations = list(history)
-        candidates = []
-        for layout, layout_choices, is_unusual_layout in self._candidate_layouts(operations):
-            calls = [layout.parse_call(op) for op in operations]
-            typed_ops = [_with_implied_type(op, call) for op, call in zip(operations, calls, strict=True)]
-            ignored = _list_ignored_input(layout, operations, calls)
-            models = [
-                self._configure_copy(layout, numbering, typed_ops, calls)
-                for numbering in self._candidate_numberings(layout, calls)
-            ]
+        candidates: list[Interpretation] = []
+        usual_refusal = self.meanings.get("refusal", "strict")
+        for layout, layout_choices, is_unusual_layout in self._candidate_layouts(history):
+            parsed = ParsedHistory(history, layout)
+            calls = [op.call for op in parsed.operations]
+            ignored = parsed.list_ignored_input()
+            typed_ops: list[Op] = []
             relaxed = None
-            if len(typed_ops) >= _MIN_OPS_TO_RELAX:
-                relaxed = models[0].as_register(typed_ops)
-            for rank, model in enumerate(models):
+            for rank, numbering in enumerate(self._candidate_numberings(layout, calls)):
+                model = self._configure_copy(layout, numbering, parsed.operations)
+                valid_keys = model.find_valid_keys(parsed.operations, meter)
+                choices = [*layout_choices, _make_meaning_choice("version", numbering)]
+                if (
+                    not candidates
+                    and usual_refusal == "strict"
+                    and all(op.key in valid_keys for op in parsed.operations)
+                ):
+                    choices.append(_make_meaning_choice("refusal", usual_refusal))
+                    return [Interpretation(parsed.history, model, choices, ignored, valid_keys=valid_keys)]
+                typed_ops = typed_ops or list(parsed.history)
+                model.calls = {id(op): (op, call) for op, call in zip(typed_ops, calls, strict=True)}
+                if rank == 0 and len(typed_ops) >= _MIN_OPS_TO_RELAX and (relaxed := model.as_register(typed_ops)):
+                    relaxed = relaxed._replace(valid_keys=valid_keys)
                 for refusal, checked in self._refusal_variants(model, typed_ops):
-                    choices = [
-                        *layout_choices,
-                        _make_meaning_choice("version", model.numbering),
-                        _make_meaning_choice("refusal", refusal),
-                    ]
-                    is_lenient = refusal != self.meanings.get("refusal", "strict")
-                    is_fallback = is_unusual_layout or rank > 0 or is_lenient
-                    candidates.append(Interpretation(History(checked), model, choices, ignored, is_fallback, relaxed))
+                    all_choices = [*choices, _make_meaning_choice("refusal", refusal)]
+                    is_fallback = is_unusual_layout or rank > 0 or refusal != usual_refusal
+                    candidates.append(
+                        Interpretation(History(checked), model, all_choices, ignored, is_fallback, relaxed, valid_keys)
+                    )
         return sorted(candidates, key=lambda reading: reading.is_fallback)
 
-    def _candidate_layouts(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
+    def find_valid_keys(self, operations: Sequence[ParsedOp], meter: BudgetMeter) -> set[Hashable]:
+        """Returns the keys that a quick replay proves valid, even if every refusal needs a broken condition."""
+        if len(operations) < _MIN_OPS_TO_REPLAY or type(self) is not Versioned:  # A subclass may have its own `step`.
+            return set()
+        by_key: dict[Hashable, list[ParsedOp]] = defaultdict(list)
+        for op in operations:
+            relevant = by_key[op.key]
+            if op.type == INFO:
+                relevant.append(msgspec.structs.replace(op, call=self._hide_unseen_value(op.key, op.call)))
+            elif op.type == OK or _is_informative_refusal(op.call):
+                relevant.append(op)
+        valid_keys = set()
+        with suppress(OutOfBudgetError):  # The general search reports it for the remaining keys.
+            for key, relevant in by_key.items():
+                if VersionReplay(relevant, self._step_call).can_linearize(self.init, meter):
+                    valid_keys.add(key)
+        return valid_keys
+
+    def _candidate_layouts(self, history: History) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
         """Yields each plausible way to interpret the history's version fields.
 
         Each item has three parts: a parser for the operations, the assumptions that the parser makes, and a flag. The
         flag is True for a less likely interpretation, which is tried only as a last resort.
         """
-        for layout, choices, is_fallback in self._candidate_write_layouts(operations):
+        operations, examples = history.operations, pick_examples(history)
+        for layout, choices, is_fallback in self._candidate_write_layouts(operations, examples):
             revisions = (layout.parse_call(op).version for op in operations if op.f in READS)
             if layout.version_name != "revision" or not any(map(is_integer, revisions)):
                 yield layout, choices, is_fallback
@@ -242,7 +280,7 @@ number.
                 yield layout, [*choices, _make_meaning_choice("read-revision", "key")], is_fallback
             if chosen != "key":
                 store_layout = VersionLayout(
-                    operations, versions_are_new=layout.versions_are_new, reads_have_store_revision=True
+                    operations, examples, versions_are_new=layout.versions_are_new, reads_have_store_revision=True
                 )
                 yield (
                     store_layout,
@@ -251,18 +289,17 @@ number.
                 )
 
     def _candidate_write_layouts(
-        self, operations: Sequence[Op]
+        self, operations: Sequence[Op], examples: Sequence[Op]
     ) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
         """Yields the ways to interpret a version that is sent with a write.
 
         It is either the version that the client expects the key to have, or the new version that the write creates.
         """
-        layout = VersionLayout(operations)
-        ambiguous = [op for op in operations if layout.written_version(op) is not None]
-        if not ambiguous:
+        layout = VersionLayout(operations, examples)
+        if all(layout.written_version(op) is None for op in examples):
             yield layout, [], False
             return
-        calls = [layout.parse_call(op) for op in ambiguous]
+        calls = [layout.parse_call(op) for op in operations if layout.written_version(op) is not None]
         if "written-version" in self.meanings:
             names = [self.meanings["written-version"]]
         elif any(call.version is not None for call in calls):
@@ -281,7 +318,8 @@ number.
                 is_guess=len(names) > 1 and are_equally_likely
             )
             is_fallback = name != names[0] and not are_equally_likely
-            yield VersionLayout(operations, versions_are_new=name == "new"), [choice], is_fallback
+            chosen = VersionLayout(operations, examples, versions_are_new=True) if name == "new" else layout
+            yield chosen, [choice], is_fallback
 
     def _candidate_numberings(self, layout: VersionLayout, calls: Sequence[VersionedCall]) -> list[Numbering]:
         """Returns the version numbering schemes that the store may use, the most likely one first.
@@ -306,9 +344,7 @@ number.
             return [Numbering.OPAQUE]
         return [Numbering.GROWING]
 
-    def _configure_copy(
-        self, layout: VersionLayout, numbering: Numbering, operations: Sequence[Op], calls: Sequence[VersionedCall]
-    ) -> Versioned:
+    def _configure_copy(self, layout: VersionLayout, numbering: Numbering, operations: Sequence[ParsedOp]) -> Versioned:
         """Returns a copy of the model that is set up for this history's version fields and version numbering."""
         model = copy.copy(self)
         model.layout = layout
@@ -317,7 +353,8 @@ number.
         values_by_version: dict[Hashable, set[Hashable]] = {}
         tombstones: set[Hashable] = set()
         first_version = 1
-        for op, call in zip(operations, calls, strict=True):
+        for op in operations:
+            call = op.call
             if call.version is None:
                 continue
             if call.version == 0 and (op.f in WRITES or call.value not in {None, ""}):
@@ -326,15 +363,14 @@ number.
                 tombstones.add((op.key, call.version))
             # Record which value belongs to each version. Skip numeric versions of a key that is deleted at some point:
             # its numbering may restart after the delete, so the same number may belong to several values.
-            if call.value is not None and not (is_integer(call.version) and op.key in deleted_keys):
+            if call.value is not None and not (op.key in deleted_keys and is_integer(call.version)):
                 values_by_version.setdefault((op.key, call.version), set()).add(call.value)
         model.first_version = first_version
         model.values_by_version = values_by_version
         model.tombstones = tombstones
-        model.calls = {id(op): (op, call) for op, call in zip(operations, calls, strict=True)}
-        model.unseen_values = _find_unobserved_values(operations, calls)
-        writes = ((op, call) for op, call in zip(operations, calls, strict=True) if op.f in WRITES and op.type != FAIL)
-        model.unversioned_values = {(op.key, call.value) for op, call in writes if call.version is None}
+        model.unseen_values = _find_unobserved_values(operations)
+        writes = (op for op in operations if op.f in WRITES and op.type != FAIL)
+        model.unversioned_values = {(op.key, op.call.value) for op in writes if op.call.version is None}
         model.versions_are_known = numbering is Numbering.COUNTER and not deleted_keys
         return model
 
@@ -411,17 +447,20 @@ number.
             yield chosen or "contended", [_as_plain_failure(op) if op.invoked in excused else op for op in operations]
 
     def _canonical_call(self, op: Op) -> VersionedCall:
-        """Parses the operation. If it is an indeterminate write of a value that was never read, hides that value.
-
-        The exact value cannot affect the verdict, so it is replaced with a placeholder. Such writes then become
-        interchangeable, and the search does not have to try each of them separately.
-        """
         cached = self.calls.get(id(op))
         if cached is not None and cached[0] is op:
             call = cached[1]
         else:
             call = self.layout.parse_call(op)
-        if call.outcome is CallOutcome.UNKNOWN and (op.key, call.value) in self.unseen_values:
+        return self._hide_unseen_value(op.key, call)
+
+    def _hide_unseen_value(self, key: Hashable, call: VersionedCall) -> VersionedCall:
+        """If the call is an indeterminate write of a value that was never read, hides that value.
+
+        The exact value cannot affect the verdict, so it is replaced with a placeholder. Such writes then become
+        interchangeable, and the search does not have to try each of them separately.
+        """
+        if call.outcome is CallOutcome.UNKNOWN and (key, call.value) in self.unseen_values:
             return call._replace(value=SpecialValue.UNSEEN)
         return call
 
@@ -436,9 +475,14 @@ number.
         call = self._canonical_call(op)
         if call.outcome is CallOutcome.UNKNOWN and op.f in READS:
             return state
+        return self._step_call(state, op, call)
+
+    def _step_call(self, state: State, op: Op | ParsedOp, call: VersionedCall) -> State | None:
         if state.value is not SpecialValue.ANYTHING:
             after = self._step_entry(state, op, call)
-            if after is not None and self._is_observation(op, call) and not self._may_reveal_hidden_version(op, call):
+            if after is None or after == state:
+                return after
+            if self._is_observation(op, call) and not self._may_reveal_hidden_version(op, call):
                 return state
             return after
         # We do not know yet whether the key existed at the start, so try the operation on both possibilities.
@@ -450,14 +494,14 @@ number.
             return if_missing
         return state
 
-    def _step_entry(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
-        if call.outcome is CallOutcome.MISSING:
-            if entry.exists:
-                return None
-            return entry
-        if call.outcome is CallOutcome.DECLINED and not entry.exists:
-            return entry
-        if call.outcome in _REFUSALS or _is_not_modified(op, call):
+    def _step_entry(self, entry: VersionedEntry, op: Op | ParsedOp, call: VersionedCall) -> VersionedEntry | None:
+        if call.outcome in _REFUSALS:
+            if call.outcome is CallOutcome.MISSING:
+                return None if entry.exists else entry
+            if call.outcome is CallOutcome.DECLINED and not entry.exists:
+                return entry
+            return self._step_refusal(entry, op, call)
+        if call.conditions and _is_not_modified(op, call):
             return self._step_refusal(entry, op, call)
         for condition in call.conditions:
             matching = self._assume_condition(entry, op.key, condition, holds=True)
@@ -470,7 +514,7 @@ number.
             return VersionedEntry(SpecialValue.DELETED)
         return self._step_write(entry, call)
 
-    def _step_refusal(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
+    def _step_refusal(self, entry: VersionedEntry, op: Op | ParsedOp, call: VersionedCall) -> VersionedEntry | None:
         """Checks that the store had a reason to reject a conditional request, such as "put if the version is 3".
 
         Returns None if all conditions certainly held, which makes the rejection illegal. Otherwise returns the key's
@@ -490,7 +534,7 @@ number.
         `holds` says whether the condition was true. Returns None if that contradicts what is known about the key.
         """
         test, version = condition
-        if test in {ConditionKind.EXISTS, ConditionKind.ABSENT}:
+        if test in _EXISTENCE_TESTS:
             if (entry.exists == (test is ConditionKind.EXISTS)) == holds:
                 return entry
             return None
@@ -567,7 +611,9 @@ number.
             return version == self.first_version
         return isinstance(entry.version, int) and version == entry.version + 1
 
-    def _step_read(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
+    def _step_read(self, entry: VersionedEntry, op: Op | ParsedOp, call: VersionedCall) -> VersionedEntry | None:
+        if call.value is not None and entry == (call.value, call.version):
+            return entry
         is_empty = call.value is None or (call.value == "" and call.version in _NO_VERSION)
         has_no_version = call.version is None or call.version in _NO_VERSION
         if not entry.exists:
@@ -594,7 +640,7 @@ number.
         return None
 
     def _step_write(self, entry: VersionedEntry, call: VersionedCall) -> VersionedEntry | None:
-        is_same_value = entry.value in {call.value, SpecialValue.ANY_VALUE} and entry.value is not SpecialValue.UNSEEN
+        is_same_value = entry.value in (call.value, SpecialValue.ANY_VALUE) and entry.value is not SpecialValue.UNSEEN
         version = self._next_version(entry, is_same_value=is_same_value)
         if call.version is None:
             return VersionedEntry(call.value, version)
@@ -634,10 +680,10 @@ number.
         return HiddenVersion(lowest + 1)
 
     @staticmethod
-    def _is_observation(op: Op, call: VersionedCall) -> bool:
+    def _is_observation(op: Op | ParsedOp, call: VersionedCall) -> bool:
         return op.f in READS or call.outcome in _REFUSALS
 
-    def _may_reveal_hidden_version(self, op: Op, call: VersionedCall) -> bool:
+    def _may_reveal_hidden_version(self, op: Op | ParsedOp, call: VersionedCall) -> bool:
         """Returns whether a read or a rejected write may tell the model a version that it does not know yet.
 
         For example, the version after an indeterminate write may be unknown until a read returns it. Such a read is not
@@ -665,8 +711,7 @@ number.
         return self._is_observation(op, call) and not self._may_reveal_hidden_version(op, call)
 
     def observes(self, op: Op) -> bool:
-        call = self._canonical_call(op)
-        return call.outcome in _REFUSALS and not _is_refused_without_condition(call)
+        return _is_informative_refusal(self._canonical_call(op))
 
     def identity(self, op: Op) -> Hashable:
         return op.key
@@ -675,6 +720,10 @@ number.
         if op.f == "cas" and isinstance(op.value, list | tuple) and not op.fields:
             return "this cas compares values, not versions: use --model key-value, or record its version as if_match"
         return ""
+
+    def doubtful(self, columns: Columns) -> Flags:
+        is_cas: Flags = columns.f == columns.function_code("cas")
+        return is_cas
 
     def describe(self, state: State) -> str:
         if isinstance(state.value, SpecialValue):
@@ -708,8 +757,8 @@ def may_version_field_be_unrelated_to_keys(history: History) -> bool:
     Returns False if the history has a conditional write, such as "put if the version is 3", or a write rejected for a
     version mismatch. Both show that the field is the key's version.
     """
-    operations = list(history)
-    layout = VersionLayout(operations)
+    operations = history.operations
+    layout = VersionLayout(operations, pick_examples(history))
     if layout.version_name != "version" or layout.has_conditions or layout.has_inline_versions:
         return False
     return not any(layout.parse_call(op).outcome is CallOutcome.REFUSED for op in operations)
@@ -721,7 +770,7 @@ def _initial_entry(init: Any) -> VersionedEntry:
     if init is Start.UNKNOWN:
         return VersionedEntry(SpecialValue.ANYTHING)
     read = Op(process=0, f="get", type=OK, result=init, invoked=0)
-    call = VersionLayout([read]).parse_call(read)
+    call = VersionLayout([read], [read]).parse_call(read)
     entry = VersionedEntry(call.value, call.version)
     if call.value is None:
         entry = entry._replace(value=SpecialValue.ANY_VALUE)
@@ -730,11 +779,10 @@ def _initial_entry(init: Any) -> VersionedEntry:
     return entry
 
 
-def _find_unobserved_values(operations: Sequence[Op], calls: Sequence[VersionedCall]) -> set[Hashable]:
+def _find_unobserved_values(operations: Sequence[ParsedOp]) -> set[Hashable]:
     """Returns the (key, value) pairs of the indeterminate writes whose value no other operation wrote or read."""
-    pairs = list(zip(operations, calls, strict=True))
-    counts = Counter((op.key, call.value) for op, call in pairs)
-    timed_out = ((op.key, call.value) for op, call in pairs if op.f in WRITES and op.type == INFO)
+    timed_out = {(op.key, op.call.value) for op in operations if op.type == INFO and op.f in WRITES}
+    counts = Counter(pair for op in operations if (pair := (op.key, op.call.value)) in timed_out)
     return {value for value in timed_out if counts[value] == 1}
 
 
@@ -784,72 +832,24 @@ def _reads_return_collections(layout: VersionLayout, operations: Sequence[Op]) -
     return any(isinstance(value, list | tuple | set | frozenset) and freeze(value) not in written for value in values)
 
 
-def _is_not_modified(op: Op, call: VersionedCall) -> bool:
+def _is_not_modified(op: Op | ParsedOp, call: VersionedCall) -> bool:
     """Returns whether this is a conditional read that got an empty response, like HTTP's 304."""
     return (
-        op.f in READS - {"head"}
+        op.f in READS
+        and op.f != "head"
         and call.value is None
         and call.version is not None
         and (VersionCondition(ConditionKind.DIFFERS, call.version) in call.conditions)
     )
 
 
-def _only_shows_existence(op: Op, call: VersionedCall) -> bool:
+def _only_shows_existence(op: Op | ParsedOp, call: VersionedCall) -> bool:
     return op.f == "head" and call.value is None and VersionCondition(ConditionKind.EXISTS) in call.conditions
 
 
-def _is_refused_without_condition(call: VersionedCall) -> bool:
-    """Returns whether the store reported a failed precondition for a request that has none, such as a plain put."""
-    return call.outcome is CallOutcome.REFUSED and not call.conditions
-
-
-def _with_implied_type(op: Op, call: VersionedCall) -> Op:
-    """Corrects the operation's type to match its response. For example, the result "ErrMaybe" makes it `info`."""
-    if call.outcome is CallOutcome.UNKNOWN:
-        return msgspec.structs.replace(op, type=INFO, result=None, returned=None)
-    if call.outcome is CallOutcome.APPLIED or op.type == FAIL:
-        return op
-    return msgspec.structs.replace(op, type=FAIL, error=call.outcome)
+def _is_informative_refusal(call: VersionedCall) -> bool:
+    return call.outcome in _REFUSALS and not is_refused_without_condition(call)
 
 
 def _as_plain_failure(op: Op) -> Op:
     return msgspec.structs.replace(op, error=CallOutcome.FAILED)
-
-
-def _list_ignored_input(
-    layout: VersionLayout, operations: Sequence[Op], calls: Sequence[VersionedCall]
-) -> list[Ignored]:
-    """Returns notes that tell the user which results, failures and fields of the history were not checked."""
-    ignored = []
-    if not layout.uses_plain_results():
-        for f in sorted({op.f for op in operations}):
-            ignored += summarize_unchecked_results(
-                f, (op for op in operations if op.f == f and layout.get_informative_result(op) is not None)
-            )
-    pairs = list(zip(operations, calls, strict=True))
-    unclear = (
-        op
-        for op, call in pairs
-        if _is_refused_without_condition(call) or (call.outcome is CallOutcome.FAILED and call.conditions)
-    )
-    ignored += summarize_unchecked_results("failed operations that name no broken condition", unclear)
-    erroneous_reads = (
-        op for op, call in pairs if op.type == OK and op.f in READS and call.outcome is CallOutcome.UNKNOWN
-    )
-    ignored += summarize_unchecked_results("reads that report an error", erroneous_reads)
-    lines_by_field: dict[str, list[int | None]] = {}
-    for op, call in pairs:
-        request, response = layout.parse_request(op), layout.parse_response(op)
-        names = {*map(str, request.unused), *map(str, response.unused)}
-        names |= (request.parts.keys() | response.parts.keys()) & set(VERSION_NAMES) - {layout.version_name}
-        reported = layout.reported_version(op)
-        if call.outcome is not CallOutcome.APPLIED and reported not in {
-            None,
-            *(test.version for test in call.conditions),
-        }:
-            names.add(layout.version_name)
-        if layout.ignores_response_version(op) and layout.version_name in request.parts | response.parts:
-            names.add(layout.version_name)
-        for name in sorted(names):
-            lines_by_field.setdefault(name, []).append(op.line)
-    return ignored + [Ignored(IgnoredKind.FIELD, name, len(lines), lines[0]) for name, lines in lines_by_field.items()]

@@ -8,13 +8,19 @@ docs/watches.md describes the format, and `checker/watches/` holds the checks.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Hashable, Iterator, Mapping, Sequence
-from typing import Annotated, Any, ClassVar
+from functools import partial
+from typing import Annotated, Any, ClassVar, TypeAlias
 
 import msgspec
+import numpy as np
 
 from ...budget import BudgetMeter
+from ...garbage_collection import pause_cycle_collector
 from ...history import OK, History, HistoryError, Op, freeze
+from ...history_columns import OK_CODE, Columns
+from ...value_interning import NONE_CODE, Flags
 from ...verdict import UNKNOWN, VALID, Verdict
 from ...watches import anomalies
 from ...watches.anomalies import WatchAnomaly, build_watch_verdict, describe_key_change, describe_process_and_time
@@ -48,6 +54,9 @@ class WatchResult(msgspec.Struct, forbid_unknown_fields=True):
     """True if the watch ended because the store had compacted away the changes that it was to deliver next."""
 
 
+_Poll: TypeAlias = tuple[Op, WatchResult, list[Delivery]]
+
+
 class Watch(BuiltInModel):
     """A change feed: each watch delivers every write and delete once, in the order of their revisions."""
 
@@ -70,27 +79,70 @@ class Watch(BuiltInModel):
             return "a write needs a value"
         if op.f == WATCH and op.type == OK:
             try:
-                _parse_result(op)
+                _parse_result(op.result)
             except msgspec.ValidationError as error:
                 return f"the result of a watch must be an object with `stream` and `events`: {error}"
         return ""
 
+    def doubtful(self, columns: Columns) -> Flags:
+        values = columns.values
+        bad_keys = [code for code in np.unique(columns.key).tolist() if not isinstance(values[code], str | None)]
+        is_doubtful: Flags = (columns.f == columns.function_code("write")) & (columns.value == NONE_CODE)
+        is_poll = (columns.f == columns.function_code(WATCH)) & (columns.type == OK_CODE)
+        try:
+            for code in columns.result[is_poll].tolist():
+                _parse_result(values[code])
+        except msgspec.ValidationError:
+            is_doubtful |= is_poll
+        is_doubtful |= np.isin(columns.key, bad_keys)
+        return is_doubtful
+
+    @pause_cycle_collector()
     def judge(self, history: History, meter: BudgetMeter) -> Verdict:
-        polls = [(op, _parse_result(op)) for op in history if op.f == WATCH and op.type == OK]
-        streams = list(_assemble_streams(polls))
-        delivered = {delivery.change for stream in streams for delivery in stream.deliveries if delivery.change}
-        updates = parse_updates(history.operations, delivered)
+        updates, streams, final_waits = _parse_history(history, meter)
         log = ChangeLog(updates, streams, meter)
         found = [anomaly for stream in streams for anomaly in find_stream_anomalies(stream, log, meter)]
-        found += [anomaly for op, result in polls if (anomaly := _check_final_wait(op, result, log))]
-        verdict = build_watch_verdict([*log.anomalies, *found], self.name, len(history))
+        found += [anomaly for op, result in final_waits if (anomaly := _check_final_wait(op, result, log))]
+        verdict = build_watch_verdict(
+            [*log.anomalies, *found], self.name, len(history), partial(_restore_operation, history)
+        )
         if verdict.verdict == VALID and (reason := _explain_incomplete_check(updates, streams, log, meter)):
             verdict.verdict, verdict.reason = UNKNOWN, reason
         return verdict
 
 
-def _parse_result(op: Op) -> WatchResult:
-    return msgspec.convert(op.result, WatchResult, strict=False)  # JSON APIs send 64-bit revisions as strings.
+def _parse_history(
+    history: History, meter: BudgetMeter
+) -> tuple[list[KeyUpdate], list[Stream], list[tuple[Op, WatchResult]]]:
+    """Returns the updates, the streams, and the polls that wait for a revision.
+
+    To save memory, the deliveries of a change share one object, and polls are stripped of their request and result.
+    """
+    updates, final_waits = [], []
+    polls: list[_Poll] = []
+    changes: dict[Hashable, KeyChange] = {}
+    for op in meter.iter_with_budget(history):
+        if op.f != WATCH:
+            updates.append(op)
+        elif op.type == OK:
+            result = _parse_result(op.result)
+            if isinstance(op.value, dict) and is_integer(op.value.get("until")):
+                final_waits.append((op, _parse_result(op.result)))
+            if result.events:
+                stripped = msgspec.structs.replace(op, value=None, result=None)
+                polls.append((stripped, result, _parse_events(result, stripped, changes)))
+                result.events.clear()
+    streams = list(_assemble_streams(polls))
+    polls.clear()
+    return parse_updates(updates, changes.values()), streams, final_waits
+
+
+def _restore_operation(history: History, stripped: Op) -> Op:
+    return history.operations[bisect_left(history.operations, stripped.invoked, key=lambda op: op.invoked)]
+
+
+def _parse_result(result: Any) -> WatchResult:
+    return msgspec.convert(result, WatchResult, strict=False)  # JSON APIs send 64-bit revisions as strings.
 
 
 def _create_stream(op: Op, result: WatchResult, start: int | None, deliveries: list[Delivery]) -> Stream:
@@ -100,29 +152,28 @@ def _create_stream(op: Op, result: WatchResult, start: int | None, deliveries: l
     )
 
 
-def _assemble_streams(polls: Sequence[tuple[Op, WatchResult]]) -> Iterator[Stream]:
+def _assemble_streams(polls: Sequence[_Poll]) -> Iterator[Stream]:
     """Joins the batches of events that `watch` operations returned into one list of events per stream.
 
     A batch can be missing because its operation timed out in the client, which is no fault of the store. The events
     after such a gap are checked as a separate stream whose start revision is unknown.
     """
-    polls_by_stream: dict[Hashable, list[tuple[Op, WatchResult]]] = {}
-    for op, result in sorted(polls, key=lambda poll: (poll[1].offset or 0, poll[0].returned or 0)):
-        if result.events:
-            polls_by_stream.setdefault((op.key, result.stream), []).append((op, result))
+    polls_by_stream: dict[Hashable, list[_Poll]] = {}
+    for poll in sorted(polls, key=lambda poll: (poll[1].offset or 0, poll[0].returned or 0)):
+        polls_by_stream.setdefault((poll[0].key, poll[1].stream), []).append(poll)
     for stream_polls in polls_by_stream.values():
-        first_op, first_result = stream_polls[0]
+        first_op, first_result, _ = stream_polls[0]
         start = first_result.start
         deliveries: list[Delivery] = []
         expected_offset = 0
-        for op, result in stream_polls:
+        for op, result, batch in stream_polls:
             if result.start not in {None, first_result.start}:
                 raise HistoryError(_describe_second_start(first_result, result), op.line)
             if result.offset is not None and result.offset != expected_offset:
                 yield _create_stream(first_op, first_result, start, deliveries)
                 start, deliveries, expected_offset = None, [], result.offset
-            deliveries += [_parse_event(event, op) for event in result.events]
-            expected_offset += len(result.events)
+            deliveries += batch
+            expected_offset += len(batch)
         yield _create_stream(first_op, first_result, start, deliveries)
 
 
@@ -134,11 +185,20 @@ def _describe_second_start(first: WatchResult, later: WatchResult) -> str:
     )
 
 
-def _parse_event(event: tuple[int, str, Any] | ProgressEvent, op: Op) -> Delivery:
-    if isinstance(event, ProgressEvent):
-        return Delivery(event.progress, None, op)
-    revision, key, value = event
-    return Delivery(revision, KeyChange(revision, key, freeze(value)), op)
+def _parse_events(result: WatchResult, op: Op, changes: dict[Hashable, KeyChange]) -> list[Delivery]:
+    deliveries = []
+    for event in result.events:
+        if isinstance(event, ProgressEvent):
+            deliveries.append(Delivery(event.progress, None, op))
+            continue
+        revision, key, value = event
+        fields = revision, key, freeze(value)
+        change = changes.get(fields)
+        if change is None:
+            change = KeyChange(*fields)
+            changes[change] = change
+        deliveries.append(Delivery(change.revision, change, op))
+    return deliveries
 
 
 def _check_final_wait(op: Op, result: WatchResult, log: ChangeLog) -> WatchAnomaly | None:
@@ -149,8 +209,8 @@ def _check_final_wait(op: Op, result: WatchResult, log: ChangeLog) -> WatchAnoma
     - After the faults healed: `STALLED`, which is a violation.
     - Earlier: `SILENT_STREAM`, which is allowed, because a fault may have broken the watch's connection.
     """
-    request = op.value if isinstance(op.value, dict) else {}
-    if not is_integer(request.get("until")) or result.next is None or result.compacted:
+    request = op.value
+    if result.next is None or result.compacted:
         return None
     if any(not isinstance(event, ProgressEvent) or event.progress >= (result.start or 0) for event in result.events):
         return None

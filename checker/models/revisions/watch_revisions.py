@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from itertools import accumulate
 from typing import Any
 
@@ -21,6 +21,7 @@ from .version_fields import list_case_style_variants, normalize_version
 # "version" is missing on purpose: it usually counts the changes of one key.
 _NAMES = ("mod_revision", "resource_version", "modify_index", "revision", "rev")
 REVISION_FIELDS = tuple(spelling for name in _NAMES for spelling in sorted(list_case_style_variants(name)))
+_FIELD_RANKS = {name: REVISION_FIELDS.index(name) for name in REVISION_FIELDS}
 _COUNTS_AND_STATUSES = frozenset({0, 1, 200, 201, 202, 204, 404})
 
 
@@ -28,7 +29,7 @@ def get_key(op: Op) -> str:
     return "" if op.key is None else str(op.key)
 
 
-def parse_updates(operations: Sequence[Op], delivered: set[KeyChange]) -> list[KeyUpdate]:
+def parse_updates(operations: Sequence[Op], delivered: Collection[KeyChange]) -> list[KeyUpdate]:
     """Returns the writes and deletes. `delivered` has the changes that any watch delivered."""
     writes = _parse_function([op for op in operations if op.f == "write"], delivered)
     deletes = _parse_function([op for op in operations if op.f == "delete"], delivered)
@@ -41,14 +42,14 @@ def parse_updates(operations: Sequence[Op], delivered: set[KeyChange]) -> list[K
     return [*writes, *deletes]
 
 
-def _parse_function(operations: Sequence[Op], delivered: set[KeyChange]) -> list[KeyUpdate]:
-    named = [_create_update(op, _find_named_revision(op)) for op in operations]
-    if any(update.revision is not None for update in named):
-        return named
-    # A table's column counts as a field of the request, where a revision may also be a condition.
-    in_request = [_create_update(op, _find_revision_field(op.fields)) for op in operations]
-    if _do_watches_confirm(in_request, delivered):
-        return in_request
+def _parse_function(operations: Sequence[Op], delivered: Collection[KeyChange]) -> list[KeyUpdate]:
+    if any(op.type == OK and _find_named_revision(op) is not None for op in operations):
+        return [_create_update(op, _find_named_revision(op)) for op in operations]
+    if any(op.fields for op in operations):
+        # A table's column counts as a field of the request, where a revision may also be a condition.
+        in_request = [_create_update(op, _find_revision_field(op.fields)) for op in operations]
+        if _do_watches_confirm(in_request, delivered):
+            return in_request
     bare = [_create_update(op, _parse_revision(op.result)) for op in operations]
     numbered = [update for update in bare if update.revision is not None]
     are_echoes = all(update.op.result in (update.op.value, update.op.key) for update in numbered)
@@ -69,8 +70,12 @@ def _parse_revision(content: Any) -> int | None:
 
 
 def _find_revision_field(*records: Any) -> int | None:
-    contents = (record.get(name) for record in records if isinstance(record, dict) for name in REVISION_FIELDS)
-    return next((_parse_revision(content) for content in contents if content is not None), None)
+    for record in records:
+        if isinstance(record, dict):
+            names = [name for name in record if name in _FIELD_RANKS and record[name] is not None]
+            if names:
+                return _parse_revision(record[min(names, key=_FIELD_RANKS.__getitem__)])
+    return None
 
 
 def _find_named_revision(op: Op) -> int | None:
@@ -78,7 +83,7 @@ def _find_named_revision(op: Op) -> int | None:
     return _find_revision_field(op.result_fields, None if op.result == op.value else op.result)
 
 
-def _do_watches_confirm(updates: Sequence[KeyUpdate], delivered: set[KeyChange]) -> bool:
+def _do_watches_confirm(updates: Sequence[KeyUpdate], delivered: Collection[KeyChange]) -> bool:
     """Returns whether the watches delivered some of these updates, and always at the supposed revision."""
     supposed = {KeyChange(revision, key, value) for key, value, revision, _ in updates if revision is not None}
     contents = {(change.key, change.value) for change in supposed}
