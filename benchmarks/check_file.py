@@ -60,7 +60,7 @@ def measure_check(name: str, operations: int) -> Cost:
         writer.join()
         if writer.exitcode:
             raise SystemExit(f"cannot generate the history {name}")
-        command = [str(ROOT / "splitbrain"), "check", str(path), "--budget", "20m", "--memory", "8GiB", "--json"]
+        command = [str(ROOT / "splitbrain"), "check", str(path), "--budget", "1200", "--json"]
         output = Path(folder) / "verdict.json"
         with output.open("wb") as file, subprocess.Popen(command, cwd=folder, stdout=file) as process:
             _, _, usage = os.wait4(process.pid, 0)
