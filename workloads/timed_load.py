@@ -1,4 +1,4 @@
-"""Sends the operations of workloads with timers when they are due, whatever the rate and the other clients do."""
+"""Sends the operations of workloads with timers when they are due, whatever the other clients do."""
 
 from __future__ import annotations
 
@@ -15,6 +15,15 @@ MIN_RESERVED_CLIENTS = 8  # With fewer, the updates on a slow disk would leave n
 # Like a real client, the updates of a key mostly stay with a node while it responds. If they went to all nodes in turn,
 # an old and a new leader would both see renewals, and neither would end the lease.
 STAY_PROBABILITY = 0.9
+MIN_KEY_SCALE = 0.4  # With fewer timers, a run would not meet its coverage requirements.
+
+
+def divide_rate(rate: float, usual_rate: float, *, has_others: bool) -> tuple[float, float]:
+    """Returns the `key_scale` of the workloads with timers, and the rate left for the others: at least half."""
+    if not rate or not usual_rate:
+        return 1.0, rate
+    timed_rate = min(usual_rate, rate / 2 if has_others else rate)
+    return max(MIN_KEY_SCALE, timed_rate / usual_rate), rate - timed_rate
 
 
 def choose_reserved_workers(writers: int, node_count: int) -> range:

@@ -107,6 +107,8 @@ class Workload(EarlierKeywords, frozen=True):
     timer_seconds: float = 0.0
     """The length of the store's timers under test, if any. Chaos then plans faults that outlast them, and the generator
     sets its own pace, with clients of its own (`timed_load.py`)."""
+    timer_rate: float = 0.0
+    """About how many operations a second that pace is, at the usual number of keys."""
 
     def __post_init__(self) -> None:
         self._merge_earlier_keywords(_DEFAULTS)

@@ -25,6 +25,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import Cluster, ClusterTiming
 from splitbrain.harness.config.load_variation import list_disabled_requests_of_workload, list_flexible_workloads
@@ -56,7 +58,7 @@ from splitbrain.workloads.generator import GENERATOR_VERSION
 from splitbrain.workloads.load import LONG_TIMEOUT_CLIENT_STRIDE, GeneratedLoad, Load, TimeoutSampler
 from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.scripted_load import PlannedOp, ScriptedLoad
-from splitbrain.workloads.timed_load import TimedLoad, choose_reserved_workers
+from splitbrain.workloads.timed_load import TimedLoad, choose_reserved_workers, divide_rate
 from splitbrain.workloads.varied_load import VariedLoad
 
 # The number of clients per node when the performance of two builds is compared. It is small because with more clients,
@@ -121,14 +123,21 @@ def _create_generated_load(
     def create_mix(names: Sequence[str]) -> WorkloadMix:
         disabled_requests = {name: list_disabled_requests_of_workload(plan, name) for name in names}
         workloads = [WORKLOADS[name] for name in names]
-        return WorkloadMix(workloads, plan.seed, generator_version, disabled_requests, list_flexible_workloads(plan))
+        flexible = [*list_flexible_workloads(plan), *(name for name in names if WORKLOADS[name].timer_seconds)]
+        return WorkloadMix(workloads, plan.seed, generator_version, disabled_requests, flexible)
 
     timed_mixes = {name: create_mix([name]) for name in plan.workloads if WORKLOADS[name].timer_seconds}
     if not timed_mixes:
         return _create_paced_load(plan, create_mix(plan.workloads), timing, timeouts, faults_end_ns)
     node_count = len(plan.topology.client_nodes)
     paced_load, reserved = None, range(0)
-    if others := [name for name in plan.workloads if name not in timed_mixes]:
+    others = [name for name in plan.workloads if name not in timed_mixes]
+    timer_rate = sum(WORKLOADS[name].timer_rate for name in timed_mixes)
+    key_scale, remaining_rate = divide_rate(plan.rate, timer_rate, has_others=bool(others))
+    for mix in timed_mixes.values():
+        mix.vary(key_scale=key_scale)
+    if others:
+        plan = replace(plan, rate=remaining_rate)
         reserved = choose_reserved_workers(max(0, plan.concurrency - node_count), node_count)
         paced_load = _create_paced_load(plan, create_mix(others), timing, timeouts, faults_end_ns, len(reserved))
     short_timeouts = TimeoutSampler(plan.seed, plan.operation_timeout_ms, plan.attempt_timeout_ms)

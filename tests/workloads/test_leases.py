@@ -14,14 +14,16 @@ from splitbrain.harness.analysis.consistency import check_history_with_step_budg
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings
 from splitbrain.harness.analysis.run_log import create_empty_run_log
-from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.cluster import REAL_TIME, Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.clock_faults import measure_seconds_since_clock_fault
+from splitbrain.harness.driver.loop import _create_generated_load
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.generator import GENERATOR_VERSION
 from splitbrain.workloads.load import MILLISECOND, SECOND, GeneratedLoad, TimeoutSampler
 from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.timed_load import TimedLoad, choose_reserved_workers
@@ -122,3 +124,16 @@ def test_clock_faults_last_until_their_end_is_confirmed(family: str, kind: str, 
 def test_stale_reads_cannot_test_timers() -> None:
     assert explain_why_workload_is_unsupported(WORKLOADS["expiry"], "stale reads")
     assert not explain_why_workload_is_unsupported(WORKLOADS["expiry"], "linearizable")
+
+
+@pytest.mark.parametrize("workload", ["lease", "expiry"])
+@pytest.mark.parametrize("others, rate", [((), 30), (("read-write",), 50), (("read-write",), 100)])
+def test_timers_count_towards_the_rate(workload: str, others: tuple[str, ...], rate: int) -> None:
+    plan = Plan(workloads=(workload, *others), rate=rate)
+    load = _create_generated_load(plan, REAL_TIME, TimeoutSampler(1, 1000, 500), GENERATOR_VERSION, plan.faults_end_ns)
+    count = 0
+    for now in range(0, 60 * SECOND, 10 * MILLISECOND):
+        while invocation := load.next_invocation(now, range(plan.concurrency)):
+            load.observe(replace(invocation.op, type="ok"))
+            count += 1
+    assert count / 60 == pytest.approx(rate, rel=0.2)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import heapq
 import itertools
+import math
 from collections.abc import Iterable, Sequence
 from random import Random
 from typing import Any
@@ -35,18 +36,22 @@ class TenureGenerator:
         self._key_numbers, self._values, self._tie_breakers = (itertools.count(1) for _ in range(3))
         self._updates: list[tuple[int, int, Op]] = []  # heaps, by the time at which an operation is due
         self._reads: list[tuple[int, int, Op]] = []
+        self._key_scale = 1.0
         self._now_ns = 0
         self._next_tenure_ns = 0
 
     def apply_settings(self, settings: GeneratorSettings) -> None:
         self._disabled_requests = settings.disabled_requests
+        self._key_scale = settings.key_scale
 
     def next_op(self, now: int, free: int) -> Op | None:
         self._now_ns = now
         if now >= self._next_tenure_ns:
-            for _ in range(1 if self._next_tenure_ns else FIRST_TENURES):
+            for _ in range(1 if self._next_tenure_ns else math.ceil(FIRST_TENURES * self._key_scale)):
                 self._begin_tenure()
-            self._next_tenure_ns = now + round(self._rng.uniform(0.5, 1.5) * TENURE_GAP_SECONDS * SECOND)
+            self._next_tenure_ns = now + round(
+                self._rng.uniform(0.5, 1.5) * TENURE_GAP_SECONDS / self._key_scale * SECOND
+            )
         for agenda in (self._updates, self._reads):
             while agenda and agenda[0][0] <= now:
                 due_ns, _, op = heapq.heappop(agenda)

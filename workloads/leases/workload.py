@@ -55,6 +55,7 @@ LEASE = TimerWorkload(
     classify=classify_request,
     optional_operations=frozenset({"revoke"}),
     timer_seconds=max(TTLS_SECONDS),
+    timer_rate=65,
 )
 
 EXPIRY = replace(
@@ -72,4 +73,5 @@ EXPIRY = replace(
         **PERMANENT_WRITE,
     },
     optional_operations=frozenset({"expire", "persist"}),
+    timer_rate=40,
 )
