@@ -27,6 +27,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
+from splitbrain.harness.failures.incident_load import focus_load_on_incident
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.same_failure import UNDECIDED_ANOMALIES, is_same_violation
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
@@ -132,7 +133,7 @@ def _list_suspect_combinations(episodes: Sequence[Episode]) -> list[list[Episode
 
 def _plan_trials(run: RunFiles) -> tuple[_RunningTrial, list[_RunningTrial]]:
     """Returns the control and the other trials."""
-    original = load_run_or_scenario_to_replay(run.folder.parent, str(run.folder)).scenario
+    original = focus_load_on_incident(load_run_or_scenario_to_replay(run.folder.parent, str(run.folder)).scenario, run)
     seconds = min(original.plan.seconds, LOAD_SECONDS * max(1.0, original.plan.time_scale))
     combinations = _list_suspect_combinations(rank_suspect_episodes(original, run))
     lengths = [build_repeating_scenario(original, episodes, seconds).plan.seconds for episodes in combinations]

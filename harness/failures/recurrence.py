@@ -20,6 +20,7 @@ from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
+from splitbrain.harness.failures.incident_load import focus_load_on_incident
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
     compute_replay_statistics,
@@ -71,6 +72,7 @@ class Recurrence(NamedTuple):
 
 def plan_attempts(scenario: Scenario, run: RunFiles) -> Iterator[list[Scenario]]:
     """Yields endless series of scenarios. The main suspect is usually right, so it gets two attempts in each."""
+    scenario = focus_load_on_incident(scenario, run)
     suspects = rank_suspect_episodes(scenario, run)
     for number in itertools.count():
         stretch = 2 if number else 1

@@ -24,6 +24,7 @@ from splitbrain.workloads.request_kinds import select_request_kinds
 from splitbrain.workloads.varied_load import LoadPeriod
 
 MAX_OPENING_SECONDS = 3.0
+MAX_SLOW_OPENING_SECONDS = 1.0  # At a fixed rate, the opening tests little that the gaps between faults do not.
 OPENING_SHARE = 0.1
 OPENING_RATE_SCALE = 4.0
 SINGLE_CLIENT_SHARE = 0.25  # of the opening; failures of one client are the easiest to read
@@ -91,7 +92,8 @@ def plan_varied_load(plan: Plan, words: Collection[str]) -> Plan:
 
 
 def _plan_opening(plan: Plan, aspects: Collection[LoadAspect]) -> list[LoadPeriod]:
-    seconds = min(MAX_OPENING_SECONDS, OPENING_SHARE * plan.seconds)
+    max_seconds = MAX_OPENING_SECONDS if LoadAspect.RATE in aspects else MAX_SLOW_OPENING_SECONDS
+    seconds = min(max_seconds, OPENING_SHARE * plan.seconds)
     period = LoadPeriod(seconds, OPENING_RATE_SCALE if LoadAspect.RATE in aspects else 1.0, is_opening=True)
     if LoadAspect.CLIENTS not in aspects:
         return [period]

@@ -65,6 +65,7 @@ WORDINGS = (
     ),
     _Wording(Effect.ADMIN, "asked (.+) to hand over to (.+)", "", "{0} was asked to hand over to {1}"),
     _Wording(Effect.ADMIN, "began to remove (.+)", "began to add {0}", "was asked to leave the cluster"),
+    _Wording(Effect.ADMIN, "began to add (.+)", "", "was asked to join the cluster again"),
     _Wording(Effect.SLOWDOWN, "began to hold the disk of (.+)", "released the disk of {0}", "the disk of {0} was held"),
     _Wording(
         Effect.DISK_ERROR,

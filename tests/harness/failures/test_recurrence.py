@@ -12,7 +12,7 @@ from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
-from splitbrain.harness.failures import recurrence
+from splitbrain.harness.failures import incident_load, recurrence
 from splitbrain.harness.failures.episodes import build_repeating_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.same_failure import find_violation_to_reproduce, has_same_violation
@@ -23,10 +23,13 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.rounds import LeaderExchange
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.causes.incident import Incident, Symptom
+from splitbrain.harness.reports.records import RecordedEvent
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.varied_load import LoadPeriod
 
 PLAN = Plan(system="mine.py", faults=("kill", "pause"), options=("a=1",), varied_options=("b=2", "c=3"))
 EXIT = Finding(Outcome.VIOLATION, Check.EXIT, part="bad log", node="n5", evidence="n5 exited", at_ns=22 * SECOND)
@@ -214,3 +217,18 @@ def test_budget_conflicts_with_times_and_the_simulator(replay, arguments):
 def test_run_without_episodes_has_all_its_time_to_meet_the_requirements_of_the_baseline():
     baseline_end_ns, _, _ = build_repeating_scenario(SCENARIO, [], 10).periods
     assert baseline_end_ns == 9 * SECOND
+
+
+@pytest.mark.parametrize(
+    "seconds, rate_scales, idles", [(2, [4], False), (6, [3, 1], False), (8, [1, 3], False), (12.5, [1, 3], True)]
+)
+def test_attempts_have_the_load_of_the_incident(tmp_path, monkeypatch, seconds, rate_scales, idles):
+    periods = (LoadPeriod(3, 4, is_opening=True), LoadPeriod(2), LoadPeriod(2, 3, idle_seconds=2))
+    run = read_run(write_run(tmp_path / "run", FAULTS))
+    run.events.extend(RecordedEvent("invoke", 0, t=at * SECOND, workload="register") for at in range(20) if at != 11)
+    incident = Incident(Symptom.STALE_READ, seconds * SECOND, seconds * SECOND, "n1")
+    monkeypatch.setattr(incident_load, "find_incident", lambda _: incident)
+    for attempt in next(recurrence.plan_attempts(replace(SCENARIO, plan=replace(PLAN, load_periods=periods)), run)):
+        assert not attempt.plan.opening_seconds
+        assert [period.rate_scale for period in attempt.plan.load_periods] == rate_scales
+        assert any(period.idle_seconds for period in attempt.plan.load_periods) == idles

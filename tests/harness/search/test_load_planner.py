@@ -100,3 +100,8 @@ def test_a_kind_that_always_fails_does_not_hide_the_others(suspects):
     passes = [run for run in runs if not run.signatures]
     assert len(passes) >= 20
     assert {kind for run in passes for kind in run.tried} == set(kinds) - {"k3"}
+
+
+def test_an_opening_that_cannot_be_fast_takes_little_time_from_the_faults():
+    (plan,) = draw(replace(PLAN, rate=100), SearchHistory(), count=1)
+    assert plan.opening_seconds == 1
