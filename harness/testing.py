@@ -37,7 +37,7 @@ from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.catalog import FAULT_TYPES, yield_names_to_custom_faults
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.real import DISK_FAULT_TYPES
 from splitbrain.harness.faults.crashes.crash import CRASH
@@ -309,6 +309,7 @@ class ClusterUnderTest:
         Raises `UsageError` for an invalid name, and `ClusterError` if this cluster does not support the fault.
         """
         number, custom_faults = next(self._sequence_numbers), self._cluster.adapter.capabilities.custom_faults
+        yield_names_to_custom_faults(custom_faults)
         fault = build_fault_from_name(name, self._cluster.topology, number, 0, OPEN_END_NS, custom_faults)
         if unsupported := self._cluster.check_fault_support(fault.family):
             raise ClusterError(f"{fault.family} faults do not work here: {unsupported.reason}")

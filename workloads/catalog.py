@@ -30,3 +30,4 @@ WORKLOADS: dict[str, Workload] = {
         *(LEASE, EXPIRY),
     )
 }
+BUILT_IN_WORKLOADS = tuple(WORKLOADS.values())

@@ -10,11 +10,16 @@ from collections.abc import Collection, Iterable
 
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
 from splitbrain.harness.config.plan import CHAOS, FAULT_NAMES_BY_KIND
-from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES, parse_fault_type_from_name
+from splitbrain.harness.faults.catalog import (
+    FAULT_TYPES,
+    REPLACEABLE_TYPES,
+    SCHEDULABLE_TYPES,
+    parse_fault_type_from_name,
+)
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_NAME_PATTERN
 from splitbrain.harness.util.errors import UsageError, require_known_name
 
-RESERVED_NAMES = frozenset({*FAULT_TYPES, *FAULT_NAMES_BY_KIND, CHAOS, "none"})
+RESERVED_NAMES = frozenset({*FAULT_TYPES, *FAULT_NAMES_BY_KIND, CHAOS, "none"}).difference(REPLACEABLE_TYPES)
 
 
 def is_shipped_adapter(system: str) -> bool:

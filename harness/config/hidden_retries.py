@@ -11,13 +11,29 @@ from splitbrain.harness.faults.scheduling.aims import (
     resolve_fault_target_to_role,
     split_fault_name_at_colons,
 )
+from splitbrain.workloads.catalog import BUILT_IN_WORKLOADS, WORKLOADS
 
 
 def may_hide_retries(plan: Plan, capabilities: AdapterCapabilities) -> bool:
-    if is_shipped_adapter(plan.system) or capabilities.protocol or capabilities.client_is_tested:
+    if is_shipped_adapter(plan.system) or capabilities.client_is_tested or REQUEST.name in plan.custom_faults:
+        return False
+    if _has_user_defined_updates(plan):
+        return True
+    if capabilities.protocol:
         return False
     # The adapter check sees a retry only through the clients of a second node.
     return plan.skip_adapter_check or len(plan.topology.client_nodes) < 2
+
+
+def _has_user_defined_updates(plan: Plan) -> bool:
+    """The adapter check cannot tell how often the store has applied such an update."""
+    known_methods = {workload.asked(f) for workload in BUILT_IN_WORKLOADS for f in workload.kinds}
+    for name in plan.workloads:
+        workload = WORKLOADS[name]
+        methods = {workload.asked(f) for f in workload.kinds if f not in workload.reads}
+        if workload.invariants is not None or not methods <= known_methods:
+            return True
+    return False
 
 
 def describe_risk_of_hidden_retries(plan: Plan) -> str | None:

@@ -12,7 +12,7 @@ from enum import StrEnum
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.catalog import BUILT_IN_WORKLOADS, WORKLOADS
 from splitbrain.workloads.request_kinds import select_request_kinds
 
 ALL, NONE, OPENING = "all", "none", "opening"
@@ -52,8 +52,9 @@ def list_flexible_workloads(plan: Plan) -> list[str]:
 def _list_optional_requests_of_workload(name: str) -> list[str]:
     """Returns the kinds of request that chaos and `shrink` may omit. Those that a user's copy inherits do not count."""
     workload = WORKLOADS[name]
-    built_in = (other for other in WORKLOADS.values() if not workload_source_file(other.name))
-    if workload_source_file(name) and any(workload.request_kinds is other.request_kinds for other in built_in):
+    if workload_source_file(name) and any(
+        workload.request_kinds is other.request_kinds for other in BUILT_IN_WORKLOADS
+    ):
         return []
     return list(filter(workload.can_skip, workload.request_kinds))
 

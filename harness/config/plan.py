@@ -37,8 +37,8 @@ FIELDS_DRAWN_BY_CHAOS = ("nodes", "seconds", "rate", "concurrency")
 FAULT_NAMES_BY_KIND = {
     kind: [f"{fault_type}:{kind}" for fault_type in SCHEDULABLE_TYPES if kind in list_all_fault_variants(fault_type)]
     for owning_type in SCHEDULABLE_TYPES
-    if FAULT_TYPES[owning_type].has_short_names
     for kind in list_all_fault_variants(owning_type)
+    if kind not in FAULT_TYPES[owning_type].long_name_kinds
 }
 
 MIN_RUN_SECONDS = 10.0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from splitbrain.checker import ModelError
 from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
 from splitbrain.harness.config.plan import Plan, register_user_workloads
+from splitbrain.harness.faults.catalog import yield_names_to_custom_faults
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.workloads.catalog import WORKLOADS
@@ -17,6 +18,7 @@ def resolve_plan(plan: Plan) -> Plan:
     Raises:
         UsageError: A workload is unknown, cannot be loaded, or has no model that fits it.
     """
+    yield_names_to_custom_faults(plan.custom_faults)
     plan = set_plan_workloads_from_adapter(register_user_workloads(plan), plan.workloads)
     for name in plan.workloads:
         _validate_workload_model(WORKLOADS[require_known_name("workload", name, WORKLOADS)])

@@ -10,13 +10,14 @@ from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import join_with_and
-from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.catalog import BUILT_IN_WORKLOADS, WORKLOADS
 
 
 def validate_request_kinds(names: Iterable[str], adapter_kinds: Iterable[str], source: str) -> None:
     """Raises `UsageError` for a name that no workload and no adapter declares. `source` says where it was given."""
+    workloads = (*BUILT_IN_WORKLOADS, *WORKLOADS.values())  # A user's workload may have replaced a built-in one.
+    kinds = {*adapter_kinds, *(kind for workload in workloads for kind in workload.list_request_kinds())}
     for name in names:
-        kinds = {*adapter_kinds, *(kind for workload in WORKLOADS.values() for kind in workload.list_request_kinds())}
         try:
             require_known_name("kind of request", name, kinds | {kind.partition(":")[0] for kind in kinds})
         except UsageError as error:

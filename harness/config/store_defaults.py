@@ -20,6 +20,7 @@ from splitbrain.harness.config.node_counts import validate_node_counts_against_r
 from splitbrain.harness.config.plan import CHAOS, EXTERNAL_CLUSTER, Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.skipped_requests import fit_requests_to_adapter, remove_skipped_workloads
+from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.harness.faults.admin.maintenance import MAINTENANCE, NO_MAINTENANCE_ACTIONS
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
@@ -27,6 +28,7 @@ from splitbrain.harness.faults.catalog import (
     expand_short_fault_name,
     list_all_fault_variants,
     parse_fault_type_from_name,
+    yield_names_to_custom_faults,
 )
 from splitbrain.harness.faults.compound.catalog import (
     COMPOUND,
@@ -122,10 +124,10 @@ def fit_plan_to_adapter(
         operation_timeout_ms=round(plan.operation_timeout_ms * capabilities.client_timeout_seconds),
         attempt_timeout_ms=round(plan.attempt_timeout_ms * capabilities.client_timeout_seconds),
         time_scale=plan.time_scale * capabilities.time_scale,
-        may_hide_retries=may_hide_retries(plan, capabilities),
         has_leader=capabilities.has_leader,
         varied_options=capabilities.varied_options,
     )
+    plan = msgspec.structs.replace(plan, may_hide_retries=may_hide_retries(plan, capabilities))
     if warning := describe_risk_of_hidden_retries(plan):
         log_message(warning)
     return fit_requests_to_adapter(plan, capabilities)
@@ -145,6 +147,7 @@ def apply_adapter_node_roles_to_plan(plan: Plan, capabilities: AdapterCapabiliti
         plan = msgspec.structs.replace(plan, cluster="docker")
     validate_node_counts_against_roles(plan.node_counts, capabilities.roles)
     plan = msgspec.structs.replace(plan, custom_faults=tuple(capabilities.custom_faults))
+    yield_names_to_custom_faults(plan.custom_faults)
     if not capabilities.roles:
         return plan
     topology = Topology(capabilities.roles)
@@ -245,7 +248,7 @@ def _choose_default_workloads(
     if choose_consistency_model_to_check(consistency_model, delete_workload) not in {LINEARIZABLE, STALE_READS}:
         groups = [[name for name in group if name not in WORKLOADS_WITH_DELETES] for group in groups]
     supported = [name for name in supported if name not in capabilities.opt_in_workloads]
-    candidates = [[name for name in group if name in supported] for group in groups]
+    candidates = [[name for name in group if name in supported and not workload_source_file(name)] for group in groups]
     return tuple(names[0] for names in candidates if names) or tuple(supported[:1])
 
 

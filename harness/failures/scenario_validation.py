@@ -36,7 +36,7 @@ from splitbrain.harness.driver.recorder import TIMELINE_EVENT_KINDS
 from splitbrain.harness.driver.scenario import MAX_KEY_BYTES, Scenario
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.failures.fault_times import has_fixed_times
-from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
+from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name, yield_names_to_custom_faults
 from splitbrain.harness.faults.fault_type import FaultType, NumberParameter
 from splitbrain.harness.faults.scheduling.rounds import FORMER_LEADER_PARAMETER, ROUND_SUFFIX
 from splitbrain.harness.faults.scheduling.triggers import CLIENT_EVENT_KINDS, OWN_START_EVENT, TRIGGERING_FAULT_PHASES
@@ -91,6 +91,7 @@ def validate_scenario(scenario: Scenario, source_name: str) -> Scenario:
     Raises `UsageError` at the first invalid value.
     """
     register_user_workloads(scenario.plan)
+    yield_names_to_custom_faults(scenario.plan.custom_faults)
     if problem := next(find_scenario_problems(scenario), None):
         raise UsageError(
             f"{source_name} is not valid: {problem.path} is {problem.value!r}; expected: {problem.expected}"

@@ -21,6 +21,7 @@ from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import decode_json_file
 from splitbrain.harness.failures.scenario_validation import DAY_SECONDS, validate_scenario
 from splitbrain.harness.failures.scripted_faults import extra_run_time_for_slow_faults_ns
+from splitbrain.harness.faults.catalog import REPLACEABLE_TYPES
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError
@@ -60,7 +61,7 @@ def load_fault_schedule_into_plan(plan: Plan, path: str, given_options: Collecti
         plan = _adopt_size_of_run(plan, earlier, given_options)
     elif not entries:
         raise UsageError(f"{path} has no faults; use --faults none to run without")
-    if any(map(_may_depend_on_roles, entries)):
+    if any(map(_may_depend_on_adapter, entries)):
         plan = _add_roles_of_adapter(plan)
     faults = tuple(_build_fault(entry, number, plan, path) for number, entry in enumerate(entries, start=1))
     orders = [fault.parameters.get("order") for fault in faults]
@@ -120,12 +121,12 @@ def _read_entries(file: Path, path: str) -> list[Fault | NamedFaultEntry]:
     return entries
 
 
-def _may_depend_on_roles(entry: Fault | NamedFaultEntry) -> bool:
-    """Returns whether a schedule entry may refer to a role (a named group of nodes, such as `cache`).
+def _may_depend_on_adapter(entry: Fault | NamedFaultEntry) -> bool:
+    """Returns whether a schedule entry may refer to a role, or to a custom fault that replaces a built-in one.
 
-    Roles are defined by the adapter, which is slow to load. This check lets the caller skip loading the adapter.
+    Both are defined by the adapter, which is slow to load. This check lets the caller skip loading the adapter.
     """
-    if isinstance(entry, NamedFaultEntry) or ROLE_PARAMETER in entry.parameters:
+    if isinstance(entry, NamedFaultEntry) or ROLE_PARAMETER in entry.parameters or entry.family in REPLACEABLE_TYPES:
         return True
     order = entry.parameters.get("order")
     return not isinstance(order, list) or not all(node in generate_node_names(MAX_NODES) for node in order)

@@ -110,6 +110,18 @@ TIMED_SIM_CHAOS_TYPES = tuple(name for name in SIM_CHAOS_TYPES if name != MEMBER
 Membership changes are left out, because they are tested in separate runs.
 """
 
+REPLACEABLE_TYPES = {REQUEST.name: REQUEST}
+"""These types are newer than custom faults, so an adapter may already have a fault of the same name."""
+
+
+def yield_names_to_custom_faults(custom_faults: Collection[str]) -> None:
+    """Hides the replaceable types that have these names from `FAULT_TYPES`, until the next call."""
+    for name, fault_type in REPLACEABLE_TYPES.items():
+        if name in custom_faults:
+            FAULT_TYPES.pop(name, None)
+        else:
+            FAULT_TYPES[name] = fault_type
+
 
 def parse_fault_type_from_name(name: str) -> str:
     """Returns the fault type that a `--faults` entry names, for example `kill` for both `kill` and `kill:leader`."""
@@ -122,7 +134,7 @@ def expand_short_fault_name(name: str) -> str:
     Returns any other name unchanged.
     """
     owners = [fault_type for fault_type in SCHEDULABLE_TYPES if name in list_all_fault_variants(fault_type)]
-    if len(owners) == 1 and name not in SCHEDULABLE_TYPES and FAULT_TYPES[owners[0]].has_short_names:
+    if len(owners) == 1 and name not in SCHEDULABLE_TYPES and name not in FAULT_TYPES[owners[0]].long_name_kinds:
         return f"{owners[0]}:{name}"
     return name
 

@@ -215,8 +215,8 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     parameters: tuple[NumberParameter | ChoiceParameter, ...] = ()
     # If `valid_kinds` is not empty, a scenario file may use only these subtypes of the fault.
     valid_kinds: tuple[str, ...] = ()
-    # Whether `--faults KIND` stands for `TYPE:KIND`. Custom faults cannot have such names, so new ones break adapters.
-    has_short_names: bool = True
+    # `--faults KIND` stands for `TYPE:KIND`, except for these. List new kinds here: custom faults may have their names.
+    long_name_kinds: tuple[str, ...] = ()
     # `find_invalid_parameters` checks what `parameters` cannot express.
     find_invalid_parameters: Callable[[Fault], Iterable[InvalidParameter]] = lambda _fault: ()
 

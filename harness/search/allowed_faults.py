@@ -78,7 +78,7 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
         for fault_type in (*SCHEDULABLE_TYPES, *plan.custom_faults)
         if fault_type not in excluded
     }
-    if REQUEST.name in kinds_by_type:
+    if REQUEST.name in kinds_by_type and REQUEST.name not in plan.custom_faults:
         # A disconnect must hit the right moment of a request, so it needs more tries than the other kinds.
         kinds_by_type[REQUEST.name] += [f"{REQUEST.name}:{RequestFaultKind.DISCONNECT}"] * 2
     kinds_by_type[CRASH.name] = list_weighted_crash_fault_names(excluded)

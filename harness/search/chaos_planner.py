@@ -102,7 +102,7 @@ def plan_chaos_schedule(
 
 
 def _episode_type_of(fault_type: str) -> str:
-    return fault_type if FAULT_TYPES[fault_type].exclusive or fault_type == REQUEST.name else MIXTURE
+    return fault_type if FAULT_TYPES[fault_type].exclusive or FAULT_TYPES[fault_type].hits_requests else MIXTURE
 
 
 def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:

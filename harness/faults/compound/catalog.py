@@ -116,6 +116,7 @@ COMPOUND = FaultType(
         leader_variant="handover",
         opt_in_variants=tuple(name for name in COMPOUND_FAULTS if name not in BASIC_COMPOUND_FAULTS),
     ),
+    long_name_kinds=tuple(move.name for move in operator_scenarios.MOVES),
     valid_kinds=tuple(COMPOUND_FAULTS),
     parameters=(NumberParameter("seed", 0, MAX_SEED),),
     describe_start=lambda fault, _nodes, _resolved: COMPOUND_FAULTS[fault.kind].summary,

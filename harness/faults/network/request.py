@@ -178,7 +178,7 @@ REQUEST = FaultType(
     name="request",
     description="clients disconnect during requests or read slowly, responses are lost, requests arrive late",
     hits_requests=True,
-    has_short_names=False,
+    long_name_kinds=KINDS,
     sequential=True,
     real=RealImplementation(_run_real_request_fault, unsupported_reason=_unsupported_reason),
     simulated=SimulatedImplementation(_inject_simulated_request_fault, _heal_simulated_request_fault),
