@@ -19,6 +19,7 @@ from typing import Any
 
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.declarations.custom_faults import CustomFault, CustomFaultDeclaration, CustomFaultStep
+from splitbrain.harness.adapters.protocol_clients.base import ProtocolClient
 from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 from splitbrain.harness.adapters.source_lines import locate_method_definition
 from splitbrain.workloads.ordered.kinds import OPT_IN_KINDS, REQUEST_KINDS
@@ -124,6 +125,8 @@ def _validate_varied_value(name: str, value: object, allowed: Sequence[Any]) -> 
 
 def read_maintenance_actions(adapter: System) -> list[str]:
     """Returns the names of the adapter's methods for maintenance tasks, such as a compaction."""
+    if isinstance(adapter, ProtocolClient) and not adapter.allows_maintenance():
+        return []
     actions = _read_declaration(adapter, "maintenance") or ()
     for action in actions:
         if not isinstance(action, str):

@@ -72,6 +72,9 @@ class ProtocolClient(System):
             assumptions |= {name: text for name, text in ORDERED_ASSUMPTIONS.items() if getattr(guarantees, name)}
         return assumptions
 
+    def allows_maintenance(self) -> bool:
+        return True
+
     def list_probes(self) -> Mapping[str, Probe]:
         """Returns the probes, each by the kind of request or the adapter method that depends on it."""
         return {}

@@ -47,10 +47,9 @@ class Etcd(ExtendedOperations, ProtocolClient, SupportsWatch):
     request_kinds: Mapping[str, str] = {**SPELLINGS, PROGRESS_REQUEST: "a new watch asks for a progress notification"}
     maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot")
 
-    def prepare(self) -> Mapping[str, Any]:
-        if self.is_external and self.maintenance is Etcd.maintenance:
-            self.maintenance = ()
-        return {}
+    def allows_maintenance(self) -> bool:
+        """It acts on the whole store, so the user of an external cluster has to list it."""
+        return not self.is_external or self.maintenance is not Etcd.maintenance
 
     @cached_property
     def _channels(self) -> ChannelPool:

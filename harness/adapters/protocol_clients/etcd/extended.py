@@ -11,6 +11,7 @@ from http.client import HTTPException
 from typing import Any
 
 from splitbrain.harness.adapters.api import Node, NotDone
+from splitbrain.harness.adapters.protocol_clients.base import get_run_prefix
 from splitbrain.harness.adapters.protocol_clients.etcd.basic import BasicOperations
 from splitbrain.harness.adapters.protocol_clients.etcd.messages import COMPACTED, LEASE_NOT_FOUND, Message, to_base64
 from splitbrain.harness.adapters.protocol_clients.etcd.ordered import (
@@ -72,10 +73,11 @@ class ExtendedOperations(
 
     def _send_in_any_spelling(self, node: Node, request: Step | Transaction) -> Reply:
         # The choice depends on the operation alone, so that a replay repeats it.
+        client = node.client.removeprefix(get_run_prefix(self.settings))
         spellings = [
             name
             for name in SPELLINGS
-            if zlib.crc32(f"{name} {node.client} {node.operation}".encode()) % REQUESTS_PER_SPELLING == 0
+            if zlib.crc32(f"{name} {client} {node.operation}".encode()) % REQUESTS_PER_SPELLING == 0
             and name not in self.settings.get("disabled_requests", ())
         ]
         return self._send_ordered(node, request, spellings)

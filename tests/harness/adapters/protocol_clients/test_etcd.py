@@ -12,6 +12,7 @@ import pytest
 
 from splitbrain import protocols
 from splitbrain.harness.adapters.api import Node, NotDone, Unreachable
+from splitbrain.harness.adapters.declarations.optional_attributes import read_maintenance_actions
 from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
 from splitbrain.harness.adapters.protocol_clients.etcd.ordered import encode_transaction
 from splitbrain.harness.adapters.protocols.ordered import Condition, Get, Transaction
@@ -142,3 +143,30 @@ def test_grpc_sends_a_request_once_and_without_a_proxy(small_server, monkeypatch
         assert small_server.keys == [b"lost", b"next"]
         with pytest.raises(Unreachable):
             adapter.write(replace(small_server.node, port=port), "a", "1")
+
+
+@pytest.mark.thorough
+def test_own_prepare_does_not_get_an_external_cluster_compacted(monkeypatch):
+    monkeypatch.syspath_prepend(install_adapter_libraries(EXAMPLE, print))
+
+    class Store(protocols.Etcd):
+        def prepare(self):
+            return {}
+
+    adapter = Store()
+    adapter.settings = EXTERNAL
+    adapter.prepare()
+    assert read_maintenance_actions(adapter) == []
+    adapter.maintenance = ["compact"]
+    assert read_maintenance_actions(adapter) == ["compact"]
+
+
+def test_spellings_do_not_depend_on_the_prefix_of_a_run(monkeypatch):
+    monkeypatch.setattr(EtcdExtended, "_send_ordered", lambda _self, _node, _request, spellings: spellings)
+
+    def list_spellings(run):
+        adapter = EtcdExtended()
+        adapter.settings = {**EXTERNAL, "run": run}
+        return [adapter.ordered_get(replace(NODES[0], client=f"sb{run}c1", operation=n), Get("a")) for n in range(20)]
+
+    assert list_spellings("7") == list_spellings("8")
