@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from ..explain import rules
@@ -36,11 +36,12 @@ class LeaseAnomaly(NamedTuple):
     rule: str
     read: Op
     evidence: Sequence[Op] = ()
+    loss_start_ns: int | None = None  # Losing updates between this time and the read would explain it.
 
 
-def add_anomalies(verdict: Verdict, anomalies: Iterable[LeaseAnomaly]) -> None:
+def add_anomalies(verdict: Verdict, anomalies: Sequence[LeaseAnomaly]) -> None:
     """Counts each rule, and explains its earliest violation."""
-    for rule, read, evidence in sorted(anomalies, key=lambda anomaly: anomaly.read.returned or 0):
+    for rule, read, evidence, _ in sorted(anomalies, key=lambda anomaly: anomaly.read.returned or 0):
         if rule in verdict.anomalies:
             verdict.anomalies[rule]["count"] += 1
             continue
@@ -52,7 +53,9 @@ def add_anomalies(verdict: Verdict, anomalies: Iterable[LeaseAnomaly]) -> None:
             quiet = f"{read.value['quiet']:g} s without a fault or a new leader"
             explanation = f"The key {key} was still there after {quiet}. {explanation}"
         example = {"headline": headline, "explanation": explanation, "node": read.node, "time": read.return_time}
-        verdict.anomalies[rule] = {"count": 1, "forbidden": True, "example": {**example, "key": key}}
+        windows = [[each.loss_start_ns, each.read.return_time] for each in anomalies if each.rule == rule]
+        details = {"key": key, "loss_windows": [] if any(None in window for window in windows) else windows}
+        verdict.anomalies[rule] = {"count": 1, "forbidden": True, "example": {**example, **details}}
         if verdict.verdict != INVALID:
             verdict.verdict, verdict.key = INVALID, read.key
             verdict.reason = verdict.explanation = f"{headline}. {explanation}"

@@ -77,12 +77,27 @@ class KeyCheck:
                 self.was_read_within_promise = True
                 if read.result is None:
                     rule = PERMANENT_KEY_GONE if promise.end_ns == math.inf else EXPIRED_EARLY
-                    return LeaseAnomaly(rule, read, [latest, promise.source])
+                    start_ns = self._find_loss_start_ns(read, latest, promise)
+                    return LeaseAnomaly(rule, read, [latest, promise.source], start_ns)
             if read.result is not None:
                 anomaly = self._check_value(read) or self._check_overdue(read, candidates)
                 if anomaly and (has_sound_clocks or anomaly.rule != CAME_BACK):
                     return anomaly
         return None
+
+    def _find_loss_start_ns(self, absence: Op, latest: Op, promise: Promise) -> int | None:
+        """Either the key was lost since it was last seen, or its promise since it was made. None if it came back."""
+        seen_ns = get_sent_ns(latest)
+        for read in self._reads:
+            if read.result is None:
+                continue
+            if read.invoked < self._done[absence.invoked]:
+                seen_ns = max(seen_ns, get_sent_ns(read))
+            elif any(
+                self._done[write.invoked] < absence.invoked for write in self._writes_by_value[freeze(read.result)]
+            ):
+                return None
+        return min(seen_ns, get_sent_ns(promise.source))
 
     def _list_candidates(self) -> Iterator[tuple[Op, Op | None, list[Op]]]:
         """Yields each read with the latest setter that certainly preceded it, and all that may have been the last."""
@@ -130,10 +145,10 @@ class KeyCheck:
         for rule, index in ((rules.STALE_OR_LOST, self._latest_write), (CAME_BACK, self._latest_absence)):
             later = index.find_before(read.invoked)
             if later and self._done[write.invoked] < later.invoked:
-                return LeaseAnomaly(rule, read, [write, later])
+                return LeaseAnomaly(rule, read, [write, later], get_sent_ns(later) if rule == CAME_BACK else None)
         lease = self._leases.get(_get_lease_name(write))
         if lease and (revocation := lease.find_revocation_before(read)):
-            return LeaseAnomaly(SURVIVED_REVOCATION, read, [write, revocation])
+            return LeaseAnomaly(SURVIVED_REVOCATION, read, [write, revocation], get_sent_ns(revocation))
         return None
 
     def _find_longest_ttl(self, candidates: Sequence[Op]) -> float:

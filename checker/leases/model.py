@@ -46,7 +46,7 @@ class Leases(BuiltInModel):
         leases = {name: LeaseLog(operations) for name, operations in by_lease.items()}
         checks = [KeyCheck(operations, leases, meter) for operations in by_key.values()]
         verdict = Verdict(verdict=VALID, model=self.name, way=ALGORITHM, operations=len(history))
-        add_anomalies(verdict, filter(None, [check.find_anomaly() for check in checks]))
+        add_anomalies(verdict, [anomaly for check in checks if (anomaly := check.find_anomaly())])
         if verdict.verdict == VALID:
             verdict.warnings = list(_describe_untested(checks))
         return verdict

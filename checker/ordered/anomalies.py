@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -54,12 +54,14 @@ _HEADLINES = {
     OVER_LIMIT: "Limit exceeded: {node} responded to a {kind} with too many keys",
     REVISION_WENT_BACK: "Revision went back: {node} responded with a revision that the store had already passed",
     REVISION_REUSED: "Revision reused: {node} gave a change the revision of another one",
+    rules.LOST: "Lost update: {node} went back to an earlier revision, and lacks an update that it had acknowledged",
     rules.INVENTED: "Value from nowhere: {node} responded to a {kind} with an entry that nobody wrote",
     rules.REFUSED: "Failed update took effect: {node} showed the value of a {kind} that was not applied",
 }
 _OF_ONE_RESPONSE = frozenset({UNSORTED, REPEATED, OUT_OF_RANGE, OVER_LIMIT, OWN_WRITE_MISSED, rules.INVENTED})
 _OF_FATE = frozenset(RULE_BY_ANOMALY.values())
 _MAX_RESPONSE_LENGTH = 200
+_MAX_LOSS_WINDOWS = 200
 
 
 class Evidence(NamedTuple):
@@ -75,6 +77,7 @@ class Anomaly(NamedTuple):
     key: str
     explain: Callable[[], Evidence]  # may search, so it is called only for the anomalies that are shown
     fate: Fate | None = None
+    loss: tuple[Call, Call] | None = None  # an update whose loss may explain it, and the response that lacks it
 
 
 class Anomalies:
@@ -84,18 +87,35 @@ class Anomalies:
         self._operations = operations
         self._counts: Counter[str] = Counter()
         self._earliest: dict[tuple[str, tuple[str, ...]], Anomaly] = {}
+        self._loss_windows: dict[tuple[str, tuple[str, ...]], list[list[int | None]]] = defaultdict(list)
+        self._without_loss: set[tuple[str, tuple[str, ...]]] = set()
 
     def add(self, anomaly: Anomaly) -> None:
         self._counts[anomaly.rule] += 1
         identity = anomaly.rule, anomaly.kinds
+        if anomaly.loss is None:
+            self._without_loss.add(identity)
+        elif len(windows := self._loss_windows[identity]) < _MAX_LOSS_WINDOWS:
+            update, wrong = (self._operations[call.row] for call in anomaly.loss)
+            windows.append([update.invoke_time, wrong.return_time])
         if identity not in self._earliest or anomaly.returned < self._earliest[identity].returned:
             self._earliest[identity] = anomaly
 
+    def has_rule(self, rule: str) -> bool:
+        return rule in self._counts
+
     def blame(
-        self, rule: str, call: Call, key: str, explain: Callable[[], Evidence], cause: Call | None = None
+        self,
+        rule: str,
+        call: Call,
+        key: str,
+        explain: Callable[[], Evidence],
+        cause: Call | None = None,
+        loss: tuple[Call, Call] | None = None,
     ) -> None:
         """`call` has the wrong response. The kinds of request are those of `cause`, if another call is to blame."""
-        self.add(Anomaly(rule, _select_kinds(rule, cause or call, key), call.row, call.returned, key, explain))
+        kinds = _select_kinds(rule, cause or call, key)
+        self.add(Anomaly(rule, kinds, call.row, call.returned, key, explain, loss=loss))
 
     def fill_verdict(self, verdict: Verdict) -> None:
         """Explains the worst anomaly, and lists an example for each rule and kind of request in `anomalies`."""
@@ -120,6 +140,7 @@ class Anomalies:
                 "time": wrong.return_time,
                 "invoke_time": wrong.invoke_time,
                 "return_index": wrong.return_index,
+                "loss_windows": self._list_loss_windows(anomaly.rule, kind),
             }
             if verdict.verdict != INVALID:
                 verdict.verdict, verdict.key, verdict.fate = INVALID, wrong.key, anomaly.fate
@@ -127,10 +148,19 @@ class Anomalies:
                 verdict.reason = verdict.explanation = f"{lead}{example['explanation']}"
                 verdict.core, verdict.first_impossible = [op.as_dict() for op in core], wrong.as_dict()
 
+    def _list_loss_windows(self, rule: str, kind: str) -> list[list[int | None]]:
+        """Returns when an update would have to be lost for each occurrence, or nothing if one has another cause."""
+        identities = [identity for identity in self._earliest if identity[0] == rule and kind in identity[1]]
+        if not self._without_loss.isdisjoint(identities):
+            return []
+        return [window for identity in identities for window in self._loss_windows[identity]]
+
     def _is_symptom(self, anomaly: Anomaly) -> bool:
         is_failed_update = anomaly.rule == rules.REFUSED and ":if-" not in anomaly.kinds[0]
         is_independent = is_failed_update or anomaly.rule in _OF_ONE_RESPONSE | _OF_FATE
         for other in self._earliest.values():
+            if anomaly.rule == REVISION_REUSED and other.rule == rules.LOST:
+                return True
             if other.rule == anomaly.rule and set(other.kinds) < set(anomaly.kinds):
                 return True  # A simpler request goes wrong in the same way.
             if anomaly.rule == REVISION_WENT_BACK and other.rule in {REVISION_REUSED, rules.LOST, rules.DIVERGED}:

@@ -10,6 +10,7 @@ from ..explain import rules
 from . import anomalies as names
 from .accesses import Access, RoundAccesses
 from .anomalies import Anomalies, Evidence
+from .losses import find_missed_update
 from .states import KeyBits
 from .wording import quote
 
@@ -22,10 +23,11 @@ class Mismatch(NamedTuple):
     key: KeyBits
     could_hold: Callable[[int], bool]  # whether the other accesses let the key have one of these bits at that moment
     moment: str
+    witness: Access | None = None  # a later access without which there would be no contradiction
 
 
 def blame_mismatch(mismatch: Mismatch, round_: RoundAccesses, anomalies: Anomalies) -> None:
-    access, key, could_hold, _ = mismatch
+    access, key, could_hold, *_ = mismatch
     contradicts_itself = not key.all & ~access.forbidden  # such as a create that returns the entry that it replaced
     if not access.guard & key.all or (not contradicts_itself and could_hold(key.all & ~access.guard)):
         rule = names.WRONG_ENTRY if key.missing & access.forbidden else names.KEY_OMITTED
@@ -35,19 +37,23 @@ def blame_mismatch(mismatch: Mismatch, round_: RoundAccesses, anomalies: Anomali
         rule = names.MISSING_KEY_MATCHED
     else:
         rule = names.CONDITION_IGNORED
-    anomalies.blame(rule, access.call, key.name, partial(explain_mismatch, mismatch, round_))
+    witness = mismatch.witness or access
+    update = find_missed_update(witness, key, round_)
+    explain = partial(explain_mismatch, mismatch, round_)
+    anomalies.blame(rule, access.call, key.name, explain, loss=(update.call, witness.call) if update else None)
 
 
-def blame_count(access: Access, moment: str, anomalies: Anomalies) -> None:
+def blame_count(access: Access, moment: str, round_: RoundAccesses, anomalies: Anomalies) -> None:
     if not access.is_applied and not access.guard and len(access.counts) == 1:
         rule, text = rules.REFUSED_WRONGLY, f"{_PREMISE}, all guards held {moment}."
     else:
         rule, text = names.WRONG_COUNT, f"{_PREMISE}, the keys that existed {moment} do not fit this one."
-    anomalies.blame(rule, access.call, "", partial(Evidence, text))
+    loss = next(((other.call, access.call) for other in round_.current if other.clears), None)
+    anomalies.blame(rule, access.call, "", partial(Evidence, text), loss=loss)
 
 
 def explain_mismatch(mismatch: Mismatch, round_: RoundAccesses) -> Evidence:
-    access, key, could_hold, moment = mismatch
+    access, key, could_hold, moment, _ = mismatch
     states = round_.states
     possible = [(value, bit) for value, bit in key.by_value.items() if could_hold(bit)]
     phrases = [f"held {quote(value)}" for value, _ in possible[:_MAX_SHOWN_VALUES]]

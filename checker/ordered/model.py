@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Any
 
 from ..budget import BudgetMeter, OutOfBudgetError
+from ..explain import rules
 from ..history import History, HistoryError, Op
 from ..models.base import BuiltInModel
 from ..verdict import UNKNOWN, VALID, Verdict
@@ -20,6 +21,7 @@ from .anomalies import ALGORITHM, Anomalies
 from .blame import Mismatch, blame_mismatch
 from .calls import decode_calls, split_into_rounds
 from .fates import report_wrong_gets
+from .losses import report_rollback
 from .real_time import RealTimeCheck
 from .records import FUNCTIONS, GET, SCAN
 from .revisions import RevisionClock, blame_misfit, replay_round
@@ -64,6 +66,7 @@ class Ordered(BuiltInModel):
         except OutOfBudgetError as error:
             check.undecided.insert(0, str(error))
         check.classify_wrong_gets()
+        check.report_rollbacks()
         check.anomalies.fill_verdict(verdict)
         if check.undecided:
             reason = check.undecided[0]
@@ -86,12 +89,21 @@ class _HistoryCheck:
         self._rounds = split_into_rounds(history)
         self._blamed_kinds: Counter[str] = Counter()
         self._wrong_gets: list[tuple[Mismatch, RoundAccesses]] = []
+        self._clock = RevisionClock()
+        self._rollback_suspects: list[tuple[Mismatch, RoundAccesses]] = []
 
     def check_rounds(self) -> None:
-        clock = RevisionClock()
+        clock = self._clock
         replayed = set()
+        postponed: list[Hashable] = []  # What a misfit means depends on whether revisions were reused.
         for prefix, rows in self._rounds.items():
-            self._meter.check_deadline()
+            try:
+                self._meter.check_deadline()
+            except OutOfBudgetError:
+                for suspect in postponed[:1]:  # The limit must not hide a violation that is already known.
+                    round_ = self._build_round(self._rounds[suspect], Anomalies(()))
+                    blame_misfit(*next(replay_round(round_)), round_, 0, self.anomalies)
+                raise
             if len(rows) > MAX_ROUND_LENGTH:
                 self.undecided.append(f"round {quote(prefix)} has more than {MAX_ROUND_LENGTH:,} operations")
                 continue
@@ -100,21 +112,31 @@ class _HistoryCheck:
             if round_.has_revisions:
                 clock.add(round_.current)
                 misfits = list(replay_round(round_))
-            if not misfits and all(access.revision is not None for access in round_.current):
+            if misfits:
+                postponed.append(prefix)
+            elif all(access.revision is not None for access in round_.current):
                 replayed.add(prefix)
             else:
-                self._search_round(prefix, round_, misfits)
+                self._search_round(prefix, round_)
         for row in clock.check(self.anomalies):
-            self._meter.check_deadline()
             if (prefix := self._history.operations[row].key) in replayed:
                 replayed.remove(prefix)
-                self._search_round(prefix, self._build_round(self._rounds[prefix], Anomalies(())))
+                postponed.append(prefix)
+        for prefix in postponed:
+            round_ = self._build_round(self._rounds[prefix], Anomalies(()))
+            self._search_round(prefix, round_, [] if clock.is_ambiguous(round_) else list(replay_round(round_)))
+            self._meter.check_deadline()
 
     def classify_wrong_gets(self) -> None:
         if self._wrong_gets:
             last_rows = [rows for rows in self._rounds.values() if len(rows) <= MAX_ROUND_LENGTH][-_LAST_ROUNDS:]
             last_rounds = [self._build_round(rows, Anomalies(())) for rows in last_rows]
             report_wrong_gets(self._wrong_gets, last_rounds, self._history, self.anomalies)
+
+    def report_rollbacks(self) -> None:
+        for (wrong, key, *_), round_ in self._rollback_suspects:
+            if not self.anomalies.has_rule(rules.LOST):  # A traced get explains a loss better.
+                report_rollback(wrong, key, round_, self._clock.setbacks, self._history.operations, self.anomalies)
 
     def _build_round(self, rows: Sequence[int], anomalies: Anomalies) -> RoundAccesses:
         history = self._history
@@ -135,6 +157,8 @@ class _HistoryCheck:
             self.undecided.append(f"round {quote(prefix)} has too many concurrent requests or unknown outcomes")
         self._wrong_gets += [(mismatch, round_) for mismatch in check.wrong_gets]
         del self._wrong_gets[_MAX_TRACED_KEYS:-_MAX_TRACED_KEYS]
+        if round_.has_revisions and len(self._rollback_suspects) < _MAX_TRACED_KEYS:
+            self._rollback_suspects += [(mismatch, round_) for mismatch in (*check.wrong_gets, *check.mismatches)]
         explained = damaged = sum(mismatch.key.all for mismatch in check.wrong_gets)
         for access, possible in misfits:
             explained |= blame_misfit(access, possible, round_, damaged, self.anomalies)

@@ -66,9 +66,20 @@ class RealTimeCheck:
             if kind == GET:
                 self.wrong_gets.append(mismatch)
                 return
-            self.mismatches.append(mismatch)
+            self.mismatches.append(mismatch._replace(witness=self._find_witness(culprit, others, key)))
             self._blamed[kind] += 1
             accesses = _excuse_kind(accesses, kind)
+
+    def _find_witness(self, culprit: Access, others: Sequence[Access], key: KeyBits) -> Access | None:
+        def is_invalid_by(last: Access) -> bool:
+            known = [other if other.returned <= last.returned else other.drop_requirements() for other in others]
+            return self._is_invalid([*known, culprit], key.missing)
+
+        later = [other for other in others if other.forbidden and culprit.returned < other.returned < NEVER]
+        if not later or is_invalid_by(culprit):
+            return None
+        later.sort(key=lambda access: access.returned)
+        return later[bisect_left(later, True, hi=len(later) - 1, key=is_invalid_by)]
 
     def _check_whole(self, accesses: list[Access]) -> None:
         initial = self._round.states.initial
@@ -76,7 +87,7 @@ class RealTimeCheck:
             return
         culprit, others = found
         if culprit.counts and not self._is_invalid([*others, replace(culprit, counts=())], initial):
-            blame_count(culprit, _MOMENT, self._anomalies)
+            blame_count(culprit, _MOMENT, self._round, self._anomalies)
             return
         rivals = [
             access.call.row

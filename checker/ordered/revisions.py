@@ -45,7 +45,7 @@ def blame_misfit(access: Access, possible: int, round_: RoundAccesses, ignored: 
     keys = [key for key in round_.states.keys.values() if not key.all & possible & ~access.forbidden]
     bits = sum(key.all for key in keys)
     if not keys and not ignored:
-        blame_count(access, moment, anomalies)
+        blame_count(access, moment, round_, anomalies)
     elif keys and not bits & ignored:
         blame_mismatch(Mismatch(access, keys[0], lambda mask: bool(mask & possible), moment), round_, anomalies)
     return bits
@@ -83,6 +83,13 @@ class RevisionClock:
 
     def __init__(self) -> None:
         self._numbers = array("q")
+        self.setbacks: list[tuple[int, int]] = []  # the row and the revision of the changes that went back furthest
+        self._lowest_by_peak: dict[int, int] = {}  # the ranges of revisions that the store has passed twice
+
+    def is_ambiguous(self, round_: RoundAccesses) -> bool:
+        """Returns whether one of the round's revisions may stand for two states. Call `check` first."""
+        revisions = [access.revision for access in round_.current if access.revision is not None]
+        return any(low <= revision <= peak for peak, low in self._lowest_by_peak.items() for revision in revisions)
 
     def add(self, accesses: Iterable[Access]) -> None:
         for access in accesses:
@@ -106,6 +113,11 @@ class RevisionClock:
         for index, other in zip(behind.tolist(), np.searchsorted(highest, highest[last[behind]]), strict=True):
             text = f"The request got revision {revisions[index]}, but was sent after a response with {highest[other]}."
             report(REVISION_WENT_BACK, ("update" if is_change[index] else "read",), index, other, text)
+            if is_change[index]:
+                revision, peak = int(revisions[index]), int(highest[other])
+                if revision < self._lowest_by_peak.get(peak, peak + 1):
+                    self._lowest_by_peak[peak] = revision
+                    self.setbacks.append((int(rows[index]), revision))
         changes = np.flatnonzero(is_change)
         changes = changes[np.argsort(revisions[changes], kind="stable")]
         for position in np.flatnonzero(np.diff(revisions[changes]) == 0):

@@ -27,6 +27,7 @@ from splitbrain.harness.analysis.consistency import (
     explain_other_invalid_keys,
     get_required_consistency_model,
 )
+from splitbrain.harness.analysis.crash_losses import rename_if_due_to_crashes
 from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations, mask_run_specific_values
 from splitbrain.harness.analysis.final_state import LATE_UPDATE, drop_reads_before_heal
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding
@@ -69,7 +70,7 @@ def convert_verdict_to_findings(log: RunLog, workload: str, verdict: Verdict) ->
     elif verdict.way == ORDERED_ALGORITHM:
         yield from _ordered_findings(log, workload, verdict)
     elif verdict.way == lease_anomalies.ALGORITHM:
-        yield from _lease_findings(workload, verdict)
+        yield from _lease_findings(log, workload, verdict)
     elif verdict.verdict == "invalid":
         yield from _anomaly_findings(log, workload, verdict)
 
@@ -113,6 +114,9 @@ def _watch_findings(workload: str, verdict: Verdict) -> Iterator[Finding]:
 
 def _ordered_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
     """Yields a finding for each rule and kind of request, worst first."""
+    if not verdict.anomalies:
+        return
+    roles = NodeRoles(log)
     consistency = get_required_consistency_model(workload, log.plan.promises)
     for rule, summary in verdict.anomalies.items():
         for kind, example in summary["examples"].items():
@@ -129,13 +133,14 @@ def _ordered_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
                 key=example["key"],
                 headline=example["headline"],
             )
-            yield _add_role(finding, example["invoke_time"], example["return_index"], NodeRoles(log))
+            finding = _add_role(finding, example["invoke_time"], example["return_index"], roles)
+            yield rename_if_due_to_crashes(finding, example["loss_windows"], roles)
 
 
-def _lease_findings(workload: str, verdict: Verdict) -> Iterator[Finding]:
+def _lease_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
     for rule, summary in verdict.anomalies.items():
         example = summary["example"]
-        yield Finding(
+        finding = Finding(
             Outcome.VIOLATION,
             Check.LIVENESS if rule == lease_anomalies.NEVER_EXPIRED else Check.HISTORY,
             rule=rule,
@@ -147,6 +152,7 @@ def _lease_findings(workload: str, verdict: Verdict) -> Iterator[Finding]:
             key=example["key"],
             headline=example["headline"],
         )
+        yield rename_if_due_to_crashes(finding, example["loss_windows"], NodeRoles(log))
 
 
 def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:

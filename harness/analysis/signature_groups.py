@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from splitbrain.checker import rules
+from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK
 from splitbrain.harness.analysis.failure_signature import matches_known_failure_entry
 from splitbrain.harness.analysis.stale_read_roles import RESTARTED
 
@@ -20,4 +21,8 @@ def find_group_signature(signature: str, all_signatures: Collection[str]) -> str
         has_stale_reads = any(matches_known_failure_entry(store + rules.STALE, other) for other in all_signatures)
         if store + rules.LOST in all_signatures and not has_stale_reads:
             return store + rules.LOST
+    for rule in (REVISION_REUSED, f"{REVISION_WENT_BACK}/update"):
+        # This is all that shows of a rollback if each of its keys is overwritten before it is read.
+        if signature.endswith(rule) and (loss := signature.removesuffix(rule) + rules.LOST) in all_signatures:
+            return loss
     return signature

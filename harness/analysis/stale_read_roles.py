@@ -73,13 +73,18 @@ class NodeRoles:
         targets = {kill.fault: kill.resolved.get("nodes", ()) for kill in kills}
         self._restarts = [(heal.at, node) for heal in heals for node in targets.get(heal.fault, ())]
         self._resignations = log.resignations
-        self._leadership_ends = [
-            *log.resignations,
-            *((kill.at, node) for kill in kills for node in targets[kill.fault]),
-        ]
+        self._kills = [(kill.at, node) for kill in kills for node in targets[kill.fault]]
         for step in actions:
-            times = self._restarts if step.evidence["action"] == "started" else self._leadership_ends
+            times = self._restarts if step.evidence["action"] == "started" else self._kills
             times.extend((step.at, node) for node in step.evidence["nodes"])
+        self._leadership_ends = [*log.resignations, *self._kills]
+        self._client_nodes = set(log.plan.topology.client_nodes)
+
+    def were_all_killed(self, start_ns: int, end_ns: int) -> bool:
+        return self._client_nodes <= {node for at_ns, node in self._kills if start_ns <= at_ns <= end_ns}
+
+    def were_all_restarted(self, start_ns: int, end_ns: int) -> bool:
+        return self._client_nodes <= {node for at_ns, node in self._restarts if start_ns <= at_ns <= end_ns}
 
     def role_during(self, node: str, start_ns: int, end_ns: int) -> str:
         """Returns the role of a node during an operation, or UNKNOWN_ROLE."""

@@ -7,6 +7,7 @@ A symptom is a violation that another one explains. *Damage* is a lost update or
 | an anomaly that reveals no cause, such as an undecided old value | any damage, or a failed or duplicated update |
 | a stale read | damage at the same node and time, or that node's earlier divergence |
 | other anomalies, such as a wrong refusal or a gap in a watch | worse damage at the same time |
+| a revision that goes back, or a wrong watch, around a restart of all nodes | a loss at any time |
 | an undecided old value, or a stale read | a stale read in a related role (`stale_read_roles.py`) |
 | an anomaly | the same one in another key or workload |
 | replicas that differ | damage at that node or key |
@@ -22,12 +23,14 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
+from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK
 from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations, compute_finding_signature
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.stale_read_roles import merge_node_roles_with_same_likely_bug
+from splitbrain.harness.analysis.stale_read_roles import NodeRoles, merge_node_roles_with_same_likely_bug
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.units import NEVER_NS, SECOND
+from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 SAME_TIME_NS = 3 * SECOND
 DAMAGE = (rules.LOST, rules.DIVERGED, rules.VANISHED)  # worst first
@@ -40,7 +43,7 @@ def separate_symptoms(log: RunLog, findings: Sequence[Finding]) -> tuple[list[Fi
     Among anomalies with the same signature, the first one remains.
     """
     anomalies = [finding for finding in findings if finding.check == Check.HISTORY]
-    damage = _Damage(anomalies, round(SAME_TIME_NS * log.time_scale))
+    damage = _Damage(log, anomalies)
     unexplained = [finding for finding in anomalies if not damage.explains_anomaly(finding)]
     by_signature: dict[str, Finding] = {}
     final_reads_ns = next((event["t"] for event in log.history if event.get("final")), NEVER_NS)
@@ -64,8 +67,9 @@ def separate_symptoms(log: RunLog, findings: Sequence[Finding]) -> tuple[list[Fi
 class _Damage:
     """Knows when and where responses have shown damage."""
 
-    def __init__(self, anomalies: Sequence[Finding], same_time_ns: int) -> None:
-        self._same_time_ns = same_time_ns
+    def __init__(self, log: RunLog, anomalies: Sequence[Finding]) -> None:
+        self._log = log
+        self._same_time_ns = round(SAME_TIME_NS * log.time_scale)
         self._rules = set(map(_name_rule, anomalies))
         self._proved = [finding for finding in anomalies if _name_rule(finding) in DAMAGE]
         # Overwrites hide most losses of a register. Once one is proved, the undecided values mark further ones.
@@ -87,6 +91,8 @@ class _Damage:
                 for cause in causes
                 if cause.node == finding.node
             )
+        if rules.LOST in self._rules and self._is_sign_of_rollback(finding):
+            return True
         return any(self._is_same_time(cause, finding) for cause in (*causes, *self._presumed))
 
     def explains_replicas(self, finding: Finding) -> bool:
@@ -94,6 +100,14 @@ class _Damage:
             (cause.node and cause.node == finding.node) or (cause.key and cause.key == finding.key)
             for cause in self._proved
         )
+
+    def _is_sign_of_rollback(self, finding: Finding) -> bool:
+        """The loss itself may show only in the final reads."""
+        needs_revisions = finding.rule in {REVISION_REUSED, REVISION_WENT_BACK} or finding.promise == WATCH_GUARANTEES
+        if not needs_revisions or finding.at_ns is None:
+            return False
+        margin_ns = self._same_time_ns
+        return NodeRoles(self._log).were_all_restarted(finding.at_ns - margin_ns, finding.at_ns + margin_ns)
 
     def _is_same_time(self, cause: Finding, finding: Finding) -> bool:
         if cause.at_ns is None or finding.at_ns is None:

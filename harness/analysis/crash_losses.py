@@ -1,0 +1,30 @@
+"""Names the anomalies of `ordered`, `lease` and `expiry` that only ever follow a crash of all nodes.
+
+A store that loses its last updates also seems to ignore conditions, to omit keys and to end timers early. The history
+does not show crashes, so the checker gives a *loss window* for each occurrence that a loss may explain: the time from
+the update to the response that lacks it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from splitbrain.checker import rules
+from splitbrain.checker.leases.anomalies import EXPIRED_EARLY, PERMANENT_KEY_GONE
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.stale_read_roles import NodeRoles
+
+
+def rename_if_due_to_crashes(finding: Finding, windows: Sequence[Sequence[int]], roles: NodeRoles) -> Finding:
+    """A single occurrence without a crash shows a bug of its own, which keeps its name."""
+    if not windows or not all(roles.were_all_killed(start_ns, end_ns) for start_ns, end_ns in windows):
+        return finding
+    node = finding.node or "the store"
+    if finding.rule in {EXPIRED_EARLY, PERMANENT_KEY_GONE}:
+        headline = f"Lost update: after a crash, {node} no longer had {finding.key}, and it was never seen again"
+        return replace(finding, rule=rules.LOST, headline=headline)
+    headline = f"Possible loss: after a crash, {node} responded as if an update of {finding.key} had not happened"
+    evidence = f"{finding.headline}.\n{finding.evidence}"
+    return replace(finding, rule=rules.STALE_OR_LOST, part="", headline=headline, evidence=evidence)
