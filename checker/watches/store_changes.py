@@ -22,6 +22,7 @@ from . import anomalies
 from .anomalies import WatchAnomaly, describe_key_change, describe_process_and_time
 from .watch_event_types import Delivery, KeyChange, KeyUpdate, Stream
 
+_MIN_CHANGES_TO_CACHE = 16
 _get_revision = attrgetter("revision")
 _get_key = attrgetter("key")
 
@@ -113,7 +114,8 @@ class ChangeLog:
         """Finds updates that got no higher revision than a change that a client had seen before they began."""
         sightings = [(change, op, "it had acknowledged") for change, op in self._acknowledged.items()]
         for change, (_, delivery) in first_deliveries.items():
-            if change in self._acknowledged or change in self._observed:
+            update = self._acknowledged.get(change)
+            if change in self._observed or (update and (delivery.op.returned or 0) < (update.returned or 0)):
                 sightings.append((change, delivery.op, "a watch had delivered"))
         pending = deque(sorted(sightings, key=lambda sighting: sighting[1].returned or 0))
         highest: tuple[KeyChange, Op, str] | None = None
@@ -148,9 +150,11 @@ class ChangeLog:
     def list_changes(self, stream: Stream, first_revision: int, end_revision: int) -> list[KeyChange]:
         """Returns the changes to the keys that `stream` watches, with `first_revision <= revision < end_revision`."""
         key_filter = stream.key, stream.is_prefix
-        if key_filter not in self._changes_by_filter:
-            self._changes_by_filter[key_filter] = sorted(self._find_changes_of_keys(stream), key=_get_revision)
-        changes = self._changes_by_filter[key_filter]
+        changes = self._changes_by_filter.get(key_filter)
+        if changes is None:
+            changes = sorted(self._find_changes_of_keys(stream), key=_get_revision)
+            if len(changes) >= _MIN_CHANGES_TO_CACHE:
+                self._changes_by_filter[key_filter] = changes
         first = bisect_left(changes, first_revision, key=_get_revision)
         return changes[first : bisect_left(changes, end_revision, key=_get_revision)]
 

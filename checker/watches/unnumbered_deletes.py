@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 from operator import attrgetter
 
@@ -29,14 +29,12 @@ def find_passed_delete(
     ]
     if not deletes:
         return None
-    invocations = sorted((op.invoked, revision) for _, _, revision, op in updates if revision is not None)
-    lowest_from = list(accumulate((revision for _, revision in reversed(invocations)), min))[::-1]
-    sightings = [(op.invoked, revision) for revision, op in log.iter_numbered_updates()]
-    for stream in streams:
-        by_revision = sorted(stream.deliveries, key=attrgetter("revision"))
-        sightings += {delivery.op.returned or 0: delivery.revision for delivery in by_revision}.items()
-    sightings.sort()
-    horizons = list(accumulate((revision for _, revision in sightings), max))
+    invocations, revisions = _sort_by_position(
+        (op.invoked, revision) for _, _, revision, op in updates if revision is not None
+    )
+    lowest_from = list(accumulate(reversed(revisions), min))[::-1]
+    sightings, revisions = _sort_by_position(_iter_sightings(streams, log))
+    horizons = list(accumulate(revisions, max))
     completions_by_key: dict[str, list[tuple[int, int]]] = defaultdict(list)
     for key, value, revision, op in sorted(updates, key=lambda update: update.op.returned or 0):
         if value is not None and revision is not None:
@@ -46,13 +44,26 @@ def find_passed_delete(
         earlier_count = bisect_left(writes, (delete.op.invoked,))
         if not earlier_count:
             continue
-        first_later = bisect_left(invocations, (delete.op.returned or 0,))
+        first_later = bisect_left(invocations, delete.op.returned or 0)
         end = lowest_from[first_later] if first_later < len(invocations) else horizons[-1] + 1
         span = range(writes[earlier_count - 1][1] + 1, end)
-        horizon = horizons[bisect_left(sightings, (delete.op.returned or 0,)) - 1]
+        horizon = horizons[bisect_left(sightings, delete.op.returned or 0) - 1]
         if _is_passed_without_delete(delete.key, span, horizon, streams, log):
             return delete
     return None
+
+
+def _iter_sightings(streams: Sequence[Stream], log: ChangeLog) -> Iterator[tuple[int, int]]:
+    yield from ((op.invoked, revision) for revision, op in log.iter_numbered_updates())
+    for stream in streams:
+        by_revision = sorted(stream.deliveries, key=attrgetter("revision"))
+        yield from {delivery.op.returned or 0: delivery.revision for delivery in by_revision}.items()
+
+
+def _sort_by_position(pairs: Iterable[tuple[int, int]]) -> tuple[list[int], list[int]]:
+    """Returns the positions and the revisions as two lists, which are much smaller than the pairs."""
+    ordered = sorted(pairs)
+    return [position for position, _ in ordered], [revision for _, revision in ordered]
 
 
 def _is_passed_without_delete(key: str, span: range, horizon: int, streams: Sequence[Stream], log: ChangeLog) -> bool:

@@ -116,14 +116,16 @@ def _parse_history(
 ) -> tuple[list[KeyUpdate], list[Stream], list[tuple[Op, WatchResult]]]:
     """Returns the updates, the streams, and the polls that wait for a revision.
 
-    To save memory, the deliveries of a change share one object, and polls are stripped of their request and result.
+    To save memory, the deliveries of a change share one object, and operations keep only what messages need.
     """
     updates, final_waits = [], []
     polls: list[_Poll] = []
     changes: dict[Hashable, KeyChange] = {}
     for op in meter.iter_with_budget(history):
+        if op.type == OK and op.return_time is not None:
+            op = msgspec.structs.replace(op, invoke_index=None, return_index=None, invoke_time=None)
         if op.f != WATCH:
-            updates.append(op)
+            updates.append(msgspec.structs.replace(op, line=None))
         elif op.type == OK:
             result = _parse_result(op.result)
             if isinstance(op.value, dict) and is_integer(op.value.get("until")):
