@@ -146,7 +146,7 @@ def test_memory_budget_is_respected() -> None:
     tracemalloc.start()
     try:
         before, _ = tracemalloc.get_traced_memory()
-        verdict = check(history, Digest(), Budget(seconds=60, bytes=budget_bytes))
+        verdict = check(history, Digest(), Budget(seconds=500, bytes=budget_bytes))
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

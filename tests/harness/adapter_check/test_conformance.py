@@ -166,7 +166,10 @@ def test_status_504_must_not_be_reported_as_not_done() -> None:
 def test_the_correct_adapter_passes_all_applicable_steps() -> None:
     result = check_adapter(f"{ADAPTERS}/right.py")
     assert (result.findings, result.warnings, result.notes) == ([], [], [])
-    not_applicable = select_steps("watching", "trying all other", "reading the local state", "calling the maintenance")
+    not_applicable = select_steps(
+        *("watching", "trying all other", "reading the local state", "calling the maintenance"),
+        *("trying requests on ordered", "trying a lease", "trying a time to live"),
+    )
     assert result.steps_run == [step.description for step in list_steps() if step not in not_applicable]
 
 

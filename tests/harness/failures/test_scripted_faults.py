@@ -162,7 +162,7 @@ def test_campaign_prints_a_replay_command_for_a_failed_search_run(failed_run):
     findings = CampaignResults((Cell(PLAN, 1),), failed_run.parent)
     findings.add_job_result(JobResult(0, 0, run_result, [summarize_run_for_campaign(run_result)]))
     (group,) = findings.group_failures()
-    assert group.best_bucket.example.command.endswith(f" replay {failed_run} --cluster local")
+    assert group.best_bucket.example.command.endswith(f" replay {failed_run} --cluster local --budget 2m")
 
 
 @pytest.mark.slow
