@@ -367,6 +367,8 @@ class History:
         """The model that the file's header or the roles of its fields call for."""
         self.final_indexes: set[int] = set()
         """The `invoke_index` of each final read, which a run makes after all faults have healed."""
+        self.shape_examples: Sequence[Op] | None = None
+        """One operation of each shape, cached by `version_examples.pick_examples`."""
 
     @staticmethod
     def of_columns(columns: Columns, kept: Mapping[int, Op] | None = None) -> History:

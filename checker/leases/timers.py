@@ -58,7 +58,9 @@ class RunningMaximum:
         """Each entry is (position of the completion, rank, operation)."""
         ordered = sorted(entries, key=itemgetter(0))
         self._positions = [entry[0] for entry in ordered]
-        self._best = list(accumulate(ordered, lambda best, entry: entry if entry[1] > best[1] else best))
+        self._best: list[tuple[float, float, Op]] = list(
+            accumulate(ordered, lambda best, entry: entry if entry[1] > best[1] else best)
+        )
 
     def find_before(self, position: int) -> Op | None:
         count = bisect_left(self._positions, position)

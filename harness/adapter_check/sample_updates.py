@@ -8,7 +8,7 @@ To support a new operation, add it to its workload's `sample_updates` and `adapt
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any
 
 import msgspec

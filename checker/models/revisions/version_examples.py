@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any
-from weakref import WeakKeyDictionary
 
 import numpy as np
 
@@ -17,16 +16,14 @@ from ...history_columns import OK_CODE
 from ...value_interning import Integers, ValueTable
 from .version_fields import WRITES, describe_shape, extract_protocol_fields
 
-_CACHE: WeakKeyDictionary[History, Sequence[Op]] = WeakKeyDictionary()
-
 
 def pick_examples(history: History) -> Sequence[Op]:
     # Without writes, a single delete can decide whether there are versions, by an argument that looks like one.
     if not isinstance(history.operations, ColumnarOperations) or WRITES.isdisjoint(history.functions()):
         return list(history)
-    if history not in _CACHE:
-        _CACHE[history] = [history.operations[row] for row in _find_first_rows_of_shapes(history)]
-    return _CACHE[history]
+    if history.shape_examples is None:
+        history.shape_examples = [history.operations[row] for row in _find_first_rows_of_shapes(history)]
+    return history.shape_examples
 
 
 def _find_first_rows_of_shapes(history: History) -> list[int]:

@@ -241,7 +241,7 @@ def _is_versioned_pair(value: Any) -> bool:
 def describe_shape(content: Any) -> Hashable:
     """Returns what `VersionLayout` needs to know about a value to find its fields. See `version_examples.py`."""
     if content is None or type(content) is int:
-        return type(content)
+        return "nil" if content is None else "integer"
     if isinstance(content, (dict, Mapping)):
         return tuple([(name, _describe_entry_shape(name, part)) for name, part in content.items()])
     if is_tuple_ending_with_status(content):

@@ -93,7 +93,7 @@ class VersionReplay:
     def _advance(self, state: State, invoked: int, pending: Sequence[int], used: int) -> _Node:
         """Places the legal reads and refusals, up to the first return of an operation that is not placed."""
         operations, deadlines, invocations = self._operations, self._deadlines, self._invocations
-        remaining = []
+        remaining: list[int] = []
         deadline = NEVER
         earlier = iter(pending)
         while True:
