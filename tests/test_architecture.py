@@ -37,8 +37,11 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "budget",
             "explain.text_formatting",
             "history",
+            "leases.tolerances",
             "models.base",
             "models.work_queues",
+            "ordered.model",
+            "ordered.records",
             "user_models",
             "verdict",
         }
@@ -69,6 +72,11 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
         },
         "checker": {
             "",
+            "explain.text_formatting",
+            "fate.classifier",
+            "fate.description",
+            "fate.record",
+            "fate.verdicts",
             "file_check",
             "follow",
             "formats.convert",
@@ -77,12 +85,18 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "formats.folders",
             "formats.porcupine",
             "history",
+            "leases.anomalies",
+            "leases.tolerances",
             "models.invariants.bank",
             "models.catalog",
             "models.counters",
             "models.invariants.base",
             "models.sets",
             "models.user_model_validation",
+            "ordered.anomalies",
+            "ordered.model",
+            "ordered.records",
+            "ordered.wording",
             "sessions.lagging_replicas",
             "sessions.past_states",
             "questions",
@@ -99,11 +113,16 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "mix",
             "scripted_load",
             "alternating_load",
+            "timed_load",
+            "varied_load",
+            "request_kinds",
             "workload",
             "invariants",
             "invariant_checker",
             "invariant_evaluation",
             "adapter_checks",
+            "leases.workload",
+            "ordered.kinds",
             "queues",
             "watch",
         },
@@ -324,14 +343,15 @@ def test_there_are_no_swallowed_exceptions_todo_comments_or_vague_module_names()
 def test_every_module_is_reachable_from_an_entry_point() -> None:
     """An entry point is a command, an adapter, or a module with a `__main__` guard or whose dotted name is in a string.
 
-    Adapters are loaded by their file names.
+    Adapters are loaded by their file names. The public modules, such as `splitbrain.protocols`, are entry points too.
     """
     by_name = {module.name: module for module in product_modules()}
     texts = [(module.name, module.text) for module in product_modules()] + [("", (ROOT / "splitbrain").read_text())]
     commands = {entry.module_name for entry in COMMANDS.values()}
-    pending = []
+    quoted = {name for other, text in texts for name in re.findall(r'"splitbrain\.([\w.]+)"', text) if name != other}
+    pending = ["harness.bootstrap"]  # `./splitbrain` imports it.
     for name, module in by_name.items():
-        started = any(re.search(rf'"splitbrain\.{re.escape(name)}"', text) for other, text in texts if other != name)
+        started = name in quoted
         command = name.startswith("harness.commands.") and name.rpartition(".")[2] in commands
         adapter = module.relative_path.removeprefix("harness/adapters/") in ADAPTER_FILES
         loaded = name.startswith("harness.adapters.") and (
@@ -339,8 +359,9 @@ def test_every_module_is_reachable_from_an_entry_point() -> None:
         )
         if 'if __name__ == "__main__"' in module.text or name.endswith("__main__") or started or command or loaded:
             pending.append(name)
-    # `./splitbrain`, `splitbrain.runs` and `splitbrain.testing` import these modules.
-    pending += ["harness.bootstrap", "harness.reports.dataframes", "harness.testing"]
+    for module in parse_modules("packaging/splitbrain"):
+        if module.path.parent == ROOT / "packaging/splitbrain":  # Its subfolders are links to the packages.
+            pending += [imported for imported, _ in imported_product_modules(module)]
     reached: set[str] = set()
     while pending:
         name = pending.pop()

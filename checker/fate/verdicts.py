@@ -53,6 +53,12 @@ def add_fate(
             _add_transaction_fate(verdict, history, Classifier(model, by_key, by_key, finals, budget_seconds))
 
 
+def classify_invalid_keys(verdict: Verdict, history: History, model: Model) -> Classifier:
+    objects = split_into_independent_objects(history, model)
+    keys = [row["key"] for row in verdict.per_key if row["verdict"] == "invalid" and row["key"] in objects]
+    return Classifier(model, objects, keys, history.final_indexes)
+
+
 def _split_affordable_keys(verdict: Verdict, history: History, max_transactions: int) -> dict[Hashable, list[Op]]:
     """Returns the operations of all keys or, in a long history, of those in the counterexample."""
     if len(history) <= max_transactions:

@@ -15,9 +15,6 @@ from ..explain import rules
 from ..history import FAIL, OK, Op, freeze
 from .anomalies import CAME_BACK, EXPIRED_EARLY, NEVER_EXPIRED, PERMANENT_KEY_GONE, SURVIVED_REVOCATION, LeaseAnomaly
 from .timers import (
-    CLOCK_FAULT_FIELD,
-    GRACE_SECONDS,
-    MAX_DRIFT,
     SECOND,
     LeaseLog,
     Promise,
@@ -27,6 +24,7 @@ from .timers import (
     get_sent_ns,
     get_ttl_seconds,
 )
+from .tolerances import CLOCK_FAULT_FIELD, GRACE_SECONDS, MAX_DRIFT
 
 
 def _get_lease_name(setter: Op) -> Hashable:

@@ -13,7 +13,8 @@ from ..models.base import BuiltInModel
 from ..verdict import VALID, Verdict
 from .anomalies import ALGORITHM, add_anomalies
 from .key_check import KeyCheck
-from .timers import CLOCK_FAULT_FIELD, LeaseLog
+from .timers import LeaseLog
+from .tolerances import CLOCK_FAULT_FIELD
 
 LEASE_FUNCTIONS = frozenset({"grant", "renew", "revoke"})
 TTL_FUNCTIONS = frozenset({"expire", "persist"})

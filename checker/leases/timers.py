@@ -14,13 +14,9 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from ..history import FAIL, OK, HistoryError, Op
+from .tolerances import MAX_DRIFT, ROUNDING_SECONDS
 
 SECOND = 1_000_000_000
-ROUNDING_SECONDS = 1.0  # A store may count in whole seconds.
-MAX_DRIFT = 0.02
-GRACE_SECONDS = 10.0  # for a store that removes expired keys in batches
-CLOCK_FAULT_FIELD = "since_clock_fault"
-"""The field of a completion with the seconds since the last clock fault ended, or 0 during one."""
 
 
 def get_sent_ns(op: Op) -> int:

@@ -14,10 +14,9 @@ from msgspec.structs import asdict, replace
 from splitbrain.checker import History, Verdict, rules
 from splitbrain.checker.fate.classifier import Classifier
 from splitbrain.checker.fate.record import Anomaly
-from splitbrain.checker.fate.verdicts import RULE_BY_ANOMALY
+from splitbrain.checker.fate.verdicts import RULE_BY_ANOMALY, classify_invalid_keys
 from splitbrain.checker.leases import anomalies as lease_anomalies
 from splitbrain.checker.ordered.anomalies import ALGORITHM as ORDERED_ALGORITHM
-from splitbrain.checker.subhistories import split_into_independent_objects
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
 from splitbrain.harness.analysis.consistency import (
     LEVELS_WITH_LINEARIZABLE_UPDATES,
@@ -190,7 +189,7 @@ def _further_findings(
 ) -> Iterator[Finding]:
     workload, consistency = base.subject, base.promise
     events = [event for event in correct_responding_nodes(log) if event.get("workload") == workload]
-    classifier = _classify_invalid_keys(workload, events, verdict)
+    classifier = classify_invalid_keys(verdict, History.from_events(events), WORKLOADS[workload].judge())
     binding_events = events if consistency == LINEARIZABLE else drop_reads_before_heal(events)
     for other in explain_other_invalid_keys(workload, binding_events, verdict):
         # The classifier knows better than the check of a single key what became of a missing update.
@@ -239,13 +238,6 @@ def _add_role(finding: Finding, invoked_ns: int | None, return_index: int | None
         return finding
     node = roles.addressed_nodes.get(return_index, finding.node)
     return replace(finding, part=roles.role_during(node, invoked_ns, finding.at_ns))
-
-
-def _classify_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Classifier:
-    history, model = History.from_events(events), WORKLOADS[workload].judge()
-    objects = split_into_independent_objects(history, model)
-    keys = [row["key"] for row in verdict.per_key if row["verdict"] == "invalid" and row["key"] in objects]
-    return Classifier(model, objects, keys, history.final_indexes)
 
 
 def _sample_missed_updates(base: Finding, classifier: Classifier, roles: NodeRoles) -> Iterator[Finding]:

@@ -297,7 +297,7 @@ def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: A
         )
     for move in COMPOUND_FAULTS.values():
         if f"{COMPOUND.name}:{move.name}" in faults:
-            for fault_type in move.fault_types & OPERATOR_TYPES:
+            for fault_type in sorted(move.fault_types & OPERATOR_TYPES):
                 _require_adapter_supports_fault(plan, fault_type, capabilities)
     if plan.roles:
         return faults  # The store has several kinds of node. The faults for each kind are chosen later.

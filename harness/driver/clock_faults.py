@@ -20,7 +20,7 @@ def _skews_clocks(fault: Fault) -> bool:
 def measure_seconds_since_clock_fault(log: RunLog, active_faults: Collection[str], now_ns: int) -> float | None:
     """Returns 0 until the end of a clock fault is confirmed, and None if there has been none."""
     fault_ids = {fault.id for fault in log.schedule if _skews_clocks(fault)}
-    ends_ns = dict.fromkeys(fault_ids.intersection(active_faults), now_ns)
+    ends_ns = dict.fromkeys(sorted(fault_ids.intersection(active_faults)), now_ns)
     for step in log.fault_steps:
         if step.fault in fault_ids and step.phase == FaultPhase.REQUESTED:
             ends_ns[step.fault] = now_ns

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checker.leases.timers import CLOCK_FAULT_FIELD
+from splitbrain.checker.leases.tolerances import CLOCK_FAULT_FIELD
 from splitbrain.harness.adapters.clients.responders import (
     RESPONDERS_FILE,
     get_actual_responding_node,

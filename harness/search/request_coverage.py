@@ -41,7 +41,7 @@ def count_request_tries(plan: Plan, history: Iterable[Event]) -> dict[str, int]:
             continue
         argument = arguments.pop(event["op"], None)
         if event["type"] == "ok" or event.get("error", ("",))[0] == "cas-mismatch":
-            for kind in _classify_request(event, argument):
+            for kind in sorted(_classify_request(event, argument)):
                 tries[kind] = tries.get(kind, 0) + 1
     if tries and tries.keys().isdisjoint(plan.adapter_requests):
         tries |= {kind: 1 for kind in list_optional_requests(plan) if kind in plan.adapter_requests}
@@ -78,16 +78,16 @@ def rate_repeating_requests(runs: Sequence[RunRequests], optional_kinds: Collect
 
     The chance follows the share of failures among the runs that sent the kind. So an innocent kind soon comes back.
     """
-    run_counts = Counter(kind for run in runs for kind in run.tried | run.suspects)
-    suspect_counts = Counter(kind for run in runs for kind in run.suspects)
+    run_counts = Counter(kind for run in runs for kind in sorted(run.tried | run.suspects))
+    suspect_counts = Counter(kind for run in runs for kind in sorted(run.suspects))
     chances = {kind: MAX_OMISSION_CHANCE * count / run_counts[kind] for kind, count in suspect_counts.items()}
-    for signature in {signature for run in runs for signature in run.signatures}:
+    for signature in sorted({signature for run in runs for signature in run.signatures}):
         failed = [run for run in runs if signature in run.signatures]
         if len(failed) < 2 or frozenset.intersection(*(run.suspects for run in failed)):
             continue
         # A request can also do damage that only other requests show. Its kind is among those that all these runs sent.
         common = _keep_most_specific(set(optional_kinds).intersection(*(run.tried for run in failed)))
         limit = MAX_OMISSION_CHANCE if len(common) <= FEW_KINDS else BISECTING_OMISSION_CHANCE
-        for kind in common:
+        for kind in sorted(common):
             chances[kind] = max(chances.get(kind, 0), limit * len(failed) / run_counts[kind])
     return chances

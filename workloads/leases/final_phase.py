@@ -10,7 +10,7 @@ import itertools
 
 from msgspec.structs import replace
 
-from splitbrain.checker.leases.timers import GRACE_SECONDS, MAX_DRIFT
+from splitbrain.checker.leases.tolerances import GRACE_SECONDS, MAX_DRIFT
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.healed_cluster import HealedCluster
 from splitbrain.workloads.load import SECOND

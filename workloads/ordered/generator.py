@@ -40,7 +40,7 @@ class OrderedGenerator:
         self._active: deque[Round] = deque(maxlen=MAX_ACTIVE_ROUNDS)
         self._open_requests: Counter[str] = Counter()  # by the prefix of their round
         self._queue: deque[Op] = deque()
-        self._written_keys: set[tuple[str, str]] = set()
+        self._written_keys: dict[tuple[str, str], None] = {}
 
     def apply_settings(self, settings: GeneratorSettings) -> None:
         self._kinds = [kind for kind in REQUEST_KINDS if kind not in settings.disabled_requests]
@@ -56,7 +56,7 @@ class OrderedGenerator:
             self._queue.extend(self._draw_ops(free))
         op = self._queue.popleft()
         self._open_requests[op.key] += op.f != "compact"
-        self._written_keys.update((op.key, read["key"]) for read in list_final_requests([op.value]))
+        self._written_keys |= dict.fromkeys((op.key, read["key"]) for read in list_final_requests([op.value]))
         return op
 
     def observe(self, op: Op) -> None:
@@ -79,7 +79,7 @@ class OrderedGenerator:
             return self._draw_requests(current, "put", free, OPENING_RACE_PROBABILITY)
         if draw.random() < REVISIT_PROBABILITY:
             earlier = draw.choice(self._rounds)
-            return self._draw_requests(earlier, "scan" if "scan" in earlier.functions else "get", free, 0)
+            return self._draw_requests(earlier, "scan" if "scan" in earlier.enabled_functions else "get", free, 0)
         return self._draw_requests(current, current.draw_function(), free, current.race_probability)
 
     def _draw_requests(self, round_: Round, f: str, free: int, race_probability: float) -> list[Op]:

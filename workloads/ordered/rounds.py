@@ -42,7 +42,7 @@ class Round:
         by_version = {kind for kind in self._kinds if kind.endswith(":if-version")}
         if by_version and not self._may_be_missing:
             self._kinds -= draw.choice((DELETES, by_version))
-        self.functions = [f for f in WEIGHTS if f in self._kinds]
+        self.enabled_functions = [f for f in WEIGHTS if f in self._kinds]
         self.prefix = f"ord{number}{'/' if 'key:path' in self._kinds else '-'}"
         self._keys, self._bounds = self._draw_keys()
         self.remaining_requests = len(self._keys) * draw.choice(REQUESTS_PER_KEY)
@@ -53,7 +53,7 @@ class Round:
         self._size = draw.choice(sizes or [0])
 
     def draw_function(self) -> str:
-        return self._draw.choices(self.functions, [WEIGHTS[f] for f in self.functions])[0]
+        return self._draw.choices(self.enabled_functions, [WEIGHTS[f] for f in self.enabled_functions])[0]
 
     def draw_key(self) -> str:
         return self._draw.choice(self._keys)
@@ -151,7 +151,9 @@ class Round:
         return request
 
     def _draw_branch(self) -> list[Record]:
-        functions = [f for f in self.functions if f in {"get", "put", "delete"} or f"transaction:{f}" in self._kinds]
+        functions = [
+            f for f in self.enabled_functions if f in {"get", "put", "delete"} or f"transaction:{f}" in self._kinds
+        ]
         untouched = self._draw.sample(self._keys, len(self._keys))  # etcd refuses to update a key twice.
         steps = []
         for f in self._draw.choices(functions, [WEIGHTS[f] for f in functions], k=self._draw.randint(1, 3)):
