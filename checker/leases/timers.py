@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
-from itertools import accumulate
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -54,9 +53,10 @@ class RunningMaximum:
         """Each entry is (position of the completion, rank, operation)."""
         ordered = sorted(entries, key=itemgetter(0))
         self._positions = [entry[0] for entry in ordered]
-        self._best: list[tuple[float, float, Op]] = list(
-            accumulate(ordered, lambda best, entry: entry if entry[1] > best[1] else best)
-        )
+        self._best = ordered[:1]
+        for entry in ordered[1:]:
+            best = self._best[-1]
+            self._best.append(entry if entry[1] > best[1] else best)
 
     def find_before(self, position: int) -> Op | None:
         count = bisect_left(self._positions, position)
