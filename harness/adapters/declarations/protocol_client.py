@@ -10,7 +10,6 @@ from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.client_program.client_program_config import find_client_program
 from splitbrain.harness.adapters.declarations.optional_attributes import DeclarationError
 from splitbrain.harness.adapters.protocol_clients.base import ProtocolClient
-from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 
 CLIENTS_PACKAGE = ProtocolClient.__module__.rpartition(".")[0]
 # An adapter may override these without changing how operations are sent.
@@ -39,7 +38,7 @@ def read_protocol_declaration(adapter: System) -> ProtocolDeclaration | None:
     if not isinstance(adapter, ProtocolClient):
         return None
     members = {"connect": System.connect, **list_client_members(adapter)}
-    for name, default in {**OrderedGuarantees()._asdict(), **members}.items():
+    for name, default in members.items():
         if type(default) in {bool, str} and not isinstance(getattr(adapter, name, default), type(default)):
             raise DeclarationError(f"{name} must be {'text in quotes' if type(default) is str else 'True or False'}")
     if adapter.skip_probes and not set(adapter.skip_probes).issubset(adapter.list_probes()):

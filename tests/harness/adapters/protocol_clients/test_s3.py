@@ -202,7 +202,7 @@ def test_attributes_change_the_assumptions_and_are_validated(store):
     store.scans_are_fresh = False
     assert "scans_are_fresh" not in read_capabilities(store).protocol.assumptions
     store.scans_are_fresh = "no"
-    with pytest.raises(AdapterError, match="scans_are_fresh must be True or False"):
+    with pytest.raises(AdapterError, match="scans_are_fresh is 'no'; it must be True or False"):
         read_capabilities(store)
     store.acces_key = "x"
     assert "did you mean access_key" in describe_misspelled_attributes(store, "acces_key = 'x'")[0]
