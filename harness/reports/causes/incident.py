@@ -14,6 +14,7 @@ from splitbrain.harness.analysis.liveness import FIRST_START_RULE
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.counterexample import find_violating_operation, list_counterexample_operations
+from splitbrain.harness.reports.leader_history import find_latest_election
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
 
@@ -47,11 +48,7 @@ class Incident(msgspec.Struct, frozen=True):
     first_wrong: RecordedOperation | None = None
     fate: Fate | None = None
     error: str = ""  # what a failed node has said about its failure
-
-    @property
-    def writer(self) -> str:
-        """Returns the node that responded to the update, or "" if none did."""
-        return self.update.node if self.update else ""
+    writer: str = ""  # the node that took the update, if known
 
     @property
     def intact_until_ns(self) -> int:
@@ -104,7 +101,21 @@ def _build_response_incident(run: RunFiles, finding: Finding | None, wrong: Reco
     last_good = next((operation for operation in earlier[-1:] if operation.is_read), None)
     first = update or last_good
     start_ns = first.start_ns if first else min(core[0].start_ns, _find_previous_success_ns(run, wrong))
-    return Incident(symptom, start_ns, wrong.last_event_ns, wrong.node, finding, update, last_good, wrong)
+    incident = Incident(symptom, start_ns, wrong.last_event_ns, wrong.node, finding, update, last_good, wrong)
+    return _add_writer(run, incident)
+
+
+def _add_writer(run: RunFiles, incident: Incident) -> Incident:
+    """An extra effect can come from any attempt. That at the leader is more suspect than the last one."""
+    update = incident.update
+    if update is None:
+        return incident
+    writer = update.node
+    if incident.symptom is Symptom.EXTRA_EFFECT and update.completion:
+        election = find_latest_election(run, update.start_ns, run.role_of(writer))
+        if election and any(attempt.get("node") == election.node for attempt in update.completion.attempts):
+            writer = election.node
+    return msgspec.structs.replace(incident, writer=writer)
 
 
 def _find_previous_success_ns(run: RunFiles, wrong: RecordedOperation) -> int:
@@ -130,7 +141,8 @@ def _build_incident_from_fate(
     wrong = find_operation(fate.first_wrong) or violating
     symptom = SYMPTOM_BY_ANOMALY.get(fate.anomaly, Symptom.WRONG_STATE)
     start_ns = min(wrong.start_ns, (update or last_good or list_counterexample_operations(run)[0]).start_ns)
-    return Incident(symptom, start_ns, wrong.last_event_ns, wrong.node, finding, update, last_good, wrong, fate)
+    incident = Incident(symptom, start_ns, wrong.last_event_ns, wrong.node, finding, update, last_good, wrong, fate)
+    return _add_writer(run, incident)
 
 
 def build_node_incident(run: RunFiles, finding: Finding, node: str, at_ns: int) -> Incident:

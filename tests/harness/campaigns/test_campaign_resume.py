@@ -121,7 +121,7 @@ def test_recovered_violation_has_the_role_of_the_node_in_its_signature(tmp_path:
     """Without the node's role, a known failure would get another signature, and count as new."""
     cells = expand_to_cells(SMALL_CAMPAIGN)
     events = []
-    for f, value, node in (("write", 1, "n1"), ("write", 2, "n1"), ("read", 1, "n2")):
+    for f, value, node in (("write", 1, "n1"), ("write", 2, "n1"), ("read", 1, "n2"), ("read", 2, "n2")):
         operation = {"workload": "register", "process": 0, "f": f, "key": "r1", "value": value, "node": node}
         events += [{**operation, "type": "invoke"}, {**operation, "type": "ok"}]
     lines_by_file = {

@@ -104,6 +104,14 @@ def test_leader_that_is_paused_while_its_response_is_on_the_way_has_not_been_dep
     assert "2.010 s: n1 (leader) acknowledged write 2." in story.lines
 
 
+def test_duplicate_is_traced_to_the_attempt_at_the_leader(load):
+    operations = [(2.0, 4.0, "append", 1, 1, "n2"), (5.0, 5.01, "read", None, [1, 1], "n3")]
+    run = load(operations, isolation("n2", 1.5, 2.5), isolation("n1", 2.1, 4), leaders=[(0, "n1")], model="append")
+    run.operations[0].completion.attempts = [{"node": "n1", "error": "not the leader"}, {"node": "n2"}]
+    story = tell_story(run)
+    assert (story.nodes[0], story.told_steps[0].start_ns) == ("n1", 2.1 * SECOND)
+
+
 def test_killed_node_that_last_had_the_value_is_worth_a_look(load):
     operations = [*LOST_WRITE, (3.0, 3.01, "read", None, 2, "n3")]
     assert tell_story(load(operations, node_fault("kill", ["n2", "n3"], 4, 5))).nodes == ["n2", "n3", "n1"]
