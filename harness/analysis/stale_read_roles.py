@@ -113,9 +113,9 @@ class NodeRoles:
         has_resigned = any(name == node and start_ns < at_ns <= reported_by_ns for at_ns, name in self._resignations)
         if has_successor or has_resigned:
             return DEPOSED_LEADER
-        # A leader without a quorum stays new, however long ago it was elected.
+        # A leader without a quorum stays new, however long ago it was elected. The first one has no predecessor.
         has_committed = bisect(self._update_times_ns, elected_ns) < bisect(self._update_times_ns, start_ns)
-        return LEADER if has_committed else NEW_LEADER
+        return LEADER if has_committed or elected_ns < 0 else NEW_LEADER
 
 
 def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, time_scale: float) -> bool:

@@ -301,9 +301,7 @@ def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: A
                 _require_adapter_supports_fault(plan, fault_type, capabilities)
     if plan.roles:
         return faults  # The store has several kinds of node. The faults for each kind are chosen later.
-    unsuitable_types = _list_unsuitable_fault_types(plan.cluster, capabilities)
-    if plan.cluster == "sim" or CHAOS in faults:  # Recorded seeds keep their runs, and chaos adds these moves itself.
-        unsuitable_types += OPERATOR_TYPES
+    unsuitable_types = [*_list_unsuitable_fault_types(plan.cluster, capabilities), *OPERATOR_TYPES]
     return expand_compound_fault_name(
         faults, unsuitable_types, node_count=plan.nodes, has_leader=capabilities.has_leader
     )

@@ -39,7 +39,7 @@ COMPOUND_FAULTS = {
     )
 }
 DEFAULT_COMPOUND_FAULTS = tuple(name for name, compound in COMPOUND_FAULTS.items() if not compound.opt_in)
-# These types need adapter methods. The plain name `compound` gets their moves only by `expand_compound_fault_name`.
+# These types need adapter methods. The plain name `compound` lacks their moves, so that seeds keep their faults.
 OPERATOR_TYPES = frozenset({"members", "transfer"})
 BASIC_COMPOUND_FAULTS = tuple(
     name for name in DEFAULT_COMPOUND_FAULTS if COMPOUND_FAULTS[name].fault_types.isdisjoint(OPERATOR_TYPES)
