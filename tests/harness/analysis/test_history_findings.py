@@ -116,7 +116,7 @@ def test_untraced_cycle_or_final_read_is_not_called_stale(rule: str, index: int,
 
 
 def test_error_in_the_classifier_does_not_hide_the_violation(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(history_findings, "Classifier", None)
+    monkeypatch.setattr(history_findings, "classify_invalid_keys", None)
     log = create_empty_run_log(Plan(workloads=("register",), faults=()), ())
     log.history = make_history("w1@1 w2@1 r1@2 R2@1 R2@2")
     assert [finding.outcome for finding in analyze_run(log).findings] == ["violation", "infrastructure"]
