@@ -168,7 +168,7 @@ def test_the_correct_adapter_passes_all_applicable_steps() -> None:
     assert (result.findings, result.warnings, result.notes) == ([], [], [])
     not_applicable = select_steps(
         *("watching", "trying all other", "reading the local state", "calling the maintenance"),
-        *("trying requests on ordered", "trying a lease", "trying a time to live"),
+        *("trying requests on ordered", "trying a lease", "trying a time to live", "reading through another node"),
     )
     assert result.steps_run == [step.description for step in list_steps() if step not in not_applicable]
 
