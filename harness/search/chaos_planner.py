@@ -31,6 +31,7 @@ from splitbrain.harness.faults.catalog import (
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
 from splitbrain.harness.faults.network.request import REQUEST
+from splitbrain.harness.faults.process.clock import CLOCK
 from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_chosen_nodes
 from splitbrain.harness.faults.scheduling.schedule import postpone_faults
@@ -41,7 +42,7 @@ from splitbrain.harness.search.allowed_faults import (
     list_enabled_opt_in_faults,
 )
 from splitbrain.harness.search.history import SearchHistory
-from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFaults
+from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFaults, should_spare_clocks
 from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"
@@ -83,6 +84,8 @@ def plan_chaos_schedule(
 ) -> tuple[Fault, ...]:
     """Returns the fault schedule of a run, without the fault types that are unavailable on this cluster."""
     kinds_by_type = allowed_variants_by_fault_type(plan, unavailable_types)
+    if should_spare_clocks(plan):
+        kinds_by_type = allowed_variants_by_fault_type(plan, (*unavailable_types, CLOCK.name)) or kinds_by_type
     planner = _EpisodePlanner(plan, search_history, kinds_by_type)
     # Every run must include the user-defined faults, and the faults that the user has aimed at a particular node or
     # group of nodes. If these had to compete with all other faults, they might never be chosen.

@@ -12,7 +12,9 @@ from msgspec.structs import replace
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.faults.network.partition import PARTITION
+from splitbrain.harness.faults.process.clock import CLOCK
 from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.storage.stall import STALL
@@ -26,6 +28,15 @@ LENGTH_IN_TIMERS = (1.1, 1.7)
 FAILOVER_SECONDS = 1.0
 SECONDS_PER_FAULT = 30.0
 AFTERMATH_SECONDS = 1.5  # Early expiry shows only to reads that succeed at once, so no other fault follows that soon.
+SEEDS_PER_CLOCK_RUN = 3
+
+
+def should_spare_clocks(plan: Plan) -> bool:
+    """Timers cannot be judged across a clock fault, so most runs with timers have none, unless the user names one."""
+    if plan.seed % SEEDS_PER_CLOCK_RUN == 0 or not any(WORKLOADS[name].timer_seconds for name in plan.workloads):
+        return False
+    clock_faults = {CLOCK.name, *(name for name, move in COMPOUND_FAULTS.items() if CLOCK.name in move.fault_types)}
+    return all(clock_faults.isdisjoint(name.split(":")) for name in plan.faults)
 
 
 class TimerFaults:
