@@ -34,6 +34,16 @@ class Unsupported(Exception):
     """Raised by a probe if the server lacks a feature. The message is the evidence, such as the server's error."""
 
 
+class Ignored(Unsupported):
+    """Raised by a probe if the server accepts a condition and never honours it, which may also be a bug."""
+
+    def __init__(self, condition: str) -> None:
+        super().__init__(
+            f"the server accepts {condition} but ignores it, so clients that rely on it are unsafe;"
+            " to count that as a violation, put what was left out into the adapter's skip_probes"
+        )
+
+
 def is_external_cluster(settings: Mapping[str, Any]) -> bool:
     return settings.get("cluster") == "elsewhere"  # the stored name of `--cluster external`
 

@@ -77,9 +77,11 @@ class Bucket:
         try:
             return Entry(key, None, _read_etag(self.call("HeadObject", Key=key)))
         except S3Error as error:
-            if error.status == 404:
-                return None
-            raise
+            if error.status != 404:
+                raise
+        # The response to HEAD has no error code. GET has one, and raises if what is missing is not the key.
+        self.get(key)
+        return None
 
     def put(self, key: str, body: bytes, condition: Condition | None = None) -> Reply:
         return self._update("PutObject", condition, Key=key, Body=body)

@@ -11,7 +11,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.protocol_clients.base import Unsupported
+from splitbrain.harness.adapters.protocol_clients.base import Ignored, Unsupported
 from splitbrain.harness.adapters.protocol_clients.s3.bucket import Bucket
 from splitbrain.harness.adapters.protocol_clients.s3.wire import S3Error
 from splitbrain.harness.adapters.protocols.ordered import Condition, Reply, Scan
@@ -43,7 +43,7 @@ def _probe_condition(update: Update, bucket: Bucket, key: str, *, header: str) -
         bucket.put(key, b"old%d" % number)
         if not update(bucket, key, b"new%d" % number, condition).applied:
             return
-    raise Unsupported(f"the server accepted {header} and ignored it, in all {CONDITION_TRIES} tries")
+    raise Ignored(header)
 
 
 def _delete(bucket: Bucket, key: str, _body: bytes, condition: Condition) -> Reply:

@@ -13,6 +13,7 @@ import pytest
 
 from splitbrain import protocols
 from splitbrain.harness.adapter_check.conformance import run_adapter_check
+from splitbrain.harness.adapter_check.server_probe import _describe_missing_features
 from splitbrain.harness.adapter_check.step_catalog import list_steps, list_steps_before_run
 from splitbrain.harness.adapters.api import CasMismatch, Node, NotDone
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
@@ -106,6 +107,20 @@ def test_conditional_puts(store, node, multipart):
     assert not put("4", version=version).applied
 
 
+@pytest.mark.parametrize("response", [make_error(404, "NoSuchBucket"), (404, {}, b"no route")])
+def test_head_reads_only_a_missing_key_as_absent(store, server, node, response):
+    assert not store.ordered_get(node, Get("k", keys_only=True)).entries
+    server.intercept = lambda request: response
+    with pytest.raises(Exception, match="404"):
+        store.ordered_get(node, Get("k", keys_only=True))
+
+
+def test_head_that_misses_an_object_reaches_the_checker(store, server, node):
+    store.write(node, "k", "1")
+    server.intercept = lambda request: request.method == "HEAD" and make_error(404, "NoSuchKey")
+    assert not store.ordered_get(node, Get("k", keys_only=True)).entries
+
+
 def test_damaged_content_reaches_the_checker(store, server, node):
     server.objects["splitbrain", "k"] = b"\xff"
     assert store.read(node, "k") == b"\xff"
@@ -183,7 +198,10 @@ def test_the_probe_does_not_take_a_bug_for_a_missing_feature(store, server, node
         return {"r": make_error(501, "NotImplemented"), "e": make_error(500, "InternalError")}.get(reaction)
 
     server.intercept = intercept
-    assert list(store.probe_server(node, [node])) == ["put:if-absent"] * is_left_out
+    evidence = store.probe_server(node, [node])
+    assert list(evidence) == ["put:if-absent"] * is_left_out
+    note = "".join(_describe_missing_features(evidence))
+    assert ("If-None-Match but ignores it" in note and "skip_probes" in note) == (pattern == "i")
     store.skip_probes = ["put:if-absent"]
     assert not store.probe_server(node, [node])
 
