@@ -35,7 +35,7 @@ from splitbrain.harness.campaigns.compare.paired_runs import (
 )
 from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, WorkerPool
-from splitbrain.harness.campaigns.experiments import run_experiments_on_new_failures
+from splitbrain.harness.campaigns.experiments import add_violations_of_experiments, run_experiments_on_new_failures
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.known_failures import (
@@ -99,6 +99,7 @@ def run_campaign(
             # This comes last, because it may leave threads behind, and the steps above fork.
             if report.ended and with_experiments:
                 run_experiments_on_new_failures(report, progress)
+            report = add_violations_of_experiments(report)
             report = _write_final_results(report, dispatcher.fatal_error, progress)
         if report.ended:
             delete_expired_runs(report, campaign.keep, progress)

@@ -6,6 +6,8 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureBucket
@@ -15,7 +17,7 @@ from splitbrain.harness.failures.experiment import (
     can_experiment_with,
     run_experiment,
 )
-from splitbrain.harness.reports.causes.experiment import read_experiment
+from splitbrain.harness.reports.causes.experiment import read_experiment, read_other_violations
 from splitbrain.harness.util.progress import ProgressReporter
 
 # If time is short, it is better to decide some experiments than to begin all of them.
@@ -46,6 +48,15 @@ def run_experiments_on_new_failures(report: CampaignReport, progress: ProgressRe
             run_experiment(Path(bucket.example.run), report.folder.parent, seconds, progress)
     except KeyboardInterrupt:
         progress.print_message("interrupted: the remaining experiments are left out")
+
+
+def add_violations_of_experiments(report: CampaignReport) -> CampaignReport:
+    """Returns the report with a group for each violation that only an experiment has met."""
+    results = report.results
+    for example in [bucket.example for bucket in results.buckets.values() if bucket.example.run]:
+        for other in read_other_violations(Path(example.run)):
+            results.add_violation_of_experiment(example, other)
+    return replace(report, groups=results.group_failures())
 
 
 def _needs_experiment(results: CampaignResults, known: Sequence[KnownFailure], bucket: FailureBucket) -> bool:

@@ -6,6 +6,7 @@ such as `stale-read/follower`.
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from collections.abc import Container, Mapping, Sequence
 from pathlib import Path
@@ -23,9 +24,14 @@ from splitbrain.harness.analysis.signature_groups import find_group_signature
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.failures.other_violations import OTHER_VIOLATIONS_FOLDER
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.causes.experiment import OtherViolation
+from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
+from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.stats import Estimate, wilson_interval
 from splitbrain.harness.util.text import format_count
 
@@ -69,6 +75,7 @@ class FailureBucket(msgspec.Struct):
     # different timing. One bug can cause several symptoms. So failures with a similar mix of symptoms are attributed to
     # the same bug.
     variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
+    is_from_experiment: bool = False  # whether only an experiment has met it, and none of the campaign's own runs
 
 
 class FailureGroup(msgspec.Struct):
@@ -123,6 +130,7 @@ class FailureGroup(msgspec.Struct):
             key=lambda bucket: (
                 not bucket.example.run,
                 bucket.signature != usual_signature,
+                bucket.is_from_experiment,
                 bucket.example.rank,
             ),
         )
@@ -250,6 +258,27 @@ class CampaignResults:
         if run_folder and (not bucket.example.run or example.rank < bucket.example.rank):
             bucket.example = example
 
+    def add_violation_of_experiment(self, subject: FailureExample, other: OtherViolation) -> None:
+        """Counts a violation that the experiment on `subject` has met, unless its cell has it already."""
+        signature = self.qualify_signature(subject.cell, other.signature)
+        if (subject.cell, signature) in self.buckets:
+            return
+        self.tallies[subject.cell].violations[signature] += 1
+        # The campaign's folder may have been moved since the experiment.
+        folder = Path(subject.run, OTHER_VIOLATIONS_FOLDER, Path(other.run).name)
+        example = replace(
+            subject,
+            reason=f"{other.reason} (in an experiment)",
+            command=shlex.join([PROGRAM, "replay", relative_to_cwd(folder), "--budget", REPLAY_BUDGET]),
+            run=str(folder),
+            scenario="",
+            story=(),
+            is_primary=other.is_primary,
+        )
+        self.buckets[subject.cell, signature] = FailureBucket(
+            signature, subject.cell, example, runs=1, is_from_experiment=True
+        )
+
     def qualify_signature(self, cell_index: int, signature: str) -> str:
         """Prefixes a failure's label with the store's name, as in `etcd: stale-read/follower`.
 
@@ -295,9 +324,9 @@ class CampaignResults:
         Only the configurations in which those failures occurred at least once are counted.
         """
         total_runs = sum(self.tallies[index].run_count for index in group.cell_indexes)
-        # `group.run_count` counts a run once per failure, so it can exceed the number of runs. Cap it, so that the
-        # failure rate is at most 100 %.
-        return wilson_interval(min(group.run_count, total_runs), total_runs)
+        failed_runs = sum(bucket.runs for bucket in group.buckets if not bucket.is_from_experiment)
+        # A run counts once for each of its failures, so the sum can exceed the number of runs.
+        return wilson_interval(min(failed_runs, total_runs), total_runs)
 
 
 def group_failures_by_similar_symptoms(failures: Sequence[Mapping[str, int]]) -> list[int]:

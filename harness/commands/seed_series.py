@@ -17,7 +17,7 @@ from splitbrain.harness.analysis.signature_groups import find_group_signature
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.failures.experiment import EXPERIMENT_BUDGET_SHARE, can_experiment_with, run_experiment
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.causes.experiment import Experiment, read_experiment
+from splitbrain.harness.reports.causes.experiment import Experiment, read_experiment, read_other_violations
 from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.series import RunSeries, open_series
@@ -32,7 +32,7 @@ class RunGroup(msgspec.Struct, frozen=True):
     """The runs of a search that have a violation with the same signature. The field names are keys of `--json`."""
 
     signature: str
-    runs: list[int]  # counted from 1
+    runs: list[int]  # counted from 1; empty if only an experiment has met the violation
     run: str  # the folder of the example
     experiment: Experiment | None
 
@@ -136,11 +136,18 @@ def group_runs_by_violation_type(results: Sequence[RunResult]) -> dict[str, list
 def summarize_groups(results: Sequence[RunResult]) -> list[RunGroup]:
     """Returns the groups of failures, the worst first."""
     findings = [finding for result in results for finding in result.findings if finding.is_store_failure]
-    worst_first = [compute_finding_signature(finding) for finding in sort_root_causes_first(findings)]
     groups = []
     for signature, numbers in group_runs_by_violation_type(results).items():
         # A run's report and its experiment are about its primary violation.
         example = next((result for result in results if _find_primary_signature(result) == signature), None)
         experiment = read_experiment(Path(example.run)) if example else None
         groups.append(RunGroup(signature, numbers, (example or results[numbers[0] - 1]).run, experiment))
+    failed_runs = [Path(result.run) for result in results if result.outcome == Outcome.VIOLATION]
+    others = [other for folder in failed_runs for other in read_other_violations(folder)]
+    findings += [other.finding for other in others]
+    worst_first = [compute_finding_signature(finding) for finding in sort_root_causes_first(findings)]
+    for other in others:
+        is_own_group = find_group_signature(other.signature, worst_first) == other.signature
+        if is_own_group and all(group.signature != other.signature for group in groups):
+            groups.append(RunGroup(other.signature, [], other.run, None))
     return sorted(groups, key=lambda group: worst_first.index(group.signature))

@@ -52,7 +52,8 @@ def print_results_of_runs(results: Sequence[RunResult], *, has_printed_passes: b
         print_lines_with_label("coverage", *(coverage_lines[:1] if Outcome.VIOLATION in outcomes else coverage_lines))
     details = []
     for group in summarize_groups(results):
-        details.append(f"{_format_run_numbers(group.runs)}: {describe_failure_signature(group.signature)}")
+        runs = _format_run_numbers(group.runs) if group.runs else "in an experiment"
+        details.append(f"{runs}: {describe_failure_signature(group.signature)}")
         if group.experiment:
             details += [f"    {line}" for line in group.experiment.lines]
         page = Path(group.run, "report.html")

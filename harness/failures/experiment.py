@@ -20,7 +20,6 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.analysis.findings import NODE_FAILURE_CHECKS, Finding, find_primary_violation
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
@@ -28,8 +27,13 @@ from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
 from splitbrain.harness.failures.incident_load import focus_load_on_incident
+from splitbrain.harness.failures.other_violations import keep_other_violations
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.failures.same_failure import UNDECIDED_ANOMALIES, is_same_violation
+from splitbrain.harness.failures.same_failure import (
+    has_repeat,
+    is_repeat,
+    may_be_repeat,
+)
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
 from splitbrain.harness.outcome import Check, Outcome
@@ -44,7 +48,6 @@ from splitbrain.harness.reports.causes.experiment import (
 )
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.run_report import write_report
-from splitbrain.harness.reports.text.findings import format_finding_for_terminal
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
 from splitbrain.harness.runner.run import run_scenario
@@ -66,7 +69,6 @@ MIN_RUNS_PER_TRIAL = 3
 MAX_RUNS_PER_TRIAL = 8
 MAX_FAULTS_TO_SPLIT = 4
 MAX_REASON_LENGTH = 160
-OTHER_VIOLATIONS_FOLDER = "experiment"
 
 
 def can_experiment_with(plan: Plan) -> bool:
@@ -155,33 +157,17 @@ def _plan_trials(run: RunFiles) -> tuple[_RunningTrial, list[_RunningTrial]]:
     return _RunningTrial(build_repeating_scenario(original, [], seconds), Trial()), list(trials.values())
 
 
-def _may_be_repeat(expected: Finding, found: Finding) -> bool:
-    """Either may be the special case: without faults, a stale read by a restarted node comes back as a follower's."""
-    return is_same_violation(expected, found) or is_same_violation(found, expected)
-
-
-def _is_repeat(expected: Finding, found: Finding) -> bool:
-    """An undecided anomaly and a decided one may come from two bugs, so neither proves anything about the other."""
-    is_either_undecided = expected.rule in UNDECIDED_ANOMALIES or found.rule in UNDECIDED_ANOMALIES
-    return _may_be_repeat(expected, found) and (expected.rule == found.rule or not is_either_undecided)
-
-
-def _adds_nothing(earlier: Finding, found: Finding) -> bool:
-    """A run that decides an earlier, undecided anomaly is worth keeping: it may be the only proof of a loss."""
-    return _is_repeat(earlier, found) or (found.rule in UNDECIDED_ANOMALIES and _may_be_repeat(earlier, found))
-
-
 def _has_same_failure(expected: Finding, result: RunResult, *, stops_at_violation: bool) -> bool | None:
     """Returns None if the run has no verdict on that, for example because another violation has cut it short."""
     if result.outcome == Outcome.PASS:
         return False
-    if any(_is_repeat(expected, found) for found in result.findings if found.is_store_failure):
+    if has_repeat(expected, result):
         return True
-    if stops_at_violation or any(_is_repeat(expected, symptom) for symptom in result.symptoms):
+    if stops_at_violation or any(is_repeat(expected, symptom) for symptom in result.symptoms):
         return None
     for found in result.findings:
         has_ended_load = found.check in {*NODE_FAILURE_CHECKS, Check.LIVENESS}
-        if has_ended_load or not found.is_violation or _may_be_repeat(expected, found):
+        if has_ended_load or not found.is_violation or may_be_repeat(expected, found):
             return None
     return False
 
@@ -192,13 +178,13 @@ class _Experimenter:
         if violation is None:
             raise UsageError(f"{run.folder} records no violation")
         self._folder = run.folder
-        self._findings = run.findings
+        self._run = run
         self._violation = violation
         self._scratch_folder = scratch_folder
         self._series = series
         self._progress = progress
         self._control, self._trials = _plan_trials(run)
-        self._other_violations: dict[str, OtherViolation] = {}
+        self._other_violations: list[OtherViolation] = []
         self._earlier_seconds = 0.0
         self._run_seconds = self._control.scenario.plan.seconds + ESTIMATED_OVERHEAD_SECONDS
 
@@ -227,12 +213,12 @@ class _Experimenter:
         for trial in (self._control, *self._trials):
             if record := records.get(trial.record.fault_ids):
                 trial.record = replace(trial.record, failed=record.failed, runs=record.runs)
-        self._other_violations = {other.signature: other for other in earlier.other_violations}
+        self._other_violations = list(earlier.other_violations)
         self._earlier_seconds = earlier.wall_seconds
 
     def _conclude(self) -> Experiment:
         experiment = conclude_experiment(
-            self._control.record, [trial.record for trial in self._trials], list(self._other_violations.values())
+            self._control.record, [trial.record for trial in self._trials], self._other_violations
         )
         return replace(experiment, wall_seconds=round(self._earlier_seconds + self._series.elapsed_seconds, 1))
 
@@ -273,27 +259,10 @@ class _Experimenter:
                 trial.stops_at_violation = False
             reason = textwrap.shorten(result.reasons[0], MAX_REASON_LENGTH)
             self._progress.print_message(f"  {label}: not counted ({result.outcome}: {reason})")
-        self._keep_run_if_violation_is_new(result)
+        self._other_violations += keep_other_violations(self._run, result, self._other_violations)
+        shutil.rmtree(result.run, ignore_errors=True)
         write_experiment(self._folder, self._conclude())
         return result
-
-    def _keep_run_if_violation_is_new(self, result: RunResult) -> None:
-        signatures = set(compute_violation_signatures(result.findings)) - self._other_violations.keys()
-        new_findings = [
-            finding
-            for finding in result.findings
-            if compute_finding_signature(finding) in signatures
-            and not any(_adds_nothing(earlier, finding) for earlier in self._findings)
-        ]
-        if not new_findings:
-            shutil.rmtree(result.run, ignore_errors=True)
-            return
-        kept_run = self._folder / OTHER_VIOLATIONS_FOLDER / Path(result.run).name
-        kept_run.parent.mkdir(exist_ok=True)
-        shutil.move(result.run, kept_run)
-        for finding in new_findings:
-            signature, headline = compute_finding_signature(finding), format_finding_for_terminal(finding)[0]
-            self._other_violations[signature] = OtherViolation(signature, headline, str(kept_run))
 
 
 class _TrialProgress(SilentProgress):

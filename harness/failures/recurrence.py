@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,11 +25,11 @@ from splitbrain.harness.failures.incident_load import focus_load_on_incident
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
     compute_replay_statistics,
-    has_expected_failure,
+    find_original_violation,
+    has_original_failure,
     prepare_real_replay,
 )
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
-from splitbrain.harness.failures.same_failure import find_violation_to_reproduce, has_same_violation
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -121,13 +122,14 @@ def replay_until_failure_recurs(
     """
     recorded, schedule, command = prepare_real_replay(source, cluster, results_folder, build, progress)
     command += f" --budget {budget_seconds:g}"
-    violation, scenarios = _choose_scenarios(source, recorded, budget_seconds)
+    violation = find_original_violation(source)
+    is_same = partial(has_original_failure, source, violation)
+    scenarios: Iterator[Scenario] = itertools.repeat(recorded)
+    if violation and source.run_folder:
+        last_resort = [recorded] if recorded.plan.seconds < budget_seconds / 2 else []
+        all_series = plan_attempts(recorded, read_run(source.run_folder))
+        scenarios = itertools.chain.from_iterable(planned + last_resort for planned in all_series)
     attempts: list[Attempt] = []
-
-    def is_same(result: RunResult) -> bool:
-        if violation is None:
-            return has_expected_failure(recorded.failure, result)
-        return has_same_violation(violation, result)
 
     def run_attempt(scenario: Scenario) -> RunResult:
         faults = "the recorded schedule" if scenario is recorded else _describe_faults(scenario)
@@ -146,20 +148,6 @@ def replay_until_failure_recurs(
                 break
     statistics = compute_replay_statistics(cluster, recorded.failure, series.results, schedule, is_same)
     return Recurrence(violation, attempts, statistics, series.elapsed_seconds)
-
-
-def _choose_scenarios(
-    source: ReplaySource, recorded: Scenario, budget_seconds: float
-) -> tuple[Finding | None, Iterator[Scenario]]:
-    """Returns the violation to bring back, and an endless sequence of attempts."""
-    if source.run_folder is None or source.scenario.plan.cluster == "sim":
-        return None, itertools.repeat(recorded)
-    run = read_run(source.run_folder)
-    violation = find_violation_to_reproduce(run)
-    if violation is None:
-        return None, itertools.repeat(recorded)
-    last_resort = [recorded] if recorded.plan.seconds < budget_seconds / 2 else []
-    return violation, itertools.chain.from_iterable(series + last_resort for series in plan_attempts(recorded, run))
 
 
 def _describe_faults(scenario: Scenario) -> str:

@@ -20,7 +20,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import Failure, convert_violations_to_failure_records
+from splitbrain.harness.analysis.findings import Failure, Finding, convert_violations_to_failure_records
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, Plan
 from splitbrain.harness.driver.recorder import read_json_lines
@@ -32,6 +32,7 @@ from splitbrain.harness.failures.replay_scenario_loader import (
     load_run_or_scenario_to_replay,
     read_recorded_code_versions,
 )
+from splitbrain.harness.failures.same_failure import find_violation_to_reproduce, has_same_violation
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.sim_to_real import (
     TranslatedSchedule,
@@ -44,6 +45,7 @@ from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.crashes.records import CrashParameters
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
+from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
 from splitbrain.harness.run_dir import relative_to_cwd
@@ -206,8 +208,22 @@ def replay_on_real_cluster(
         )
         for number, result in enumerate(runs, 1):
             progress.print_message(f"{number} of {times}: {result.outcome}, {result.failure or 'no failure'}")
-    is_same = partial(has_expected_failure, scenario.failure)
+    is_same = partial(has_original_failure, source, find_original_violation(source))
     return compute_replay_statistics(cluster, scenario.failure, series.results, schedule, is_same)
+
+
+def find_original_violation(source: ReplaySource) -> Finding | None:
+    """Returns None unless the source is a failed run on real nodes."""
+    if source.run_folder is None or source.scenario.plan.cluster == "sim":
+        return None
+    return find_violation_to_reproduce(read_run(source.run_folder))
+
+
+def has_original_failure(source: ReplaySource, violation: Finding | None, result: RunResult) -> bool:
+    """Without the original `violation`, only the scenario's coarse record of the failure can be compared."""
+    if violation is None:
+        return has_expected_failure(source.scenario.failure, result)
+    return has_same_violation(violation, result)
 
 
 def prepare_real_replay(

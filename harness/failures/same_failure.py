@@ -1,4 +1,8 @@
-"""Decides whether a run on real nodes shows the same failure as an earlier one."""
+"""Decides whether a run on real nodes shows the same failure as an earlier one.
+
+`is_same_violation` says whether a failure has come back, perhaps with more evidence. A claim about its cause, such as
+"needs no fault", takes a repeat: the same anomaly, decided equally far, which no worse violation of the run explains.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,6 @@ from splitbrain.harness.analysis.failure_signature import compute_finding_signat
 from splitbrain.harness.analysis.findings import Finding, find_primary_violation
 from splitbrain.harness.analysis.stale_read_roles import EXPLAINED_ROLES
 from splitbrain.harness.failures.sim_to_real import node_error_signature
-from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.runner.run_result import RunResult
 
@@ -35,13 +38,19 @@ def has_same_violation(expected: Finding, result: RunResult) -> bool:
     return any(is_same_violation(expected, finding) for finding in (*result.findings, *result.symptoms))
 
 
-def has_identical_violation(expected: Finding, result: RunResult) -> bool:
-    """Counts neither symptoms nor related anomalies, which a second bug could cause. "Needs no fault" rests on this."""
-    return any(
-        is_same_violation(expected, finding)
-        and (expected.check != Check.HISTORY or _name_anomaly(finding) == _name_anomaly(expected))
-        for finding in result.findings
-    )
+def has_repeat(expected: Finding, result: RunResult) -> bool:
+    return any(is_repeat(expected, finding) for finding in result.findings if finding.is_store_failure)
+
+
+def is_repeat(expected: Finding, found: Finding) -> bool:
+    """An undecided anomaly and a decided one may come from two bugs, so neither proves anything about the other."""
+    is_either_undecided = expected.rule in UNDECIDED_ANOMALIES or found.rule in UNDECIDED_ANOMALIES
+    return may_be_repeat(expected, found) and (expected.rule == found.rule or not is_either_undecided)
+
+
+def may_be_repeat(expected: Finding, found: Finding) -> bool:
+    """Either may be the special case: without faults, a stale read by a restarted node comes back as a follower's."""
+    return is_same_violation(expected, found) or is_same_violation(found, expected)
 
 
 def is_same_violation(expected: Finding, actual: Finding) -> bool:

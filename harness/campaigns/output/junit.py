@@ -81,6 +81,12 @@ def _generate_test_case_per_run(report: CampaignReport, cell_index: int) -> Iter
         case = _make_test_case(report, cell, f"seed {record.seed}", record.wall_seconds)
         _add_outcome_element(case, record.outcome, lines, is_known=bool(failures) and not new_reasons)
         yield case
+    for bucket in report.results.buckets.values():
+        if bucket.cell == cell_index and bucket.is_from_experiment:
+            lines = [bucket.example.reason, f"run: {bucket.example.run}", f"again: {bucket.example.command}"]
+            case = _make_test_case(report, cell, f"experiment {bucket.signature}", 0)
+            _add_outcome_element(case, Outcome.VIOLATION, lines, is_known=bucket.signature in known_signatures)
+            yield case
 
 
 def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> ET.Element:

@@ -25,12 +25,13 @@ from splitbrain.harness.config.load_variation import describe_varied_load, list_
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.episodes import Episode
+from splitbrain.harness.failures.other_violations import keep_other_violations
 from splitbrain.harness.failures.recurrence import plan_attempts
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
 from splitbrain.harness.failures.same_failure import (
     find_violation_to_reproduce,
-    has_identical_violation,
+    has_repeat,
     has_same_violation,
     is_same_violation,
 )
@@ -46,6 +47,7 @@ from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import (
     Conclusion,
+    OtherViolation,
     Trial,
     conclude_experiment,
     read_experiment,
@@ -197,7 +199,8 @@ class _RealShrinker:
             raise UsageError(f"{run.folder} did not fail: name a run that ended as a violation")
         self.best = scenario
         self.candidate_count = 0
-        self._best_run = run
+        self._original_run = self._best_run = run
+        self._other_violations: list[OtherViolation] = []
         self._violation = violation
         self._scratch_folder = scratch_folder
         self._series = series
@@ -279,10 +282,9 @@ class _RealShrinker:
                 earlier.conclusion == Conclusion.NEEDS_NO_FAULT or experiment.conclusion == Conclusion.UNDECIDED
             ):
                 continue
+            others = (*(earlier.other_violations if earlier else ()), *self._other_violations)
             try:
-                write_experiment(
-                    folder, replace(experiment, other_violations=earlier.other_violations if earlier else ())
-                )
+                write_experiment(folder, replace(experiment, other_violations=others))
                 if (folder / "report.html").is_file():
                     write_report(folder)
             except OSError as error:
@@ -362,11 +364,10 @@ class _RealShrinker:
             if self._judge_run(scenario, result):
                 self._failed_runs.append(Path(result.run))
                 return True
-            if signatures := compute_violation_signatures(result.findings):
-                self._progress.print_message(f"a run had another failure: {', '.join(signatures)}")
+            self._keep_other_violations(result)
             if result.outcome == Outcome.INFRASTRUCTURE and attempt == MAX_ATTEMPTS_PER_RUN and not self._accepted:
                 raise ClusterError(f"the scenario cannot be run here: {result.reasons[0]} (files: {result.run})")
-            shutil.rmtree(result.run)
+            shutil.rmtree(result.run, ignore_errors=True)
             if result.outcome == Outcome.VIOLATION and self._stops_at_violation:
                 # The expected violation might have come later. So from now on, let every run finish.
                 self._stops_at_violation = False
@@ -376,14 +377,26 @@ class _RealShrinker:
         # example because shrinking has left too few nodes. Treat it as not reproducing the failure.
         return False
 
+    def _keep_other_violations(self, result: RunResult) -> None:
+        if signatures := compute_violation_signatures(result.findings):
+            self._progress.print_message(f"a run had another failure: {', '.join(signatures)}")
+        try:
+            others = keep_other_violations(self._original_run, result, self._other_violations)
+        except OSError as error:
+            self._progress.print_message(f"that run could not be kept: {error}")
+            return
+        self._other_violations += others
+        if others:
+            self._progress.print_message(f"that run is kept in {others[0].run}")
+
     def _judge_run(self, scenario: Scenario, result: RunResult) -> bool:
         """Returns whether the run has the same failure. Adds a run without faults to the control."""
         if not scenario.faults:
-            is_identical = has_identical_violation(self._violation, result)
-            if is_identical or result.outcome == Outcome.PASS:
-                self._control = Trial(failed=self._control.failed + is_identical, runs=self._control.runs + 1)
+            is_repeat = has_repeat(self._violation, result)
+            if is_repeat or result.outcome == Outcome.PASS:
+                self._control = Trial(failed=self._control.failed + is_repeat, runs=self._control.runs + 1)
             if self._accepted and self.best.faults:
-                return is_identical
+                return is_repeat
         return has_same_violation(self._violation, result)
 
     def _run_within_budget(self, scenario: Scenario, status: str, budget_share: float) -> RunResult:

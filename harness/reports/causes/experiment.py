@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.util.files import JSON_READ_ERRORS, write_atomically
 from splitbrain.harness.util.stats import fisher_exact_p_value
 from splitbrain.harness.util.text import format_count
@@ -44,6 +45,8 @@ class OtherViolation(msgspec.Struct, frozen=True):
     signature: str
     reason: str
     run: str  # the run's folder
+    finding: Finding
+    is_primary: bool  # whether that run's report is about it
 
 
 class Experiment(msgspec.Struct, frozen=True):
@@ -107,6 +110,11 @@ def read_experiment(run_folder: Path) -> Experiment | None:
         return msgspec.json.decode((run_folder / EXPERIMENT_FILE).read_bytes(), type=Experiment)
     except JSON_READ_ERRORS:
         return None
+
+
+def read_other_violations(run_folder: Path) -> tuple[OtherViolation, ...]:
+    experiment = read_experiment(run_folder)
+    return experiment.other_violations if experiment else ()
 
 
 def write_experiment(run_folder: Path, experiment: Experiment) -> None:

@@ -7,8 +7,9 @@ from splitbrain.checker import rules
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import experiments
 from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.failure_groups import GroupStatus, read_campaign_summary
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.causes.experiment import Trial, conclude_experiment, write_experiment
+from splitbrain.harness.reports.causes.experiment import OtherViolation, Trial, conclude_experiment, write_experiment
 from tests.support.harness.fake_campaign import (
     STALE_FOLLOWER_READ,
     FakeRunner,
@@ -89,3 +90,16 @@ def test_campaign_that_was_killed_in_an_experiment_continues_it_with_the_remaini
             run_fake_campaign(tmp_path, runner, campaign)
     assert run_fake_campaign(tmp_path, runner, campaign).ended
     assert (runner.seeds, budgets) == ([1], {1: 120})
+
+
+def test_violation_that_only_an_experiment_meets_gets_a_group(tmp_path, monkeypatch):
+    def meet_loss(folder, *_):
+        loss = OtherViolation(rules.LOST, "it is gone", str(folder / "experiment" / "r"), LOSS, is_primary=True)
+        write_experiment(folder, conclude_experiment(Trial(runs=1), [], [loss]))
+
+    monkeypatch.setattr(experiments, "run_experiment", meet_loss)
+    report = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ])
+    loss, stale = read_campaign_summary(report.folder).groups
+    assert (loss.signature, loss.status, loss.run) == (rules.LOST, GroupStatus.NEW, f"{stale.run}/experiment/r")
+    assert (loss.rate.value, stale.rate.value) == (0, 1)
+    assert (report.folder / "junit.xml").read_text().count("<failure") == 2

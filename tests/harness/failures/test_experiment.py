@@ -11,7 +11,7 @@ from splitbrain.harness.analysis.findings import Finding, worst_outcome
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
-from splitbrain.harness.failures import experiment
+from splitbrain.harness.failures import experiment, other_violations
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import Conclusion, Trial, conclude_experiment, read_experiment
@@ -70,6 +70,7 @@ def store(sample_run, tmp_path, monkeypatch):
     store = FakeStore(shutil.copytree(sample_run, tmp_path / "run"))
     monkeypatch.setattr(experiment, "run_scenario", store.run_scenario)
     monkeypatch.setattr(experiment, "write_report", store.rendered.append)
+    monkeypatch.setattr(other_violations, "write_report", store.rendered.append)
     monkeypatch.setattr(experiment, "rank_suspect_episodes", lambda *_: [(KILL,), (PAUSE,)])
     monkeypatch.setattr(experiment, "MAX_EXPERIMENT_SECONDS", 1000)
     monkeypatch.setattr("time.monotonic", lambda: RUN_SECONDS * len(store.scenarios))
@@ -135,6 +136,7 @@ def test_other_violation_is_kept_and_a_run_that_stopped_at_it_does_not_count(sto
     assert stops == [True, False, False, False]
     (other,) = result.other_violations
     assert Path(other.run).is_dir()
+    assert Path(other.run) in store.rendered
     assert other.run in result.lines[1]
 
 

@@ -88,6 +88,7 @@ def replay(tmp_path, monkeypatch, capsys):
             return replace(result, run=str(folder), findings=findings, failure=failure)
 
         monkeypatch.setattr(recurrence, "run_scenario", run_scenario)
+        monkeypatch.setattr("splitbrain.harness.failures.replay.run_scenario", run_scenario)
         status = run_command_line(["replay", str(write_run(tmp_path / "run", FAULTS)), *arguments])
         return status, capsys.readouterr().out, tried
 
@@ -194,6 +195,12 @@ def test_another_failure_is_counted_and_does_not_end_the_replay(replay):
     assert (output["same"], output["another"]) == (1, 1)
     assert [attempt["same"] for attempt in output["attempts"]] == [False, True]
     assert [scenario.plan.stop_at_violation for scenario in tried] == [True, False]
+
+
+def test_times_tells_failures_apart_like_a_budget(replay):
+    findings = iter([replace(EXIT, part="other"), EXIT])
+    output = json.loads(replay(lambda _: [next(findings)], "--times", "2", "--json")[1])
+    assert (output["same"], output["another"]) == (1, 1)
 
 
 def test_fix_is_tested_with_other_settings(replay):

@@ -17,7 +17,7 @@ from splitbrain.harness.commands import seed_series
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.causes.experiment import Trial, conclude_experiment, write_experiment
+from splitbrain.harness.reports.causes.experiment import OtherViolation, Trial, conclude_experiment, write_experiment
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.search import history_file
@@ -153,6 +153,18 @@ def test_group_is_explained_before_the_next_run_and_the_worst_is_listed_first(ex
     assert printed.index("evidence 1") < printed.index("starting seed 2")
     assert re.search(r"starting seed 2\n.*run 2: .*stale.*as in run 1.*\nstarting seed 3", printed)
     assert re.search(r"runs 3 and 4: .*\n +needs no fault.*\n.*\n +runs 1 and 2: ", printed)
+
+
+@pytest.mark.parametrize("seeds, origin", [("1..2", "in an experiment"), ("1..3", "run 3")])
+def test_violation_that_an_experiment_meets_has_one_group(experiments, monkeypatch, seeds, origin):
+    def meet_loss(folder, *_):
+        finding = Finding(Outcome.VIOLATION, "history", rules.LOST)
+        loss = OtherViolation(rules.LOST, "it is gone", "kept", finding, is_primary=True)
+        write_experiment(folder, conclude_experiment(Trial(runs=1), [], [loss]))
+
+    monkeypatch.setattr(seed_series, "run_experiment", meet_loss)
+    summary = invoke_run("--seeds", seeds, "--keep-going").stdout.rpartition("\nviolation")[2]
+    assert re.findall(r"^ {4}(\w.*?): ", summary, re.MULTILINE) == [origin, "runs 1 and 2"]
 
 
 def test_ctrl_c_in_an_experiment_ends_the_search_with_its_violation(experiments, monkeypatch):

@@ -34,7 +34,7 @@ from splitbrain.harness.failures.shrink.real import (
 from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, ShrinkResult
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.causes.experiment import read_experiment
+from splitbrain.harness.reports.causes.experiment import read_experiment, read_other_violations
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.simenv.environment_parameters import Conditions
@@ -178,6 +178,8 @@ def test_earlier_violation_of_another_kind_does_not_hide_the_expected_one(
     monkeypatch.setattr(real, "run_scenario", run_scenario)
     result, _ = shrink_real_cluster_run(SCENARIO, failed_run, failed_run / "t", 3600.0, SilentProgress())
     assert ran_to_end.count(False) == 1
+    (other,) = read_other_violations(failed_run)
+    assert Path(other.run, "report.html").is_file()
     assert result.rate.share == 1.0
 
 

@@ -1,0 +1,43 @@
+"""Keeps the runs of an experiment or of `shrink` that have a violation which the failed run did not have."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.failures.same_failure import UNDECIDED_ANOMALIES, is_repeat, may_be_repeat
+from splitbrain.harness.reports.causes.experiment import OtherViolation
+from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.run_report import write_report
+from splitbrain.harness.reports.text.findings import format_finding_for_terminal
+from splitbrain.harness.runner.run_result import RunResult
+
+OTHER_VIOLATIONS_FOLDER = "experiment"
+
+
+def keep_other_violations(
+    failed_run: RunFiles, result: RunResult, kept: Sequence[OtherViolation]
+) -> list[OtherViolation]:
+    """Returns the violations that are new. If there are any, moves their run into the folder of the failed one."""
+    signatures = compute_violation_signatures(result.findings)
+    new_signatures = set(signatures) - {other.signature for other in kept}
+    folder = failed_run.folder.absolute() / OTHER_VIOLATIONS_FOLDER / Path(result.run).name
+    others: dict[str, OtherViolation] = {}
+    for finding in result.findings:
+        signature = compute_finding_signature(finding)
+        if signature in new_signatures and not any(_adds_nothing(earlier, finding) for earlier in failed_run.findings):
+            reason, is_primary = format_finding_for_terminal(finding)[0], signature == signatures[0]
+            others.setdefault(signature, OtherViolation(signature, reason, str(folder), finding, is_primary))
+    if others:
+        folder.parent.mkdir(exist_ok=True)
+        shutil.move(result.run, folder)
+        write_report(folder)
+    return list(others.values())
+
+
+def _adds_nothing(earlier: Finding, found: Finding) -> bool:
+    """A run that decides an earlier, undecided anomaly is worth keeping: it may be the only proof of a loss."""
+    return is_repeat(earlier, found) or (found.rule in UNDECIDED_ANOMALIES and may_be_repeat(earlier, found))
