@@ -108,7 +108,8 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
         if seconds is not None:
             details[CLOCK_FAULT_FIELD] = seconds
     if sent := find_sent_statements(completion.attempts):
-        loop.recording.append_line(STATEMENTS_FILE, {"op": completion.op, "statements": sent["statements"]})
+        if sent["statements"]:
+            loop.recording.append_line(STATEMENTS_FILE, {"op": completion.op, "statements": sent["statements"]})
         details["request_kinds"] = sent["request_kinds"]
     session_lost = _has_lost_session(loop, invoked, completion)
     if session_lost and completed.type == "ok" and workload.is_read(invoked.f, invoked.value):

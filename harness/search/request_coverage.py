@@ -31,8 +31,7 @@ class RunRequests(NamedTuple):
     signatures: Collection[str]
 
 
-def count_request_tries(plan: Plan, history: Iterable[Event]) -> dict[str, int]:
-    """Returns the tries by kind. If an adapter does not record its own kinds, each counts once for a run."""
+def count_request_tries(history: Iterable[Event]) -> dict[str, int]:
     arguments: dict[str, Any] = {}
     tries: dict[str, int] = {}
     for event in history:
@@ -43,8 +42,6 @@ def count_request_tries(plan: Plan, history: Iterable[Event]) -> dict[str, int]:
         if event["type"] == "ok" or event.get("error", ("",))[0] == "cas-mismatch":
             for kind in sorted(_classify_request(event, argument)):
                 tries[kind] = tries.get(kind, 0) + 1
-    if tries and tries.keys().isdisjoint(plan.adapter_requests):
-        tries |= {kind: 1 for kind in list_optional_requests(plan) if kind in plan.adapter_requests}
     return tries
 
 

@@ -70,7 +70,7 @@ def summarize_faults_tried_in_run(
         failed_point,
         fingerprint,
         _list_damaged_files(log),
-        request_tries=count_request_tries(log.plan, log.history) if is_checked else {},
+        request_tries=count_request_tries(log.history) if is_checked else {},
         suspect_requests=list_suspect_requests(log.plan, log.history, wrong_operations),
     )
 

@@ -25,6 +25,7 @@ from splitbrain.harness.adapters.api import (
     readiness_check,
 )
 from splitbrain.harness.adapters.client_program.client_program_config import ClientProgram
+from splitbrain.harness.adapters.clients.statements import record_request_kind
 from splitbrain.harness.adapters.container_commands import run_in_container
 from splitbrain.harness.adapters.declarations.compose import Compose
 from splitbrain.harness.adapters.declarations.custom_faults import CustomFault
@@ -169,5 +170,6 @@ __all__ = [
     "http_request",
     "http_stream",
     "readiness_check",
+    "record_request_kind",
     "run_in_container",
 ]

@@ -25,7 +25,7 @@ class StatementLog(msgspec.Struct):
     request_kinds: set[str] = set()
 
     def attach_to(self, attempt: OperationAttempt) -> OperationAttempt:
-        if not self.statements:
+        if not self.statements and not self.request_kinds:
             return attempt
         sent = {"statements": list(self.statements), "request_kinds": sorted(self.request_kinds)}
         return msgspec.structs.replace(attempt, body={**(attempt.body or {}), "sent": sent})
@@ -50,6 +50,11 @@ def record_statement(statement: str) -> None:
     if len(statement) > MAX_STATEMENT_LENGTH:
         statement = f"{statement[: MAX_STATEMENT_LENGTH // 2]} … {statement[-MAX_STATEMENT_LENGTH // 2 :]}"
     get_statement_log().statements.append(statement)
+
+
+def record_request_kind(kind: str) -> None:
+    """Counts the current operation, if it is served, as a try of one of the adapter's `request_kinds`."""
+    get_statement_log().request_kinds.add(kind)
 
 
 def find_sent_statements(attempts: Sequence[OperationAttempt]) -> dict[str, Any] | None:

@@ -24,6 +24,7 @@ from splitbrain.harness.adapters.clients.results import (
     format_value,
     stringify_bytes_and_big_ints,
 )
+from splitbrain.harness.adapters.clients.statements import get_statement_log, start_statement_log
 from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress
 from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
 
@@ -76,12 +77,14 @@ class EventStream:
         self.changed = threading.Condition()
         self.events: list[Change | Progress] = []
         self.taken_count = 0
+        self.request_kinds: set[str] = set()  # They count for the operation that takes the first events.
         self.error: Exception | None = None
         # Set this flag to stop the stream. The stream does not stop until its next event arrives, because the adapter's
         # `watch_changes` generator cannot be interrupted while it waits for an event.
         self.is_abandoned = False
 
     def read_to_end(self, system: Any, nodes: Sequence[Node], prefix: str, await_result: AwaitResult) -> None:
+        self.request_kinds = start_statement_log(self.name).request_kinds
         connection = None
         try:
             connection = await_result(system.connect(self.node, nodes), self.node.seconds)
@@ -210,6 +213,8 @@ class WatcherGroup:
         events, stream.events = stream.events, []
         result: dict[str, Any] = {"events": [self._encode_event(event) for event in events]}
         result |= {"stream": stream.name, "start": stream.start, "offset": stream.taken_count}
+        if events and not stream.taken_count:
+            get_statement_log().request_kinds.update(stream.request_kinds)
         stream.taken_count += len(events)
         if events:
             newest_revision = max(event.revision for event in events)

@@ -82,7 +82,7 @@ def test_served_requests_are_counted_and_the_wrong_one_is_suspect():
     ]:
         shared = {"workload": "register", "f": f, "value": value, "op": str(len(events))}
         events += [{**shared, "i": len(events), "type": "invoke"}, {**shared, "i": len(events) + 1, **completion}]
-    assert count_request_tries(PLAN, events) == {"cas": 2, "cas:missing-key": 1, "read": 1, "read:cursor": 1}
+    assert count_request_tries(events) == {"cas": 2, "cas:missing-key": 1, "read": 1, "read:cursor": 1}
     assert list_suspect_requests(PLAN, events, [None, {"invoke_index": 0}]) == ["cas:missing-key"]
 
 

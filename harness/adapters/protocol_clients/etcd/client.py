@@ -11,6 +11,7 @@ from functools import cached_property
 from typing import Any
 
 from splitbrain.harness.adapters.api import AllNodes, Node, NotDone, RolledBack
+from splitbrain.harness.adapters.clients.statements import record_request_kind
 from splitbrain.harness.adapters.protocol_clients.base import SETUP_REQUEST_SECONDS, Probe, ProtocolClient, Unsupported
 from splitbrain.harness.adapters.protocol_clients.etcd.channels import ChannelPool
 from splitbrain.harness.adapters.protocol_clients.etcd.extended import ExtendedOperations
@@ -98,6 +99,8 @@ class Etcd(ExtendedOperations, ProtocolClient, SupportsWatch):
 
     def watch_changes(self, node: Node, prefix: str, revision: int) -> Iterator[Change | Progress]:
         request_progress = PROGRESS_REQUEST not in self.settings.get("disabled_requests", ())
+        if request_progress:
+            record_request_kind(PROGRESS_REQUEST)
         requests = build_watch_requests(prefix, revision, request_progress=request_progress)
         with closing(self._channels.stream(node, "watch", requests)) as responses:
             yield from read_watch_events(responses)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from base64 import b64decode
 from collections.abc import Collection
 
+from splitbrain.harness.adapters.clients.statements import record_request_kind
 from splitbrain.harness.adapters.protocol_clients.etcd.messages import Message, to_base64
 from splitbrain.harness.adapters.protocols.ordered import (
     Condition,
@@ -43,6 +44,7 @@ def encode_step(step: Step, spellings: Collection[str]) -> Message:
     if isinstance(step, Scan):
         message.update(limit=step.limit, count_only=step.count_only)
         if FILTERED in spellings:
+            record_request_kind(FILTERED)
             message.update(sort_order="ASCEND", min_mod_revision=1, min_create_revision=1)
         if step.reverse:
             message.update(sort_order="DESCEND")
@@ -63,12 +65,17 @@ def encode_transaction(transaction: Transaction, spellings: Collection[str]) -> 
     }
     for branch, steps in (("success", then), ("failure", transaction.otherwise)):
         message[branch] = [{f"request_{METHODS[type(step)]}": encode_step(step, spellings)} for step in steps]
-    return {"success": [{"request_txn": message}]} if NESTED in spellings else message
+    if NESTED not in spellings:
+        return message
+    record_request_kind(NESTED)
+    return {"success": [{"request_txn": message}]}
 
 
 def _list_comparisons(guard: Condition, *, as_bounds: bool) -> list[Message]:
     if guard.value is not None:
         return [{"target": "VALUE", "value": to_base64(guard.value)}]
+    if as_bounds:
+        record_request_kind(INEQUALITY)
     if guard.version is not None:
         revision = int(guard.version) or -1  # In etcd, 0 would match a missing key.
         tests = {"GREATER": revision - 1, "LESS": revision + 1} if as_bounds else {"EQUAL": revision}

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 from splitbrain.harness.adapters.api import CasMismatch, NotDone
-from splitbrain.harness.adapters.protocol_clients.base import Probe, Unsupported
+from splitbrain.harness.adapters.protocol_clients.base import Ignored, Probe, Unsupported
 from splitbrain.harness.adapters.protocol_clients.redis import scripts
 from splitbrain.harness.adapters.protocol_clients.redis.data_types import DataTypeOperations
 from splitbrain.harness.adapters.protocol_clients.redis.session import LUA, MULTI, ErrorReply, Session
@@ -44,7 +44,7 @@ def _try_set_option(*option: str) -> Probe:
 
     def probe(client: Session, key: str) -> None:
         if client.call("SET", key, 1, *option) is not None:
-            raise Unsupported(f"SET ignores {option[0]}")
+            raise Ignored(f"the option {option[0]} of SET")
 
     return probe
 

@@ -11,6 +11,7 @@ from random import Random
 from typing import Any, Protocol
 
 from splitbrain.harness.adapters.api import NotDone, RolledBack
+from splitbrain.harness.adapters.clients.statements import record_request_kind
 from splitbrain.harness.adapters.protocol_clients.redis import scripts
 
 Command = Sequence[str | int]
@@ -72,7 +73,10 @@ class Session:
         raise reply
 
     def takes_spelling(self, kind: str) -> bool:
-        return kind in self._spellings and self._rng.random() < SPELLING_PROBABILITY
+        if kind not in self._spellings or self._rng.random() >= SPELLING_PROBABILITY:
+            return False
+        record_request_kind(kind)
+        return True
 
     def call_varied(self, command: Command, spellings: Mapping[str, Command] | None = None) -> Any:
         """Sends a command on one key, or one of its spellings: alone, in a script, or in a transaction."""

@@ -16,7 +16,7 @@ from functools import cached_property, partial
 from typing import Any
 
 from splitbrain.harness.adapters.api import AllNodes, CasMismatch, Node, NotDone
-from splitbrain.harness.adapters.clients.statements import get_statement_log
+from splitbrain.harness.adapters.clients.statements import record_request_kind
 from splitbrain.harness.adapters.protocol_clients.base import SETUP_REQUEST_SECONDS, Probe, ProtocolClient, Unsupported
 from splitbrain.harness.adapters.protocol_clients.s3.bucket import (
     DEFAULT_REGION,
@@ -174,7 +174,7 @@ class S3(ProtocolClient):
         """Returns whether the kind of request is on. If so, the current operation counts as one."""
         if kind in self.settings.get("disabled_requests", ()) or (kind == VERSIONED and self.is_external):
             return False
-        get_statement_log().request_kinds.add(kind)
+        record_request_kind(kind)
         return True
 
     def _takes_spelling(self, node: Node, kind: str) -> bool:

@@ -12,12 +12,15 @@ import pytest
 
 from splitbrain import protocols
 from splitbrain.harness.adapters.api import Node, NotDone, Unreachable
+from splitbrain.harness.adapters.clients.statements import start_statement_log
+from splitbrain.harness.adapters.clients.watch_streams import WatcherGroup, WatchRequest
 from splitbrain.harness.adapters.declarations.optional_attributes import read_maintenance_actions
 from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
-from splitbrain.harness.adapters.protocol_clients.etcd.ordered import encode_transaction
+from splitbrain.harness.adapters.protocol_clients.etcd.ordered import SPELLINGS, encode_transaction
 from splitbrain.harness.adapters.protocols.ordered import Condition, Get, Transaction
 from splitbrain.harness.adapters.stores.etcd import Etcd, EtcdExtended
 from splitbrain.harness.adapters.watch_api import Compacted
+from splitbrain.systems import Progress, record_request_kind
 
 EXAMPLE = Path(__file__).parents[4] / "examples/etcd/etcd_grpc.py"
 NODES = [Node(f"n{number}", number, f"127.0.0.{number}", 2379, Path(), seconds=60) for number in (1, 2, 3)]
@@ -57,6 +60,24 @@ def test_a_failed_renewal_does_not_mean_that_the_lease_is_gone(gateway):
 def test_guards_without_steps_get_a_linearizable_read():
     message = encode_transaction(Transaction([Condition("a", exists=True)], [], []), ())
     assert message["success"] == [{"request_range": {"key": "YQ=="}}]
+
+
+def test_only_the_spellings_that_change_a_request_are_recorded():
+    log = start_statement_log("")
+    encode_transaction(Transaction([Condition("a", exists=True)], [], []), SPELLINGS)
+    assert log.request_kinds == {"etcd:nested", "etcd:inequality"}
+
+
+def test_the_kinds_of_a_stream_count_with_its_first_events():
+    class Store(Etcd):
+        def watch_changes(self, node, prefix, revision):
+            record_request_kind("mine")
+            yield Progress(5)
+
+    log = start_statement_log("")
+    watchers = WatcherGroup(Store(), NODES, "n1", "", lambda result, _seconds: result)
+    watchers.poll("k", WatchRequest(watcher=0, until=5), NODES[0])
+    assert log.request_kinds == {"mine"}
 
 
 def test_other_data_of_an_external_cluster_is_left_alone(gateway):

@@ -11,12 +11,14 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.adapters.api import CasMismatch, NotDone, RolledBack
+from splitbrain.harness.adapters.clients.statements import find_sent_statements, start_statement_log
 from splitbrain.harness.adapters.protocol_clients.base import Unsupported
 from splitbrain.harness.adapters.protocol_clients.redis.data_types import DataTypeOperations
 from splitbrain.harness.adapters.protocol_clients.redis.ordered import OrderedOperations
 from splitbrain.harness.adapters.protocol_clients.redis.probes import PROBES
 from splitbrain.harness.adapters.protocol_clients.redis.session import DEFINITE_ERRORS, Command, ErrorReply, Session
 from splitbrain.harness.adapters.protocols.ordered import Scan
+from splitbrain.harness.cluster import OperationAttempt
 from tests.support.harness.cli import RunCli
 
 EXAMPLE = Path(__file__).parents[4] / "examples" / "valkey" / "valkey.py"
@@ -54,6 +56,14 @@ class ScriptedWire:
 def test_only_documented_refusals_are_definite(error: str, expected: type[Exception]) -> None:
     with pytest.raises(expected):
         ScriptedWire(ErrorReply(error)).session.call("SET", "k", 1)
+
+
+def test_only_a_spelling_that_is_sent_is_recorded() -> None:
+    wire, log = ScriptedWire(1, spellings=["redis:unlink", "redis:mget"]), start_statement_log("")
+    DataTypeOperations().delete(wire.session, "k")
+    assert wire.sent == [("UNLINK", "k")]
+    sent = find_sent_statements([log.attach_to(OperationAttempt("n1"))])
+    assert sent == {"statements": [], "request_kinds": ["redis:unlink"]}
 
 
 def test_moved_names_the_next_node() -> None:
