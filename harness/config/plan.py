@@ -55,6 +55,7 @@ COMPARISON_TURNS_MS = (20, 50, 100)
 COMPARISON_BASELINE_SHARE = 0.6
 MAX_COMPARISON_BASELINE_SECONDS = 9.0
 
+OMISSION_REASON = "left out by the search in this run"
 ADAPTER_CHECK_SKIPPED_WARNING = (
     "the adapter check was skipped on request: a mistake in the adapter can make this verdict wrong"
 )
@@ -186,7 +187,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def disabled_requests(self) -> dict[str, str]:
         """Returns the kinds of request that are off in the whole run, each with the reason."""
-        omitted = dict.fromkeys(self.omitted_requests, "left out by the search in this run")
+        omitted = dict.fromkeys(self.omitted_requests, OMISSION_REASON)
         return omitted | self.list_unsupported_requests() | dict.fromkeys(self.skip_requests, "skipped on request")
 
     def list_unsupported_requests(self) -> dict[str, str]:

@@ -53,7 +53,7 @@ from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.workloads.request_kinds import select_request_kinds
 
@@ -89,8 +89,10 @@ def run_plan(
     if needs_subprocess_for_git_revision(plan):
         return run_plan_with_git_revision(plan, command)
     adapter = _prepare_plan_adapter(plan, default_simulator_parameters(plan), progress, is_new_run=True)
-    adapter = probe_server(plan, adapter, progress)
-    plan = fit_plan_to_adapter(plan, adapter.capabilities, progress.print_message)
+    # With the same settings, these messages would repeat those of the series' first run.
+    setup_progress = SilentProgress() if earlier_results and not adapter.capabilities.varied_options else progress
+    adapter = probe_server(plan, adapter, setup_progress)
+    plan = fit_plan_to_adapter(plan, adapter.capabilities, setup_progress.print_message)
     search_history = None
     if use_search_memory and should_track_faults_across_runs(plan):
         search_history = history_file.load_tried_fault_counts(plan)

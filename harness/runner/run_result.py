@@ -26,14 +26,16 @@ from splitbrain.harness.analysis.role_faults import (
     sum_faults_by_role,
 )
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan import OMISSION_REASON, Plan
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.topology import RoleLayout
+from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.request_kinds import select_request_kinds
 
 CAVEAT_KIND_LENGTH = 60  # Beyond this, caveats of one kind differ in their examples.
 
@@ -80,6 +82,7 @@ class RunResult(msgspec.Struct):
     # These two fields are empty unless the store has several kinds of node (roles).
     roles: list[RoleLayout] = []
     faults_by_role: FaultsByRole = {}
+    omitted_requests: list[str] = []  # the kinds of request that the search left out in this run
 
     @property
     def is_interrupted(self) -> bool:
@@ -104,6 +107,7 @@ def make_run_result(plan: Plan, outcome: Outcome, reasons: list[str], command: s
         command=command,
         findings=[Finding(outcome, Check.MESSAGE_ONLY, evidence=reason) for reason in reasons],
         adapter_check_skipped=plan.skip_adapter_check,
+        omitted_requests=list(plan.omitted_requests),
     )
 
 
@@ -145,19 +149,34 @@ def count_faults_in_conclusive_runs(results: Sequence[RunResult]) -> FaultsByRol
 
     Only runs that passed or found a violation count, because the other runs have proved nothing.
     """
-    conclusive = [result for result in results if result.outcome in {Outcome.PASS, Outcome.VIOLATION}]
-    return sum_faults_by_role([result.faults_by_role for result in conclusive])
+    return sum_faults_by_role([result.faults_by_role for result in _select_conclusive(results)])
 
 
 def summarize_caveats(results: Sequence[RunResult]) -> list[str]:
     """Returns the caveats of the runs that passed. Of those that begin alike, the first stands for all."""
     passed = [result for result in results if result.outcome == Outcome.PASS]
-    if len(passed) == 1:
+    conclusive = _select_conclusive(results)
+    if len(conclusive) == len(passed) == 1:
         return passed[0].caveats
+    caveats_by_run = [[caveat for caveat in result.caveats if OMISSION_REASON not in caveat] for result in passed]
+    lines = caveats_by_run[0] if len(passed) == 1 else _count_caveats(caveats_by_run)
+    omitted = list(dict.fromkeys(kind for result in conclusive for kind in result.omitted_requests))
+    for result in conclusive:
+        omitted = select_request_kinds(omitted, result.omitted_requests)
+    if passed and omitted:
+        lines.append(f"kinds of request not tested (left out by the search in every run): {join_with_and(omitted)}")
+    return lines
+
+
+def _count_caveats(caveats_by_run: Sequence[Sequence[str]]) -> list[str]:
     examples: dict[str, str] = {}
     run_counts: Counter[str] = Counter()
-    for result in passed:
-        by_kind = {re.sub(r"\d+", "#", caveat)[:CAVEAT_KIND_LENGTH]: caveat for caveat in result.caveats}
+    for caveats in caveats_by_run:
+        by_kind = {re.sub(r"\d+", "#", caveat)[:CAVEAT_KIND_LENGTH]: caveat for caveat in caveats}
         examples = by_kind | examples
         run_counts.update(by_kind.keys())
-    return [f"in {count} of {len(passed)} passes: {examples[kind]}" for kind, count in run_counts.most_common()]
+    return [f"in {count} of {len(caveats_by_run)} passes: {examples[kind]}" for kind, count in run_counts.most_common()]
+
+
+def _select_conclusive(results: Sequence[RunResult]) -> list[RunResult]:
+    return [result for result in results if result.outcome in {Outcome.PASS, Outcome.VIOLATION}]

@@ -16,7 +16,7 @@ from splitbrain.harness.reports.leader_history import find_latest_election, list
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.reports.steps.step import Effect, FaultStep, format_clause
-from splitbrain.harness.reports.text.operations import format_request, format_result
+from splitbrain.harness.reports.text.operations import format_request, format_result, was_refused
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 
@@ -152,7 +152,7 @@ def _describe_response(run: RunFiles, operation: RecordedOperation, incident: In
     node = operation.node or "an unnamed node"
     if role := _describe_role(run, operation, incident.start_ns):
         node += f" ({role})"
-    if operation.type == "fail":
+    if was_refused(operation):
         return f"{node} refused {request}"
     if operation.invocation.f == "txn" and operation is not incident.update:
         return f"{node} completed {request}"

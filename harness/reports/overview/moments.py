@@ -18,14 +18,14 @@ from splitbrain.harness.reports.counterexample import find_dependency_cycle, lis
 from splitbrain.harness.reports.overview.responses import Response, describe_response
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.reports.steps.step import Effect, FaultStep
-from splitbrain.harness.reports.text.operations import format_operation
+from splitbrain.harness.reports.text.operations import format_operation, was_refused
 
 MAX_DETAIL_LENGTH = 200
 MAX_COUNTEREXAMPLE_MOMENTS = 4
 # These get a column only if the story names them.
 MILD_EFFECTS = frozenset({Effect.BAD_LINKS, Effect.BAD_REQUESTS, Effect.SLOWDOWN, Effect.ADMIN})
 RECOVERY_LABELS = {Effect.PAUSE: "resumed", Effect.CUT_OFF: "cut ends"}
-UPDATE_CAPTIONS = {"ok": "acknowledged", "fail": "refused", "info": "unknown"}
+UPDATE_CAPTIONS = {"ok": "acknowledged", "info": "unknown"}
 FAILURE_LABELS = {
     Check.EXIT: "exited",
     Check.ASSERTION: "assertion",
@@ -109,7 +109,8 @@ def _iter_incident_moments(run: RunFiles, incident: Incident) -> Iterator[Moment
         yield make_response_moment(describe_response(wrong, key, fate), MomentKind.WRONG, caption)
     if update := incident.update:
         response = describe_response(update, key, fate, as_update=True)
-        yield make_response_moment(response, MomentKind.UPDATE, UPDATE_CAPTIONS.get(update.type, ""))
+        caption = "refused" if was_refused(update) else UPDATE_CAPTIONS.get(update.type, "")
+        yield make_response_moment(response, MomentKind.UPDATE, caption)
     if incident.last_good:
         caption = "last good" if fate or not wrong else ""
         yield make_response_moment(describe_response(incident.last_good, key, fate), MomentKind.GOOD, caption)

@@ -102,6 +102,15 @@ def parse_ordered_operation(operation: RecordedOperation) -> tuple[Request, Resp
         return None
 
 
+def was_refused(operation: RecordedOperation) -> bool:
+    """An ordered request whose condition fails still has the type `ok`. A transaction then runs its other branch."""
+    ordered = parse_ordered_operation(operation)
+    if ordered and operation.type == "ok":
+        request, response = ordered
+        return response.compacted or not (response.applied or request.otherwise)
+    return operation.type == "fail"
+
+
 def list_attempt_results(operation: RecordedOperation) -> list[tuple[str, str]]:
     """Returns (node, result) for each time that the client sent an operation. The result is an error code or `ok`."""
     if operation.completion is None:

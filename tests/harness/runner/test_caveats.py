@@ -9,6 +9,7 @@ import pytest
 from splitbrain.harness.adapters.loader import AdapterChoice, load_adapter, read_capabilities
 from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.commands.series_output import print_results_of_runs
+from splitbrain.harness.runner.run_result import summarize_caveats
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
 
@@ -39,6 +40,14 @@ def test_series_shows_the_caveats_of_its_earlier_passes(make_run, capsys):
     cluster.unsupported_faults = {"clock": "no vDSO"}
     print_results_of_runs([make_run(cluster, faults=("chaos",)), make_run(FakeCluster())])
     assert "in 1 of 2 passes: not tested: clock faults" in capsys.readouterr().out
+
+
+def test_series_does_not_call_a_request_untested_that_another_run_has_sent(make_run):
+    omitting = make_run(FakeCluster(), omitted_requests=("cas:missing-key",))
+    assert "cas:missing-key" in " ".join(summarize_caveats([omitting]))
+    assert "in every run): cas:missing-key" in " ".join(summarize_caveats([omitting, omitting]))
+    failed = msgspec.structs.replace(make_run(FakeCluster()), outcome="violation")
+    assert "cas:missing-key" not in " ".join(summarize_caveats([failed, omitting]))
 
 
 def test_role_that_no_client_reads_is_named(make_run, tmp_path):

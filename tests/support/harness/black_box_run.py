@@ -42,10 +42,11 @@ def write_black_box_run(
     logs: Mapping[str, Sequence[tuple[float, str]]] | None = None,
     model: str = "register",
     key: str = "x",
+    workload: str = "mine",
 ) -> Path:
     """Writes a run of three nodes that ended in a violation. `logs` maps each node to its timed log lines."""
     (folder / "checks").mkdir(parents=True)
-    events = _build_history(operations, key)
+    events = _build_history(operations, key, workload)
     write_jsonl(folder / "history.jsonl", events)
     write_jsonl(folder / "faults.jsonl", _build_fault_lines(faults))
     cluster_events: list[dict[str, Any]] = []
@@ -57,13 +58,13 @@ def write_black_box_run(
         cluster_events.append({"t": round(seconds * SECOND), "node": node, "kind": "leader-elected", "term": term})
     write_jsonl(folder / "cluster.jsonl", cluster_events)
     verdict = check(History.from_events(events), make_model(model), Budget(seconds=60)).as_dict()
-    (folder / "checks" / "mine.json").write_text(json.dumps({"workload": "mine", **verdict}))
+    (folder / "checks" / f"{workload}.json").write_text(json.dumps({"workload": workload, **verdict}))
     metadata = {
         "outcome": "violation",
         "plan": {"nodes": 3, "system": "mine.py"},
-        "workload": ["mine"],
+        "workload": [workload],
         "cluster": "local",
-        "reasons": [f"safety: mine is not linearizable: {verdict['explanation']}"],
+        "reasons": [f"safety: {workload} is not linearizable: {verdict['explanation']}"],
         "command": "./splitbrain run",
     }
     (folder / "run.json").write_text(json.dumps(metadata))
@@ -76,11 +77,11 @@ def isolation_of(node: str) -> dict[str, Any]:
     return {"edges": [link for peer in peers for link in ([node, peer], [peer, node])]}
 
 
-def _build_history(operations: Sequence[OperationSpec], key: str) -> list[dict[str, Any]]:
+def _build_history(operations: Sequence[OperationSpec], key: str, workload: str) -> list[dict[str, Any]]:
     """Returns the events in chronological order. Each operation has its own client process."""
     events: list[dict[str, Any]] = []
     for process, (start, end, f, value, result, node) in enumerate(operations):
-        common = {"process": process, "worker": process, "workload": "mine", "f": f, "key": key, "op": f"c{process}"}
+        common = {"process": process, "worker": process, "workload": workload, "f": f, "key": key, "op": f"c{process}"}
         events.append({**common, "t": round(start * SECOND), "type": "invoke", "value": value})
         if end is not None:
             events.append({**common, "t": round(end * SECOND), "type": "ok", "value": result, "node": node})
