@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -136,7 +137,7 @@ def _summarize_group(
         note=format_notes_on_known_failures(report.known, group.build_signatures),
         cells=[format_campaign_configuration_label(report.metadata.cells[index].plan) for index in group.cell_indexes],
         reason=example.reason,
-        active_faults=_read_faults_active_at_violation(example.run),
+        active_faults=_read_example_faults(example.run).active,
         command=example.command,
         run=_make_path_relative(example.run, report.folder.parent),
         scenario=_make_path_relative(example.scenario, report.folder.parent),
@@ -152,35 +153,30 @@ def _describe_cause(run_folder: str) -> str:
     experiment = read_experiment(Path(run_folder))
     lines = experiment.lines if experiment else []
     is_decided = experiment is not None and experiment.conclusion != Conclusion.UNDECIDED
-    if not is_decided and (step := _read_suspect_step(run_folder)):
+    if not is_decided and (step := _read_example_faults(run_folder).suspect_step):
         lines = [*(lines or ["not known"]), f"before it: {step}"]
     return "\n".join(lines)
 
 
-@functools.cache
-def _read_suspect_step(run_folder: str) -> str:
-    """Returns the opening of a run's story, or "" if that names no fault step or the run is unreadable."""
-    try:
-        story = tell_story(read_run(Path(run_folder)))
-    except (OSError, ValueError):
-        return ""
-    return story.lines[0].removesuffix(".") if story and story.told_steps else ""
+class _ExampleFaults(NamedTuple):
+    active: list[str]  # at the violation
+    suspect_step: str = ""  # the opening of the run's story, if that names a fault step
 
 
 @functools.cache
-def _read_faults_active_at_violation(run_folder: str) -> list[str]:
-    """Returns the names of the faults that were active when a violation occurred, or [] if the run is unreadable."""
+def _read_example_faults(run_folder: str) -> _ExampleFaults:
     if not run_folder:
-        return []
+        return _ExampleFaults([])
     try:
         run = read_run(Path(run_folder))
-        faults = list_faults_active_at_violation(run)
+        faults, story = list_faults_active_at_violation(run), tell_story(run)
     except (OSError, ValueError):
-        return []
+        return _ExampleFaults([])
     # A name such as `isolate-leader` would be misleading for a store without a leader, so it becomes `isolate`.
     has_leader = run.metadata.get("plan", {}).get("led", True)
     aliases = {} if has_leader else LEADERLESS_KIND_NAMES
-    return sorted({aliases.get(fault.kind, fault.kind) or fault.family for fault in faults})
+    active = sorted({aliases.get(fault.kind, fault.kind) or fault.family for fault in faults})
+    return _ExampleFaults(active, story.lines[0].removesuffix(".") if story and story.told_steps else "")
 
 
 def _make_path_relative(path: str, base: Path) -> str:

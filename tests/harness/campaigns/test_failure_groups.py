@@ -141,7 +141,8 @@ def test_active_faults_of_a_store_without_leaders_do_not_mention_leaders(monkeyp
     fault = SimpleNamespace(kind="leaders-apart", family="partition")
     monkeypatch.setattr(report_module, "read_run", lambda _: SimpleNamespace(metadata={"plan": {"led": False}}))
     monkeypatch.setattr(report_module, "list_faults_active_at_violation", lambda _: [fault])
-    assert report_module._read_faults_active_at_violation("a run") == ["partial"]
+    monkeypatch.setattr(report_module, "tell_story", lambda _: None)
+    assert report_module._read_example_faults("a run").active == ["partial"]
 
 
 def test_group_without_an_experiment_names_the_suspect_step_but_no_cause() -> None:
