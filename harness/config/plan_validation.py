@@ -250,6 +250,8 @@ def _validate_external_cluster(plan: Plan) -> None:
     if plan.system == BUILTIN:
         raise UsageError("--cluster external needs --system, the adapter of the store that runs there")
     for address in plan.at:
+        if address.lower().startswith(("https://", "rediss://")):
+            raise UsageError("--at takes HOST:PORT, not a URL, and the clients for S3, etcd and Redis have no TLS")
         if not re.fullmatch(r"[^:\s]+:\d{1,5}", address):
             raise UsageError(f"--at must list HOST:PORT of each node, not {address!r}")
     hosts = {address.partition(":")[0] for address in plan.at}

@@ -26,7 +26,9 @@ from splitbrain.harness.adapters.protocol_clients import base
 from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
 from splitbrain.harness.adapters.protocols.ordered import Condition, Get, Put
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
-from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
+from splitbrain.harness.config.plan import EXTERNAL_CLUSTER, Plan
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.util.errors import UsageError
 from tests.support.harness import s3_server
 from tests.support.harness.s3_server import FLAWS, S3Server, make_error
 
@@ -176,6 +178,11 @@ Store().read(Node("n1", 1, *{server.server_address}, None, seconds=300), "k")"""
     (request,) = server.requests
     assert "leak" not in str(request.headers)
     assert ("Credential=given/" in str(request.headers)) == bool(access_key)
+
+
+def test_an_https_address_is_refused():
+    with pytest.raises(UsageError, match="no TLS"):
+        validate_plan(Plan(system=__file__, cluster=EXTERNAL_CLUSTER, at=("https://127.0.0.1:9000",), faults=()))
 
 
 def test_wrong_credentials_are_explained(store, server, node):
