@@ -134,7 +134,8 @@ class CheckFixture:
         return self.capabilities.consistency_model == LINEARIZABLE
 
     def has_methods(self, *methods: str) -> bool:
-        return {method.replace("-", "_") for method in methods} <= set(self.capabilities.methods)
+        names = {method.replace("-", "_") for method in methods}
+        return names.issubset(self.capabilities.methods) and names.isdisjoint(self.capabilities.namesake_methods)
 
     def scale_timeout(self, seconds: float) -> float:
         """Lengthens a timeout for a slow store, by the factor that its adapter declares as `time_scale`."""

@@ -41,6 +41,7 @@ from splitbrain.harness.adapters.declarations.protocol_client import (
     ProtocolDeclaration,
     read_protocol_declaration,
 )
+from splitbrain.harness.adapters.declarations.reserved_names import list_namesake_methods
 from splitbrain.harness.adapters.declarations.roles import (
     RoleDefaults,
     RoleError,
@@ -186,8 +187,9 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     """
     compose: ComposeDeclaration | None = None
     protocol: ProtocolDeclaration | None = None
-    opt_in_workloads: tuple[str, ...] = ()
-    """Workloads that a shipped adapter has gained, and that run only if they are named."""
+    workload_groups: tuple[tuple[str, ...], ...] = ()
+    """A shipped class's own groups of default workloads. A run has the first of each group that is supported."""
+    namesake_methods: tuple[str, ...] = ()
 
     def describe_topology(self, node_ids: Sequence[str]) -> Topology:
         """Returns the cluster's nodes, grouped by kind (role).
@@ -342,6 +344,7 @@ def read_capabilities(system: System, role_counts: Mapping[str, int] | None = No
         "workloads": [getattr(workload, "name", workload) for workload in system.workloads],
         "has_leader": "is_leader" in methods,
         "methods": sorted((methods | listed_operations) - set(dir(System))),
+        "namesake_methods": list_namesake_methods(system, (*methods, *(program.operations if program else ()))),
         "repository": (file.parent / system.repository).resolve() if system.repository else "",
         "make": list(map(str, system.make)) if system.repository else [],
         "settings": {name: system.settings.get(name) for name in read_declared_settings(adapter_class)},
@@ -412,7 +415,7 @@ class _OptionalDeclarations(TypedDict):
     has_local_state: bool
     notes: list[str]
     protocol: ProtocolDeclaration | None
-    opt_in_workloads: tuple[str, ...]
+    workload_groups: tuple[tuple[str, ...], ...]
 
 
 def _read_optional_declarations(system: System) -> _OptionalDeclarations:
@@ -431,7 +434,7 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
             "has_local_state": optional_attributes.has_method_with_node_argument(system, "local_state"),
             "notes": optional_attributes.describe_ignored_attributes(system),
             "protocol": read_protocol_declaration(system),
-            "opt_in_workloads": getattr(system, "_opt_in_workloads", ()),
+            "workload_groups": getattr(system, "_workload_groups", ()),
         }
     except optional_attributes.DeclarationError as error:
         raise AdapterError(f"{type(system).__name__}.{error}") from error

@@ -12,6 +12,7 @@ from splitbrain.harness.adapters.declarations.consistency_levels import (
     choose_consistency_model_to_check,
     explain_why_workload_is_unsupported,
 )
+from splitbrain.harness.adapters.declarations.reserved_names import OWNING_MODELS
 from splitbrain.harness.adapters.loader import FALLBACK_METHODS, AdapterCapabilities
 from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
 from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
@@ -240,14 +241,13 @@ def _choose_default_workloads(
 ) -> tuple[str, ...]:
     """Returns one workload for each data type that the adapter supports, and one workload that deletes keys."""
     groups: Sequence[Sequence[str]] = (*DEFAULT_WORKLOAD_GROUPS, WORKLOADS_WITH_DELETES)
-    if capabilities.protocol and capabilities.protocol.workload_groups:
-        groups = capabilities.protocol.workload_groups
+    if capabilities.workload_groups:
+        groups = capabilities.workload_groups
     # Leave out the workload that deletes keys if only session guarantees, such as read-your-writes, are checked. That
     # check must know which update each read saw, and a "not found" response does not show which delete caused it.
     delete_workload = WORKLOADS[WORKLOADS_WITH_DELETES[0]]
     if choose_consistency_model_to_check(consistency_model, delete_workload) not in {LINEARIZABLE, STALE_READS}:
         groups = [[name for name in group if name not in WORKLOADS_WITH_DELETES] for group in groups]
-    supported = [name for name in supported if name not in capabilities.opt_in_workloads]
     candidates = [[name for name in group if name in supported and not workload_source_file(name)] for group in groups]
     return tuple(names[0] for names in candidates if names) or tuple(supported[:1])
 
@@ -258,9 +258,11 @@ def _describe_missing_methods(workload: Workload, capabilities: AdapterCapabilit
         workload.asked(kind).replace("-", "_") for kind in workload.kinds if kind not in workload.optional_operations
     ]
     missing = [method for method in needed if not {method, FALLBACK_METHODS.get(method)} & set(capabilities.methods)]
-    if not missing:
-        return None
-    return f"needs methods that the adapter lacks: {', '.join(sorted(missing))}"
+    if missing:
+        return f"needs methods that the adapter lacks: {', '.join(sorted(missing))}"
+    if workload.model in OWNING_MODELS and not set(needed).isdisjoint(capabilities.namesake_methods):
+        return f"calls {workload.asked(workload.update).replace('-', '_')} with other arguments than the adapter takes"
+    return None
 
 
 def _exclude_power_cuts_from_chaos(
@@ -301,7 +303,7 @@ def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: A
                 _require_adapter_supports_fault(plan, fault_type, capabilities)
     if plan.roles:
         return faults  # The store has several kinds of node. The faults for each kind are chosen later.
-    unsuitable_types = [*_list_unsuitable_fault_types(plan.cluster, capabilities), *OPERATOR_TYPES]
+    unsuitable_types = _list_unsuitable_fault_types(plan.cluster, capabilities)
     return expand_compound_fault_name(
         faults, unsuitable_types, node_count=plan.nodes, has_leader=capabilities.has_leader
     )

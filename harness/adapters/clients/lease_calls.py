@@ -33,12 +33,8 @@ RESULT_RULES = {
 }
 
 
-def is_lease_request(adapter: object, request: OperationRequest) -> bool:
-    """A user's own workload may have an operation such as `lease-grant`, too, which keeps its usual arguments."""
-    if request.f not in RESULT_RULES or request.passes_values:
-        return False
-    family = request.f.partition("-")[0]
-    return hasattr(adapter, f"{family}_put") and hasattr(adapter, f"{family}_get")
+def is_lease_request(request: OperationRequest) -> bool:
+    return request.f in RESULT_RULES and not request.is_namesake
 
 
 def build_lease_arguments(request: OperationRequest, run_prefix: str) -> tuple[Any, ...]:

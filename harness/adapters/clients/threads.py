@@ -377,7 +377,8 @@ class AdapterClient:
         """
         group = self._group
         deadline = time.monotonic() + request.deadline_ns / SECOND
-        is_read = request.is_declared_read or (_method_name(request) in READ_OPERATIONS and not request.passes_values)
+        is_users_own = request.passes_values or request.is_namesake
+        is_read = request.is_declared_read or (_method_name(request) in READ_OPERATIONS and not is_users_own)
         default_node = group.home if is_read else group.leader or group.home
         node_name = request.preferred_node or default_node
         backoff_seconds = FIRST_BACKOFF_SECONDS
@@ -511,11 +512,11 @@ class AdapterClient:
 
     def _call_adapter(self, request: OperationRequest, connection: Any, timeout_seconds: float) -> Any:
         group = self._group
-        if is_lease_request(group.system, request):
+        if is_lease_request(request):
             arguments = build_lease_arguments(request, group.prefix)
             result = getattr(group.system, _method_name(request))(connection, *arguments)
             return validate_lease_result(request, group.await_result(result, timeout_seconds))
-        if request.f not in ORDERED_OPERATIONS or request.passes_values:
+        if request.f not in ORDERED_OPERATIONS or request.is_namesake:
             return group.await_result(_call_operation_method(group.system, request, connection), timeout_seconds)
         method = getattr(group.system, _method_name(request))
         guarantees = OrderedGuarantees.of_adapter(group.system)

@@ -19,7 +19,7 @@ from typing import Any
 
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.declarations.custom_faults import CustomFault, CustomFaultDeclaration, CustomFaultStep
-from splitbrain.harness.adapters.protocol_clients.base import ProtocolClient
+from splitbrain.harness.adapters.protocol_clients.base import is_external_cluster
 from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 from splitbrain.harness.adapters.source_lines import locate_method_definition
 from splitbrain.workloads.ordered.kinds import OPT_IN_KINDS, REQUEST_KINDS
@@ -125,9 +125,11 @@ def _validate_varied_value(name: str, value: object, allowed: Sequence[Any]) -> 
 
 def read_maintenance_actions(adapter: System) -> list[str]:
     """Returns the names of the adapter's methods for maintenance tasks, such as a compaction."""
-    if isinstance(adapter, ProtocolClient) and not adapter.allows_maintenance():
-        return []
     actions = _read_declaration(adapter, "maintenance") or ()
+    if is_external_cluster(adapter.settings):
+        # A shipped class narrows its own list. What the user lists stays as it is.
+        owner = next((owner for owner in (adapter, *type(adapter).__mro__) if "maintenance" in vars(owner)), adapter)
+        actions = vars(owner).get("_external_maintenance", actions)
     for action in actions:
         if not isinstance(action, str):
             raise DeclarationError(f"maintenance has {action!r}; it must list the names of methods, as strings")

@@ -19,7 +19,6 @@ SETUP_METHODS = frozenset(
 
 
 class ProtocolDeclaration(msgspec.Struct, frozen=True):
-    workload_groups: tuple[tuple[str, ...], ...]
     assumptions: dict[str, str]
     """By the attribute that changes each."""
     inherited_methods: tuple[str, ...]
@@ -47,7 +46,6 @@ def read_protocol_declaration(adapter: System) -> ProtocolDeclaration | None:
     methods = [name for name, value in members.items() if inspect.isfunction(value) and name not in SETUP_METHODS]
     is_changed = any(inspect.getattr_static(adapter, name) is not members[name] for name in methods)
     return ProtocolDeclaration(
-        tuple(map(tuple, adapter.protocol_workloads)),
         adapter.describe_assumptions(),
         () if is_changed or find_client_program(adapter) else tuple(methods),
     )

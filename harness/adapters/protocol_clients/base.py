@@ -55,8 +55,6 @@ def get_run_prefix(settings: Mapping[str, Any]) -> str:
 class ProtocolClient(System):
     """What the classes of `splitbrain.protocols` share. docs/protocols.md is the guide."""
 
-    protocol_workloads: Sequence[Sequence[str]] = ()
-    """Groups of alternative workloads. By default, a run has the first of each group that the server supports."""
     skip_probes: Sequence[str] = ()
     """The features that the server has to support. They are tested without a probe."""
 
@@ -81,9 +79,6 @@ class ProtocolClient(System):
             guarantees = OrderedGuarantees.of_adapter(self)
             assumptions |= {name: text for name, text in ORDERED_ASSUMPTIONS.items() if getattr(guarantees, name)}
         return assumptions
-
-    def allows_maintenance(self) -> bool:
-        return True
 
     def list_probes(self) -> Mapping[str, Probe]:
         """Returns the probes, each by the kind of request or the adapter method that depends on it."""

@@ -17,7 +17,6 @@ from urllib.parse import urlsplit
 
 from splitbrain.harness.adapters.api import HttpResponse, Members, Node, NotDone, http_request
 from splitbrain.harness.adapters.preparation.executable import resolve_store_executable_path
-from splitbrain.harness.adapters.protocol_clients.base import is_external_cluster
 from splitbrain.harness.adapters.protocol_clients.etcd.basic import BasicOperations
 from splitbrain.harness.adapters.protocol_clients.etcd.extended import POLL_TIMEOUT_SECONDS, ExtendedOperations
 from splitbrain.harness.adapters.protocol_clients.etcd.messages import (
@@ -96,6 +95,7 @@ class Etcd(BasicOperations, SupportsWatch):
         "pre_vote": ("true", "false"),
     }
     maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot", "move_leader")
+    _external_maintenance = ("defragment", "move_leader")  # The others discard or read data that is not the run's.
 
     def __init_subclass__(cls) -> None:
         """Disables randomized settings in a subclass that overrides `prepare` or `environment`.
@@ -113,8 +113,6 @@ class Etcd(BasicOperations, SupportsWatch):
             raise TypeError(f"the method `environment` of {type(self).__name__} has to set {', '.join(variables)}")
         if variables:
             self.environment = {**self.environment, **variables}
-        if is_external_cluster(self.settings) and self.maintenance is Etcd.maintenance:
-            self.maintenance = ("defragment", "move_leader")  # The others discard or read data that is not the run's.
         return resolve_store_executable_path(self.settings)
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
@@ -159,8 +157,8 @@ class EtcdExtended(Etcd, ExtendedOperations, SupportsMembership, SupportsJoin):
     """`--system etcd`: adds ordered keys, leases, leadership transfers and changes of members."""
 
     removal_is_final = True
-    # Both show known bugs of etcd 3.4, which would fail commands and campaigns that were written for a release.
-    _opt_in_workloads = ("ordered", "lease")
+    # `ordered` and `lease` show known bugs of etcd 3.4, which would fail commands that were written for a release.
+    _workload_groups = (("register",), ("append",), ("kv",))
     # The check refuses changes for five seconds after any member has reconnected, which is most of a run.
     environment: Mapping[str, str] = {**Etcd.environment, "ETCD_STRICT_RECONFIG_CHECK": "false"}
 

@@ -67,11 +67,12 @@ def expand_compound_fault_name(
 ) -> tuple[str, ...]:
     """Replaces `compound` in a list of fault names with the multi-step faults that this cluster can run.
 
-    The name `compound` stands for all default multi-step faults, such as `compound:handover`. The list stays unchanged
-    if the cluster can run just `BASIC_COMPOUND_FAULTS`, or none.
+    The name `compound` stands for `BASIC_COMPOUND_FAULTS`, such as `compound:handover`. The list stays unchanged if the
+    cluster can run all of them, or none.
     """
+    excluded_types = OPERATOR_TYPES.union(excluded_types)
     kinds = list_supported_compound_faults(excluded_types, node_count=node_count, has_leader=has_leader)
-    if COMPOUND.name not in names or kinds in ([], [f"{COMPOUND.name}:{name}" for name in BASIC_COMPOUND_FAULTS]):
+    if COMPOUND.name not in names or len(kinds) in {0, len(BASIC_COMPOUND_FAULTS)}:
         return tuple(names)
     expanded: list[str] = []
     for name in names:

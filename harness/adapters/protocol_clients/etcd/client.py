@@ -37,7 +37,7 @@ class Etcd(ExtendedOperations, ProtocolClient, SupportsWatch):
     user = "root"
     password = ""
     """If it is empty, the client does not log in."""
-    protocol_workloads = (
+    _workload_groups = (
         ("ordered",),
         ("register", "read-write"),
         ("txn-list-append", "append"),
@@ -47,10 +47,7 @@ class Etcd(ExtendedOperations, ProtocolClient, SupportsWatch):
     ordered_requests: Sequence[str] = (*ExtendedOperations.ordered_requests, "value:large")
     request_kinds: Mapping[str, str] = {**SPELLINGS, PROGRESS_REQUEST: "a new watch asks for a progress notification"}
     maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot")
-
-    def allows_maintenance(self) -> bool:
-        """It acts on the whole store, so the user of an external cluster has to list it."""
-        return not self.is_external or self.maintenance is not Etcd.maintenance
+    _external_maintenance = ()  # All of it acts on the whole store.
 
     @cached_property
     def _channels(self) -> ChannelPool:

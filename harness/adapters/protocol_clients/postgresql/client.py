@@ -67,7 +67,7 @@ class Postgres(ProtocolClient):
     scans_are_atomic: bool = True
 
     client_timeout_seconds = 2.0
-    protocol_workloads = (("txn-list-append",), ("txn-rw-register",), ("ordered", "register"))
+    _workload_groups = (("txn-list-append",), ("txn-rw-register",), ("ordered", "register"))
     ordered_requests: Sequence[str] = ORDERED_REQUESTS
     request_kinds: Mapping[str, str] = POSTGRESQL.describe_request_kinds()
     skip_requests: Sequence[str] | Mapping[str, str] = ()

@@ -38,7 +38,7 @@ class Redis(DataTypeOperations, OrderedOperations, ProtocolClient):
     """The error codes after which a command has certainly had no effect."""
 
     maintenance: Sequence[str] = ("rewrite_log", "save_snapshot")
-    protocol_workloads = (
+    _workload_groups = (
         *(("kv", "strings"), ("register", "read-write"), ("append", "set"), ("txn-list-append",)),
         *(("counter",), ("ordered",), ("expiry",)),
     )

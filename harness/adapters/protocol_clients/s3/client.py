@@ -52,7 +52,7 @@ class S3(ProtocolClient):
 
     client_timeout_seconds = 2.0
     # `set` is no default: it lists thousands of objects many times a second, which starves the other workloads.
-    protocol_workloads = (("ordered", "strings"), ("register", "read-write"))
+    _workload_groups = (("ordered", "strings"), ("register", "read-write"))
     ordered_requests: Sequence[str] = (
         *("get:keys-only", "put:if-absent", "put:if-version", "put:multipart", "delete:if-version"),
         *("scan:after", "scan:limit", "scan:paged", "scan:delimiter", "value:large"),

@@ -81,10 +81,17 @@ def test_the_kinds_of_a_stream_count_with_its_first_events():
 
 
 def test_other_data_of_an_external_cluster_is_left_alone(gateway):
-    adapter = EtcdExtended()
+    class Store(Etcd):
+        def prepare(self):
+            return {}
+
+    adapter = Store()
+    assert "compact" in read_maintenance_actions(adapter)
     adapter.settings = EXTERNAL
     adapter.prepare()
-    assert not {"compact", "download_snapshot"} & set(adapter.maintenance)
+    assert read_maintenance_actions(adapter) == ["defragment", "move_leader"]
+    Store.maintenance = Etcd.maintenance
+    assert "compact" in read_maintenance_actions(adapter)
     adapter.local_state(NODES[0])
     assert [b64decode(gateway.call_args.args[2][name]) for name in ("key", "range_end")] == [b"sb7", b"sb8"]
 

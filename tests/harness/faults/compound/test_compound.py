@@ -148,9 +148,7 @@ def test_compound_fault_is_excluded_with_the_fault_types_that_it_uses():
 
 def test_plain_name_expands_to_compound_faults_that_suit_the_store():
     names = ("pause", "compound")
-    assert expand_compound_fault_name(names, {"members", "transfer"}, node_count=3, has_leader=True) == names
-    expanded = expand_compound_fault_name(names, {"members"}, node_count=3, has_leader=True)
-    assert [name for name in expanded if "interrupted" in name] == ["compound:interrupted-transfer"]
+    assert expand_compound_fault_name(names, (), node_count=3, has_leader=True) == names
     assert expand_compound_fault_name(names, {"kill"}, node_count=3, has_leader=False) == (
         "pause",
         "compound:swizzle",
