@@ -161,7 +161,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The kinds of node (roles) that the store has, such as "app" and "db", each with the names of its nodes. This is
     # empty unless the adapter declares roles. `nodes` counts the nodes of all roles.
     roles: tuple[RoleLayout, ...] = ()
-    # For a store with several kinds of node, Splitbrain chooses `nodes`, `rate` and `concurrency` automatically, unless
+    # With roles or a protocol client, Splitbrain chooses `nodes`, `rate` and `concurrency` automatically, unless
     # the user has set them. These are the names of the fields that it has chosen.
     fields_set_by_roles: tuple[str, ...] = ()
     # The names of the faults that the adapter defines.

@@ -73,8 +73,9 @@ DEFAULT_FAULTS_FOR_VOLATILE_STORES = ("partition", "pause")
 # request then passes through several programs on one machine. At the usual, higher rate, almost every request could
 # time out, and the run would test nothing.
 DEFAULT_RATE_WITH_ROLES = 60.0
-MIN_CLIENTS_WITH_ROLES = 12
-CLIENTS_PER_NODE_WITH_ROLES = 3
+DEFAULT_RATE_WITH_PROTOCOL = 150.0  # Its requests, such as transactions and listings, cost many times a plain read.
+MIN_CLIENTS_OF_LIGHT_LOAD = 12
+CLIENTS_PER_NODE_OF_LIGHT_LOAD = 3
 
 
 def fit_plan_to_adapter(
@@ -137,7 +138,7 @@ def fit_plan_to_adapter(
 def apply_adapter_node_roles_to_plan(plan: Plan, capabilities: AdapterCapabilities) -> Plan:
     """Returns the plan with the node roles and custom faults that the adapter declares.
 
-    If there are roles, the default request rate and number of clients are adjusted too. Raises `UsageError` if
+    With roles or a protocol client, the default rate and number of clients are lower. Raises `UsageError` if
     `--nodes` contradicts the roles.
     """
     if capabilities.roles and plan.cluster == EXTERNAL_CLUSTER:
@@ -149,14 +150,17 @@ def apply_adapter_node_roles_to_plan(plan: Plan, capabilities: AdapterCapabiliti
     validate_node_counts_against_roles(plan.node_counts, capabilities.roles)
     plan = msgspec.structs.replace(plan, custom_faults=tuple(capabilities.custom_faults))
     yield_names_to_custom_faults(plan.custom_faults)
-    if not capabilities.roles:
+    defaults: dict[str, Any]
+    if capabilities.roles:
+        topology = Topology(capabilities.roles)
+        defaults = {"nodes": len(topology.node_ids), "rate": DEFAULT_RATE_WITH_ROLES}
+        server_count = len(topology.client_nodes)
+    elif capabilities.protocol:
+        defaults = {"rate": DEFAULT_RATE_WITH_PROTOCOL}
+        server_count = plan.nodes
+    else:
         return plan
-    topology = Topology(capabilities.roles)
-    defaults: dict[str, Any] = {
-        "nodes": len(topology.node_ids),
-        "rate": DEFAULT_RATE_WITH_ROLES,
-        "concurrency": max(MIN_CLIENTS_WITH_ROLES, CLIENTS_PER_NODE_WITH_ROLES * len(topology.client_nodes)),
-    }
+    defaults["concurrency"] = max(MIN_CLIENTS_OF_LIGHT_LOAD, CLIENTS_PER_NODE_OF_LIGHT_LOAD * server_count)
     fields = {name: value for name, value in defaults.items() if plan.has_default(name)}
     return msgspec.structs.replace(plan, roles=capabilities.roles, fields_set_by_roles=tuple(fields), **fields)
 

@@ -22,7 +22,7 @@ from splitbrain.harness.adapters.sql.session import Duplicate, Result, Session
 NEW_VALUE = re.compile(r"<([^<>| ]+)\|([^<>| ]+)>")
 LIST_SUFFIX = "[]"  # A list and a register may have the same name.
 # Nobody has written these, so the checker reports a read that has them.
-ROW_SEPARATOR = " another-row "
+SEVERAL_ROWS = "several-rows:"
 NULL = "NULL"
 MAX_LOCKING_STEPS = 8  # Longer transactions, such as the final reads, would nearly always conflict.
 DELETE = Spelling("", "", [standard.DELETE])
@@ -185,4 +185,8 @@ def _is_one_statement(steps: Sequence[SpelledStep]) -> bool:
 
 
 def _join_rows(result: Result) -> str:
-    return ROW_SEPARATOR.join(NULL if row[0] is None else row[0] for row in result.rows)
+    """Several rows become one word. Otherwise, their common elements would look like appends that took effect twice."""
+    texts: list[str] = [NULL if row[0] is None else row[0] for row in result.rows]
+    if len(texts) == 1:
+        return texts[0]
+    return SEVERAL_ROWS + "|".join(",".join(text.split()) for text in texts)

@@ -7,6 +7,7 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from functools import cached_property, partial
+from random import Random
 from typing import Any
 from weakref import WeakSet
 
@@ -44,6 +45,7 @@ MAINTENANCE = {
     "reindex": "reindex table concurrently {t}",
     "checkpoint": "checkpoint",
 }
+MAINTENANCE_SECONDS = 0.5  # Under load, all tables would take most of a run, and no other fault may overlap.
 # Some compatible stores report every error as XX000.
 MISSING_FEATURE = re.compile(r"not (yet )?(supported|implemented)|unsupported|unimplemented|syntax|parser? error", re.I)
 REFUSED_LOGIN = re.compile(r"password|authentication|does not exist|pg_hba|invalid connection option")
@@ -90,6 +92,10 @@ class Postgres(ProtocolClient):
     @cached_property
     def _sql(self) -> VariedSql:
         return VariedSql(POSTGRESQL, self.settings, self._level)
+
+    @cached_property
+    def _table_rng(self) -> Random:
+        return Random(self.settings.get("seed", 0))  # noqa: S311 - not used for security
 
     def prepare(self) -> Mapping[str, Any]:
         self.skip_requests = POSTGRESQL.add_unsuitable_kinds(self.skip_requests, self._level)
@@ -206,16 +212,21 @@ class Postgres(ProtocolClient):
                 raise
 
     def _maintain(self, node: Node, action: str) -> None:
-        """Treats each of the run's tables. Skips those that are busy or do not suit the action, unless all are."""
+        """Treats a few of the run's tables. Skips those that are busy or do not suit the action, unless all are."""
         tables = [*map(self._sql.name_table, self._sql.schemas), f"{self._sql.table_prefix}_ordered"]
+        self._table_rng.shuffle(tables)
         statements = dict.fromkeys(MAINTENANCE[action].format(t=table) for table in tables)
         refusals = []
+        deadline = time.monotonic() + MAINTENANCE_SECONDS
         with closing(self.connect(node, [node])) as client:
             for statement in statements:
                 try:
                     self._open_session(client).send(statement)
                 except RolledBack as error:
                     refusals.append(error)
+                    continue
+                if time.monotonic() >= deadline:
+                    return
         if len(refusals) == len(statements):
             raise refusals[0]
 

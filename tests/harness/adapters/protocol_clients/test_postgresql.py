@@ -18,6 +18,8 @@ import pytest
 from splitbrain.harness.adapters.api import Node, NotDone
 from splitbrain.harness.adapters.loader import AdapterError, read_capabilities
 from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.sql_variants import list_wrong_variants
 
@@ -117,3 +119,23 @@ def test_the_probe_leaves_out_what_the_server_refuses(module, server) -> None:
     adapter.begin([server])
     missing = {name for name in adapter.probe_server(server, [server]) if not name.startswith("sql:merge")}
     assert missing == {"sql:table-trigger", "checkpoint"}
+
+
+def test_slow_maintenance_leaves_the_other_tables_for_later(module, monkeypatch) -> None:
+    monkeypatch.setattr(module, "MAINTENANCE_SECONDS", 0)
+    adapter = module.Postgres()
+    adapter.settings = {"seed": 1, "disabled_requests": []}
+    adapter.connect, adapter._open_session = MagicMock(), MagicMock()
+    for _ in range(5):
+        adapter.vacuum_full(None)
+    sent = [call.args[0] for call in adapter._open_session.return_value.send.call_args_list]
+    assert len(sent) == 5
+    assert len(set(sent)) > 1
+
+
+def test_the_default_load_is_light_unless_the_user_chooses(module) -> None:
+    capabilities = read_capabilities(module.Postgres())
+    light = fit_plan_to_adapter(Plan(system="mine.py", nodes=1, faults=()), capabilities)
+    assert (light.rate, light.concurrency) == (150, 12)
+    assert light.has_default("rate")
+    assert fit_plan_to_adapter(Plan(system="mine.py", nodes=1, faults=(), rate=900), capabilities).rate == 900

@@ -112,9 +112,9 @@ def test_a_failed_step_rolls_back_the_earlier_ones(session) -> None:
 
 
 def test_two_rows_for_one_key_are_not_hidden(session) -> None:
-    session.send("create table sb_plain as select 't[]' as k, '1 ' as v union select 't[]', '2 '")
+    session.send("create table sb_plain as select 't[]' as k, '1 ' as v union select 't[]', '1 2 '")
     (step,) = open_sql(session, KINDS).transact(session, [("r", "t", None)], lists=True)
-    assert step[2] == ["1", "another-row", "2"]
+    assert step[2] == ["several-rows:1|1,2"]
 
 
 def test_an_external_cluster_gets_tables_of_the_run(session) -> None:
