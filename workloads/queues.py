@@ -24,6 +24,7 @@ ACTIVE_KEYS = 6
 USES_PER_KEY = 60
 PUT_PROBABILITY = 0.55
 FIRST_OFFSET = 0  # A poll from this offset reads the whole log.
+PILE_MODELS = frozenset({"queue", "unordered-queue", "stack"})  # They deliver each element exactly once.
 
 
 class PileGenerator(KeyedGenerator):

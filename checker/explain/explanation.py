@@ -400,6 +400,8 @@ def _refine_diagnosis(model: Model, impossible: Op, diagnosis: Diagnosis, object
         return diagnosis._replace(rule=rules.LOST)
     if object_rule in {rules.DIVERGED, rules.VANISHED, rules.STALE_OR_LOST} and diagnosis.rule in rules.SYMPTOMS:
         return diagnosis._replace(rule=object_rule)
+    if object_rule == rules.DIVERGED and diagnosis.rule == rules.REORDERED:
+        return diagnosis._replace(rule=rules.DIVERGED)  # An element that only one node has displaces the later ones.
     if object_rule == rules.NO_ORDER and diagnosis.rule == rules.STALE:
         return diagnosis._replace(rule=rules.STALE_OR_LOST)  # Lag alone does not explain this key.
     # If stale reads are the key's only problem, label the violation "stale read". That tells the user more than a vague

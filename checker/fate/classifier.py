@@ -7,11 +7,15 @@
 | is never seen again, and the final reads miss it, or the store has gone on without it | lost |
 | is never seen again, and the nodes that had it keep missing it for longer than reads ever lagged | lost |
 | anything else | undecided, unless other keys show that the node lagged |
+
+Two findings withdraw such a name. A miss is *overtaken* if its node had already shown a later update of any key, which
+a node that merely lags cannot do: it may have skipped the update. The reads are *frozen* if they show no update from
+some point on, not even those sent after the first wrong response: all nodes may lag alike.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple
@@ -22,6 +26,7 @@ from ..models.counters import is_marked_final
 from ..models.revisions.version_fields import DELETES
 from .data_types import trace_key
 from .record import Anomaly
+from .registers import RegisterTrace
 from .trace import Miss, Response, Trace, get_end
 
 MAX_TRACED_OPS = 200_000
@@ -34,8 +39,12 @@ _MIN_ROLLBACK_READS = 4
 """If overwrites end every miss, this many reads must have missed updates, with none seen again, to show a loss."""
 _MIN_UPDATES_BEHIND = 20
 """A node that shows none of this many consecutive updates, of any key, has fallen behind as a whole."""
+_MIN_FINAL_LAG = 10
+"""A node whose final reads are fewer updates behind may just as well have skipped those."""
 _MAX_COMPARED_CASES = 8
 """Comparing a case with all other keys takes a pass over the history."""
+_MAX_RECENT_SIGHTINGS = 200
+"""This many of a node's latest responses tell how far it has come."""
 
 LOSSES = frozenset({Anomaly.LOST, Anomaly.RESURRECTED})
 LASTING = LOSSES | {Anomaly.DIVERGED, Anomaly.VANISHED}
@@ -52,11 +61,21 @@ class Case(NamedTuple):
     anomaly: Anomaly = Anomaly.UNDECIDED
     reason: str = ""
     is_proved: bool = False  # by final reads or by a gap, which holds even if reads may be stale
+    is_overtaken: bool = False  # repeatedly, so that stale reads elsewhere do not explain it
 
     def decide(self, anomaly: Anomaly, reason: str, *, is_proved: bool = False) -> Case:
         if anomaly is Anomaly.LOST and not self.miss.is_acknowledged:
-            anomaly = Anomaly.VANISHED
+            # Dropping uncommitted updates from the end of a log leaves no hole.
+            if not self.trace.has_hole(self.wrong[-1], self.miss):
+                anomaly = Anomaly.VANISHED
+            elif (holders := self.list_unasked_holders()) and not self._was_seen_at_several_nodes():
+                anomaly = Anomaly.DIVERGED
+                reason = f"It was never acknowledged, and only {holders[0]} showed it, in the middle of the list."
         return self._replace(anomaly=anomaly, reason=reason, is_proved=is_proved)
+
+    def _was_seen_at_several_nodes(self) -> bool:
+        sightings = (response for response in self.trace.responses if self.trace.is_sighting(response, self.miss))
+        return len(_collect_nodes(sightings)) > 1
 
     def list_forks(self) -> list[Response]:
         """Returns the wrong responses that are no earlier state of the key."""
@@ -102,9 +121,12 @@ class Classifier:
         self._longest_lag = max(map(_measure_duration, stale), default=0)
         self._lagging_nodes = {wrong.op.node for case in stale for wrong in case.wrong}
         self._diverged_nodes = {case.wrong[0].op.node for case in cases if case.anomaly is Anomaly.DIVERGED}
-        self._wrong_count = len({wrong for case in cases for wrong in case.wrong})
+        self._wrong_responses = {
+            wrong for trace in self.traces.values() for miss in trace.misses for wrong in miss.wrong
+        }
         cases = [case if case.reason else self._classify_unseen(case) for case in cases]
-        self.cases = sorted(self._compare_with_other_keys(sorted(cases, key=_rank)), key=_rank)
+        cases = self._compare_with_other_keys(sorted(self._doubt_frozen_reads(cases), key=_rank))
+        self.cases = sorted(self._doubt_overtaken_misses(cases), key=_rank)
 
     def is_final(self, response: Response) -> bool:
         return self._is_final_op(response.op)
@@ -134,6 +156,24 @@ class Classifier:
         return [
             (response.op, response.source) for response in responses if response.source and not response.is_repeated
         ]
+
+    @cached_property
+    def _update_starts(self) -> list[int]:
+        return sorted(update.invoked for trace in self._all_traces for update in trace.updates if update.type == OK)
+
+    @cached_property
+    def _behind_since(self) -> dict[str | None, int]:
+        """The position from which the most outdated final read of each node was wrong."""
+        misses = sorted((miss for trace in self.traces.values() for miss in trace.misses), key=lambda miss: -miss.since)
+        return {wrong.op.node: miss.since for miss in misses for wrong in miss.wrong if self.is_final(wrong)}
+
+    @cached_property
+    def _progress(self) -> dict[tuple[str | None, str], list[tuple[Op, Op]]]:
+        """The sightings of each node and kind of request, in the order of their ends."""
+        progress: dict[tuple[str | None, str], list[tuple[Op, Op]]] = {}
+        for read, update in sorted(self._sightings, key=lambda sighting: get_end(sighting[0])):
+            progress.setdefault((read.node, read.f), []).append((read, update))
+        return progress
 
     @cached_property
     def _newest_seen(self) -> dict[int, int]:
@@ -206,41 +246,107 @@ class Classifier:
         return has_gap or self._newest_seen_since_heal[last.op.invoked] > case.miss.since
 
     def _may_have_moved_on(self, case: Case, final: Response) -> bool:
-        """A counter's sum never shows whether a node has later adds."""
-        return case.miss.update is None or self._newest_seen[final.op.invoked] > case.miss.since
+        """A counter's sum never shows whether a node has later adds, and registers show only some of their writes."""
+        if case.miss.update is None or self._newest_seen[final.op.invoked] > case.miss.since:
+            return True
+        if not isinstance(case.trace, RegisterTrace):
+            return False
+        since = self._behind_since.get(final.op.node, case.miss.since)
+        return len(self._update_starts) - bisect_right(self._update_starts, since) < _MIN_FINAL_LAG
 
     def _doubt_stuck_nodes(self, cases: list[Case]) -> list[Case]:
         """Withdraws "stale" for a node that missed an update while it showed later ones, and never caught up.
 
         Either it has skipped the update, or its keys lag independently.
         """
-        stale_by_node: dict[str | None, list[Case]] = {}
+        by_node: dict[str | None, list[Case]] = {}
         for case in cases:
-            if case.anomaly is Anomaly.STALE and len(_collect_nodes(case.wrong)) == 1:
-                stale_by_node.setdefault(case.wrong[0].op.node, []).append(case)
+            if case.anomaly not in LASTING and len(_collect_nodes(case.wrong)) == 1:
+                by_node.setdefault(case.wrong[0].op.node, []).append(case)
         undecided = (case.wrong[-1] for case in cases if case.reason and case.anomaly is Anomaly.UNDECIDED)
         stuck_nodes = _collect_nodes(filter(self.is_final, undecided))
         doubtful: set[Miss] = set()
-        for node, stale in stale_by_node.items():
-            longest = sorted(stale, key=lambda case: -len(case.wrong))[:_MAX_COMPARED_CASES]
-            if node is None or any(map(_has_caught_up, stale)):
+        unconfirmed: set[Miss] = set()
+        for node, own in by_node.items():
+            stale = [case for case in own if case.anomaly is Anomaly.STALE]
+            if node is None or not stale or any(map(_has_caught_up, stale)):
                 continue
-            if node in stuck_nodes or any(map(self._was_overtaken, longest)):
+            if node in stuck_nodes or any(map(self._is_overtaken, own)):
                 doubtful.update(case.miss for case in stale)
-        reason = "Other nodes kept it. This node was never seen to catch up, and may have skipped it."
+            else:
+                unconfirmed.update(case.miss for case in stale if _find_next_response(case) is not None)
+        revised = []
+        for case in cases:
+            if case.anomaly is Anomaly.STALE and case.miss in doubtful:
+                reason = "Other nodes kept it. This node was never seen to catch up, and may have skipped it."
+                revised.append(case.decide(Anomaly.UNDECIDED, reason))
+            elif case.anomaly is Anomaly.STALE and case.miss in unconfirmed:
+                reason = f"{case.reason} Nothing shows whether {case.wrong[0].op.node} applied it later or skipped it."
+                revised.append(case._replace(reason=reason))
+            else:
+                revised.append(case)
+        return revised
+
+    def _doubt_overtaken_misses(self, cases: list[Case]) -> list[Case]:
+        """Finds the updates that a node may have skipped, even if it also lags at other times.
+
+        The node must have missed the update both before and after it showed a later one. Otherwise it may have
+        restarted in between, and be replaying its log.
+        """
+        overtaken: dict[Miss, Case] = {}
+        for case in cases:
+            if case.anomaly in LASTING or case.miss.update is None or not case.trace.is_ordered:
+                continue
+            for node in sorted(filter(None, _collect_nodes(case.wrong))):
+                own = [wrong for wrong in case.wrong if wrong.op.node == node]
+                at_node = case._replace(wrong=[wrong for wrong in own if wrong.source is own[-1].source])
+                if len(at_node.wrong) > 1 and self._is_overtaken(at_node, after=get_end(at_node.wrong[0].op)):
+                    if _has_caught_up(at_node):
+                        return cases  # The keys of this store lag independently.
+                    overtaken[case.miss] = at_node._replace(is_overtaken=True)
+        reason = "The node kept missing it while it showed later updates of other keys, and may have skipped it."
+        doubtful = {(wrong, case.miss) for case in overtaken.values() for wrong in case.wrong}
+        parts = [case.decide(Anomaly.UNDECIDED, reason) for case in overtaken.values()]
+        for case in cases:
+            if others := [wrong for wrong in case.wrong if (wrong, case.miss) not in doubtful]:
+                parts.append(case._replace(wrong=others))
+        return parts
+
+    def _is_overtaken(self, case: Case, after: int = -1) -> bool:
+        """Checks whether a read that began after a position showed a later update before the last wrong response."""
+        miss, last = case.miss, case.wrong[-1]
+        if last in miss.disputed:
+            return False
+        since = miss.since
+        if miss.update is not None and last.source is not miss.wrong[0].source:
+            since = max(since, get_end(miss.update))  # This response may have become out of date later than the first.
+        progress = self._progress.get((last.op.node, last.op.f), [])
+        stop = bisect_left(progress, last.op.invoked, key=lambda sighting: get_end(sighting[0]))
+        recent = progress[max(0, stop - _MAX_RECENT_SIGHTINGS) : stop]
+        return any(read.invoked > after and update.invoked > since for read, update in recent)
+
+    def _doubt_frozen_reads(self, cases: list[Case]) -> list[Case]:
+        """Withdraws "lost" if all losses together may be reads that stopped following the updates."""
+        losses = [case for case in cases if case.anomaly in {Anomaly.LOST, Anomaly.VANISHED}]
+        if not losses or any(case.list_forks() for case in losses):
+            return cases
+        last = max((case.wrong[-1].op for case in losses), key=lambda op: op.invoked)
+        shown = (update for read, update in self._sightings if read.f == last.f and read.invoked <= last.invoked)
+        newest_shown = max((update.invoked for update in shown), default=-1)
+        if any(case.miss.since < newest_shown or _has_changed(case) for case in losses):
+            return cases
+        # A single rollback cannot take an update that was sent after it had shown.
+        recent = [case for case in cases if case.miss.since >= newest_shown and not _has_changed(case)]
+        first = min((case.wrong[0].op for case in recent), key=get_end)
+        missed = (update for case in recent for update in _list_unseen_updates(case))
+        if not any(update.invoked > get_end(first) for update in missed):
+            return cases
+        reason = "No read showed any later update either. All nodes lag alike, or the store drops all updates."
+        frozen = {case.miss for case in losses}
         return [
-            case.decide(Anomaly.UNDECIDED, reason) if case.miss in doubtful and case.anomaly is Anomaly.STALE else case
+            case.decide(Anomaly.UNDECIDED, reason) if case.miss in frozen and case.anomaly in LASTING else case
             for case in cases
         ]
-
-    def _was_overtaken(self, case: Case) -> bool:
-        last = case.wrong[-1].op
-        return any(
-            (read.node, read.f) == (last.node, last.f)
-            and get_end(read) < last.invoked
-            and update.invoked > case.miss.since
-            for read, update in self._sightings
-        )
 
     def _classify_unseen(self, case: Case) -> Case:
         """Classifies responses after which no response shows the update."""
@@ -257,8 +363,8 @@ class Classifier:
             return case._replace(reason="Two writes were concurrent, and the responses disagree on which came last.")
         if forks and not is_final and None not in nodes and nodes <= self._diverged_nodes:
             return case.decide(Anomaly.DIVERGED, "The node has gone on without it, as it did for other updates.")
-        if is_final and case.miss.update is None and self._has_plausible_final_read(case):
-            return case._replace(reason="Only some final reads are too low. Those nodes still lag, or have diverged.")
+        if is_final and not forks and self._has_plausible_final_read(case):
+            return case._replace(reason="Only some final reads lack it. Those nodes still lag, or have diverged.")
         if is_final and (forks or not (unasked and may_lag)):
             return case.decide(Anomaly.LOST, f"No final read has it{limit}.", is_proved=True)
         if forks and (len(case.wrong) > 1 or forks[0].op.f != "read"):
@@ -271,7 +377,9 @@ class Classifier:
             reason = f"{len(case.wrong):,} responses in a row lack it, and it was never seen again."
             return case.decide(Anomaly.LOST, reason)
         if may_lag and not is_final and _measure_duration(case) <= _LAG_FACTOR * self._longest_lag:
-            return case.decide(Anomaly.STALE, "It was not seen again, but other reads lagged like this and caught up.")
+            return case.decide(
+                Anomaly.STALE, "It was not seen again, but other responses of this node were stale for about as long."
+            )
         if not is_last:
             return case._replace(reason="Later updates hide whether the store still had it.")
         if unasked:
@@ -279,8 +387,8 @@ class Classifier:
         return case._replace(reason="The key was not read long enough to show whether the store still had it.")
 
     def _has_plausible_final_read(self, case: Case) -> bool:
-        wrong = {response for miss in case.trace.misses for response in miss.wrong}
-        return any(self.is_final(last) and last not in wrong for last in self.last_responses[case.key])
+        lasts = self.last_responses[case.key]
+        return any(self.is_final(last) and last not in self._wrong_responses for last in lasts)
 
     def _is_confirmed(self, case: Case, append: Op) -> bool:
         """Checks that more than some replica put an append onto an old value. Only reads tell what an append found."""
@@ -292,7 +400,7 @@ class Classifier:
 
     def _is_persistent(self, case: Case, *, is_last: bool) -> bool:
         readers = [wrong.op.process for wrong in case.wrong]
-        if not is_last and (self._longest_lag or self._wrong_count < _MIN_ROLLBACK_READS):
+        if not is_last and (self._longest_lag or len(self._wrong_responses) < _MIN_ROLLBACK_READS):
             return False
         if _measure_duration(case) <= _LAG_FACTOR * self._longest_lag:
             return False
@@ -356,11 +464,29 @@ def is_delete(update: Op | None) -> bool:
 
 def _has_caught_up(case: Case) -> bool:
     """Checks whether the next response of the node that missed the update shows it."""
+    following = _find_next_response(case)
+    return following is not None and case.trace.is_direct_sighting(following, case.miss)
+
+
+def _find_next_response(case: Case) -> Response | None:
     last, responses = case.wrong[-1].op, case.trace.responses
     start = bisect_right(responses, last.invoked, key=lambda response: response.op.invoked)
     later = (responses[index] for index in range(start, len(responses)))
-    following = next((response for response in later if response.op.node == last.node), None)
-    return following is not None and case.trace.is_sighting(following, case.miss)
+    return next((response for response in later if response.op.node == last.node), None)
+
+
+def _has_changed(case: Case) -> bool:
+    """Checks whether reads had shown the update before, or whether a counter went on growing."""
+    sighting, first, last = case.miss.last_sighting, case.wrong[0], case.wrong[-1]
+    if case.miss.update is None:
+        return any(response.value > first.value for response in case.trace.responses)
+    return sighting is not None and sighting.op.f == last.op.f
+
+
+def _list_unseen_updates(case: Case) -> list[Op]:
+    """Returns the updates that were acknowledged while the responses of a case remained wrong."""
+    end = case.wrong[-1].op.invoked
+    return [update for update in case.trace.updates if case.miss.since <= get_end(update) < end]
 
 
 def _collect_nodes(responses: Iterable[Response]) -> set[str | None]:

@@ -22,7 +22,7 @@ _MAX_SEARCHED_RESPONSES = 2_000
 _MAX_PRINTED_NODES = 7
 
 _HEADLINES = {
-    Anomaly.LOST: "Lost {noun}: {update}{key} was acknowledged{by}, and is gone",
+    Anomaly.LOST: "Lost {noun}: {update}{key} was {known}, and is gone",
     Anomaly.RESURRECTED: "Resurrected value: {update}{key} was acknowledged{by}, but the value is back",
     Anomaly.DIVERGED: "Diverged: {node} went on without {update}{key}",
     Anomaly.DUPLICATED: "Duplicated update: {node} showed {update}{key} more than once",
@@ -110,11 +110,13 @@ def _write_headline(anomaly: Anomaly, update: Op | None, wrong: Op, noun: str) -
     key = ""
     if wrong.key is not None:
         key = f" on key {shorten_with_ellipsis(format_key(wrong), 2 * _MAX_VALUE_LENGTH)}"
+    by = f" by {update.node}" if update and update.node else ""
     return _HEADLINES[anomaly].format(
         noun=noun,
         update=f"the {_name_update(update)}" if update else "an update",
         key=key,
-        by=f" by {update.node}" if update and update.node else "",
+        by=by,
+        known="read" if update and update.type == INFO else f"acknowledged{by}",
         node=wrong.node or "the store",
     )
 

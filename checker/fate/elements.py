@@ -40,6 +40,13 @@ class ElementTrace(Trace):
         place = self._places.get(self._get_number(miss))
         return self.is_ordered and place is not None and place < len(response.value)
 
+    def has_hole(self, response: Response, miss: Miss) -> bool:
+        if not self.is_ordered or miss.last_sighting is None:
+            return False
+        numbers = self._number_elements(miss.last_sighting.value)
+        successors = set(numbers[numbers.index(self._get_number(miss)) + 1 :])
+        return not successors.isdisjoint(self._number_elements(response.value))
+
     def _get_number(self, miss: Miss) -> int:
         assert miss.update is not None
         return self._numbers[freeze(miss.update.value)]

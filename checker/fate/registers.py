@@ -106,6 +106,10 @@ class RegisterTrace(Trace):
             version = version.parent
         return False
 
+    def is_direct_sighting(self, response: Response, miss: Miss) -> bool:
+        source = response.source
+        return source is not None and (source is miss.update or source.f != "cas") and self.is_sighting(response, miss)
+
     def has_gap(self, response: Response, miss: Miss) -> bool:
         version = self._by_update.get(response.op.invoked)
         return version is not None and version.update is response.op

@@ -69,3 +69,11 @@ class Trace(ABC):
     @abstractmethod
     def has_gap(self, response: Response, miss: Miss) -> bool:
         """Checks whether one of `miss.wrong` has gone on without the update."""
+
+    def has_hole(self, response: Response, miss: Miss) -> bool:
+        """Checks whether one of `miss.wrong` has kept an update that was read together with, and after, this one."""
+        return False
+
+    def is_direct_sighting(self, response: Response, miss: Miss) -> bool:
+        """Checks whether the response shows the update itself, and not only one that depended on it."""
+        return self.is_sighting(response, miss)

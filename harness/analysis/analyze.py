@@ -32,6 +32,7 @@ from splitbrain.harness.analysis.corrupted_nodes import (
     list_damage_that_nodes_ran_with,
     make_note_about_file_damage,
 )
+from splitbrain.harness.analysis.crash_losses import mark_losses_after_crash
 from splitbrain.harness.analysis.durability import evaluate_durability_criteria, make_notes_about_disk_model
 from splitbrain.harness.analysis.findings import (
     Failure,
@@ -148,7 +149,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     failures = list(dict.fromkeys(convert_violations_to_failure_records(findings)))
     symptoms: list[Finding] = []
     if outcome == Outcome.VIOLATION:
-        findings, symptoms = separate_symptoms(log, findings)
+        findings, symptoms = separate_symptoms(log, mark_losses_after_crash(log, findings))
         findings = _add_notes(log, findings)
     return RunAnalysis(
         outcome, findings, verdicts, criteria, raft, disks, raft_logs, resources, caveats, symptoms, failures

@@ -1,4 +1,4 @@
-"""Names the anomalies of `ordered`, `lease` and `expiry` that only ever follow a crash of all nodes.
+"""Names the anomalies that only ever follow a crash: losses, and those of `ordered`, `lease` and `expiry`.
 
 A store that loses its last updates also seems to ignore conditions, to omit keys and to end timers early. The history
 does not show crashes, so the checker gives a *loss window* for each occurrence that a loss may explain: the time from
@@ -13,8 +13,11 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY, PERMANENT_KEY_GONE
+from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, compute_finding_signature
 from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
+from splitbrain.harness.util.units import NEVER_NS
 
 
 def rename_if_due_to_crashes(finding: Finding, windows: Sequence[Sequence[int]], roles: NodeRoles) -> Finding:
@@ -28,3 +31,15 @@ def rename_if_due_to_crashes(finding: Finding, windows: Sequence[Sequence[int]],
     headline = f"Possible loss: after a crash, {node} responded as if an update of {finding.key} had not happened"
     evidence = f"{finding.headline}.\n{finding.evidence}"
     return replace(finding, rule=rules.STALE_OR_LOST, part="", headline=headline, evidence=evidence)
+
+
+def mark_losses_after_crash(log: RunLog, findings: Sequence[Finding]) -> list[Finding]:
+    """Narrows the signature of a run's losses, unless one of them showed before any node had gone down."""
+    losses = {finding for finding in findings if compute_finding_signature(finding) == rules.LOST}
+    if not losses:
+        return list(findings)
+    first_ns = min(NEVER_NS if loss.at_ns is None else loss.at_ns for loss in losses)
+    has_exit = any(at_ns <= first_ns for times_ns in log.crash_times.values() for at_ns in times_ns)
+    if not has_exit and not NodeRoles(log).was_any_killed(first_ns):
+        return list(findings)
+    return [replace(finding, part=AFTER_CRASH) if finding in losses else finding for finding in findings]

@@ -12,11 +12,12 @@ from collections.abc import Iterable, Iterator
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LONGER_RUN, PassCriterion
 from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.cluster import UnsupportedFault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard, PowerCutLosses
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
-from splitbrain.harness.faults.storage.power import POWER
+from splitbrain.harness.faults.storage.power import POWER, PREPARATION_NS
 from splitbrain.harness.faults.storage.records import PowerCutEvidence
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import join_with_and
@@ -40,8 +41,9 @@ def evaluate_durability_criteria(log: RunLog) -> list[PassCriterion]:
     cuts = _list_cuts_of_durable_nodes(log)
     if not is_named or not cuts or _find_tested_nodes(log):
         return []
-    observed = f"none\n{_explain_untested_cuts(cuts)}"
-    advice = ADVICE_LONGER_RUN if any(losses.mixed_paths for _, losses in cuts) else ADVICE_MOVE_DATA
+    observed = f"none\n{_explain_untested_cuts(log, cuts)}"
+    needs_more_cuts = any(losses.mixed_paths for _, losses in cuts) or _were_all_restarting(log, cuts)
+    advice = ADVICE_LONGER_RUN if needs_more_cuts else ADVICE_MOVE_DATA
     return [PassCriterion(CRITERION_NAME, "a power cut that reaches the data", observed, met=False, advice=advice)]
 
 
@@ -65,12 +67,12 @@ def describe_untested_durability(log: RunLog) -> Iterator[str]:
         cuts = [(node, losses) for node, losses in _list_cuts_of_durable_nodes(log) if node in role.nodes]
         subject = f"the durability of {role.name}" if role.name else "durability"
         if cuts and tested_nodes.isdisjoint(role.nodes):
-            yield f"not tested: {subject}, since {_explain_untested_cuts(cuts)}"
+            yield f"not tested: {subject}, since {_explain_untested_cuts(log, cuts)}"
             continue
         if cuts and not any(
             losses.has_recent_syncs for node in role.nodes for losses in _list_best_evidence(log, node)
         ):
-            yield f"possibly not tested: {subject}, since {_explain_untested_cuts(cuts)}"
+            yield f"possibly not tested: {subject}, since {_explain_untested_cuts(log, cuts)}"
         if paths := _format_paths(path for _, losses in cuts for path in losses.outside_paths):
             yield f"not tested: the durability of {paths}, which the store syncs outside its data folder or volumes"
         if paths := _format_paths(path for _, losses in cuts for path in losses.mixed_paths):
@@ -133,21 +135,44 @@ def _list_best_evidence(log: RunLog, node: str) -> list[PowerCutLosses]:
 
 
 def _list_losses_of_power_faults(log: RunLog) -> list[dict[str, PowerCutLosses]]:
+    """Leaves out the nodes that had no chance to sync."""
+    return [
+        {node: losses for node, losses in lost.items() if node not in restarting}
+        for lost, restarting in _iter_power_faults(log)
+    ]
+
+
+def _iter_power_faults(log: RunLog) -> Iterator[tuple[dict[str, PowerCutLosses], set[str]]]:
+    """Yields the losses of each `power` fault, and the nodes that had just restarted and were not syncing yet."""
     if not log.disks.power_cuts:  # The simulator records other evidence.
-        return []
+        return
+    roles = NodeRoles(log)
     fault_ids = {fault.id for fault in log.schedule if FAULT_TYPES[fault.family].cuts_power}
-    cuts = [PowerCutEvidence.from_step(step) for step in log.fault_steps if step.fault in fault_ids]
-    return [cut.lost for cut in cuts if cut.lost]
+    for step in log.fault_steps:
+        if step.fault in fault_ids and (lost := PowerCutEvidence.from_step(step).lost):
+            idle = [node for node, losses in lost.items() if not losses.has_recent_syncs and not losses.outside_paths]
+            restarting = {node for node in idle if roles.has_just_restarted(node, step.at - PREPARATION_NS, step.at)}
+            # A cut waits for an acknowledged update, so not all nodes can have been out of service.
+            yield lost, set() if lost.keys() >= set(log.plan.topology.client_nodes) else restarting
 
 
-def _explain_untested_cuts(cuts: list[tuple[str, PowerCutLosses]]) -> str:
+def _were_all_restarting(log: RunLog, cuts: list[tuple[str, PowerCutLosses]]) -> bool:
+    early_cuts = [(node, lost[node]) for lost, restarting in _iter_power_faults(log) for node in restarting]
+    return all(cut in early_cuts for cut in cuts)
+
+
+def _explain_untested_cuts(log: RunLog, cuts: list[tuple[str, PowerCutLosses]]) -> str:
     if paths := _format_paths(path for _, losses in cuts for path in losses.mixed_paths):
         return f"the store opens {paths} with and without O_DSYNC, which Splitbrain tells apart only after a restart"
     if paths := _format_paths(path for _, losses in cuts for path in losses.outside_paths):
         return f"the store syncs {paths} outside its data folder or volumes"
     nodes = join_with_and(sorted({node for node, _ in cuts}))
+    if _were_all_restarting(log, cuts):
+        return f"the power cuts hit {nodes} only right after a restart"
+    if any(losses.has_recent_syncs for _, losses in cuts):
+        return f"the `power` faults found no recent sync in the data folder or volumes of {nodes}"
     if paths := _format_paths(path for _, losses in cuts for path in losses.damaged_paths):
-        return f"{nodes} synced nothing in the data folder or volumes before the power cuts, which reached only {paths}"
+        return f"{nodes} synced nothing in the data folder or volumes just before the cuts, which reached only {paths}"
     return f"the power cuts found no recent write in the data folder or volumes of {nodes}"
 
 

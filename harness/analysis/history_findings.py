@@ -27,16 +27,21 @@ from splitbrain.harness.analysis.consistency import (
     get_required_consistency_model,
 )
 from splitbrain.harness.analysis.crash_losses import rename_if_due_to_crashes
-from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations, mask_run_specific_values
+from splitbrain.harness.analysis.failure_signature import (
+    REMOVED_TWICE,
+    common_name_for_related_violations,
+    mask_run_specific_values,
+)
 from splitbrain.harness.analysis.final_state import LATE_UPDATE, drop_reads_before_heal
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.stale_read_roles import NodeRoles
+from splitbrain.harness.analysis.stale_read_roles import UP_TO_DATE, NodeRoles
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.invariant_checker import INVARIANTS_HOLD, MODEL_NAME
+from splitbrain.workloads.queues import PILE_MODELS
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 MAX_SAMPLES = 100  # for each anomaly, node and role
@@ -59,7 +64,9 @@ def convert_verdict_to_findings(log: RunLog, workload: str, verdict: Verdict) ->
     if verdict.verdict == "unknown":
         evidence = verdict.reason
         was_cut_short = log.interrupted or log.findings_of_checks(Check.INFRASTRUCTURE_ERROR)
-        if not was_cut_short and verdict.model != MODEL_NAME and verdict.way not in {WATCH_ALGORITHM, LATE_UPDATE}:
+        if log.stopped_at_violation:
+            evidence += "; the run was stopped early"
+        elif not was_cut_short and verdict.model != MODEL_NAME and verdict.way not in {WATCH_ALGORITHM, LATE_UPDATE}:
             evidence += f"; {ADVICE_LOWER_RATE} or a shorter --time"
         yield Finding(Outcome.INCONCLUSIVE, Check.UNDECIDED, subject=workload, evidence=evidence)
     elif verdict.rule == rules.BROKEN_INVARIANT:
@@ -162,7 +169,7 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
     if _is_unproved_stale_read(log, verdict):
         main = replace(main, rule=rules.STALE_OR_LOST)
     if consistency in SESSION_CONSISTENCY_LEVELS:
-        yield replace(main, part="")
+        yield main if main.part == REMOVED_TWICE else replace(main, part="")
         return
     yield main
     if log.findings_of_checks(Check.INVARIANT):  # A broken invariant of Raft explains all anomalies.
@@ -215,6 +222,9 @@ def _convert_verdict(base: Finding, verdict: Verdict, roles: NodeRoles) -> Findi
         key="" if key is None else str(key),
         headline=fate.headline if fate else "",
     )
+    if rule == rules.TWICE and WORKLOADS[base.subject].model in PILE_MODELS:
+        headline = f"An element came out of {key} twice: its removal was lost, or its insertion took effect twice"
+        return replace(finding, part=REMOVED_TWICE, headline=headline)
     return _add_role(finding, wrong.get("invoke_time"), wrong.get("return_index"), roles)
 
 
@@ -253,6 +263,8 @@ def _sample_missed_updates(base: Finding, classifier: Classifier, roles: NodeRol
             rule = RULE_BY_ANOMALY[case.anomaly]
             finding = replace(base, rule=rule, node=op.node or "", at_ns=op.return_time, key=str(case.key))
             finding = _add_role(finding, op.invoke_time, op.return_index, roles)
+            if case.is_overtaken:
+                finding = replace(finding, part=UP_TO_DATE)
             seconds = sampled_seconds.setdefault((rule, finding.node, finding.part), set())
             if op.return_time // SECOND in seconds or len(seconds) >= MAX_SAMPLES:
                 continue

@@ -6,8 +6,16 @@ from collections.abc import Collection
 
 from splitbrain.checker import rules
 from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK
-from splitbrain.harness.analysis.failure_signature import matches_known_failure_entry
+from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, REMOVED_TWICE, matches_known_failure_entry
 from splitbrain.harness.analysis.stale_read_roles import RESTARTED
+
+SIGNS_OF_LOSS = (
+    # This is all that shows of a rollback if each of its keys is overwritten before it is read.
+    *(REVISION_REUSED, f"{REVISION_WENT_BACK}/update"),
+    # It is chance which updates a loss takes.
+    *(rules.VANISHED, f"{rules.TWICE}/{REMOVED_TWICE}"),
+    f"{rules.LOST}/{AFTER_CRASH}",
+)
 
 
 def find_group_signature(signature: str, all_signatures: Collection[str]) -> str:
@@ -19,10 +27,14 @@ def find_group_signature(signature: str, all_signatures: Collection[str]) -> str
         # Overwrites hide many losses. An undecided anomaly never joins stale reads, which could hide a loss.
         store = signature.removesuffix(rules.STALE_OR_LOST)
         has_stale_reads = any(matches_known_failure_entry(store + rules.STALE, other) for other in all_signatures)
-        if store + rules.LOST in all_signatures and not has_stale_reads:
-            return store + rules.LOST
-    for rule in (REVISION_REUSED, f"{REVISION_WENT_BACK}/update"):
-        # This is all that shows of a rollback if each of its keys is overwritten before it is read.
-        if signature.endswith(rule) and (loss := signature.removesuffix(rule) + rules.LOST) in all_signatures:
-            return loss
+        if not has_stale_reads:
+            return _find_loss(store, all_signatures) or signature
+    for sign in SIGNS_OF_LOSS:
+        if signature.endswith(sign):
+            return _find_loss(signature.removesuffix(sign), all_signatures) or signature
     return signature
+
+
+def _find_loss(store: str, all_signatures: Collection[str]) -> str | None:
+    losses = (f"{store}{rules.LOST}", f"{store}{rules.LOST}/{AFTER_CRASH}")
+    return next((loss for loss in losses if loss in all_signatures), None)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from bisect import bisect
 from collections import Counter
 from collections.abc import Iterable
+from functools import cached_property
 
 from splitbrain.harness.analysis.run_log import RunLog, is_node_killing_fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -26,6 +27,7 @@ DEPOSED_LEADER = "deposed-leader"
 RESTARTED = "restarted"
 FOLLOWER = "follower"
 UNKNOWN_ROLE = ""
+UP_TO_DATE = "up-to-date"  # It showed later updates of other keys, so no stale read explains it.
 
 # The longest expected delay between an election and the time that is recorded for it. The delay arises because, for
 # some stores, the harness detects elections only by polling the nodes.
@@ -54,15 +56,7 @@ class NodeRoles:
         self._elections_by_node = {
             node: log.elections_in(role) for role in log.plan.topology.roles_with_leader for node in role.nodes
         }
-        # For rerouted requests, by the index of the response. Lists of known failures match on this node's role.
-        self.addressed_nodes: dict[int | None, str] = {
-            event["i"]: event["node"] for event in log.history if "node" in event and event.get("op") in log.responders
-        }
-        self._update_times_ns = [
-            event["t"]
-            for event in log.history
-            if event["type"] == "ok" and not WORKLOADS[event["workload"]].is_read(event["f"], event["value"])
-        ]
+        self._log = log
         killing_ids = {fault.id for fault in log.schedule if is_node_killing_fault(fault)}
         # Crashes and compound faults report each kill and start, also those of nodes other than their target.
         actions = [step for step in log.fault_steps if step.evidence.get("action") in {"killed", "started"}]
@@ -80,18 +74,41 @@ class NodeRoles:
         self._leadership_ends = [*log.resignations, *self._kills]
         self._client_nodes = set(log.plan.topology.client_nodes)
 
+    @cached_property
+    def addressed_nodes(self) -> dict[int | None, str]:
+        """For rerouted requests, by the index of the response. Lists of known failures match on this node's role."""
+        log = self._log
+        return {
+            event["i"]: event["node"] for event in log.history if "node" in event and event.get("op") in log.responders
+        }
+
+    @cached_property
+    def _update_times_ns(self) -> list[int]:
+        return [
+            event["t"]
+            for event in self._log.history
+            if event["type"] == "ok" and not WORKLOADS[event["workload"]].is_read(event["f"], event["value"])
+        ]
+
     def were_all_killed(self, start_ns: int, end_ns: int) -> bool:
         return self._client_nodes <= {node for at_ns, node in self._kills if start_ns <= at_ns <= end_ns}
 
+    def was_any_killed(self, until_ns: int) -> bool:
+        return any(at_ns <= until_ns for at_ns, _ in self._kills)
+
     def were_all_restarted(self, start_ns: int, end_ns: int) -> bool:
         return self._client_nodes <= {node for at_ns, node in self._restarts if start_ns <= at_ns <= end_ns}
+
+    def has_just_restarted(self, node: str, start_ns: int, end_ns: int) -> bool:
+        """Returns whether the node may still have been catching up after a restart at some time in this interval."""
+        since_ns = start_ns - CATCH_UP_AFTER_RESTART_NS * self._time_scale
+        return any(name == node and since_ns <= at_ns <= end_ns for at_ns, name in self._restarts)
 
     def role_during(self, node: str, start_ns: int, end_ns: int) -> str:
         """Returns the role of a node during an operation, or UNKNOWN_ROLE."""
         if not node:
             return UNKNOWN_ROLE
-        catch_up_ns = CATCH_UP_AFTER_RESTART_NS * self._time_scale
-        if any(name == node and 0 <= end_ns - at_ns <= catch_up_ns for at_ns, name in self._restarts):
+        if self.has_just_restarted(node, end_ns, end_ns):
             return RESTARTED
         elections = self._elections_by_node.get(node)
         if not elections:

@@ -5,6 +5,7 @@ A symptom is a violation that another one explains. *Damage* is a lost update or
 | symptom | explained by |
 |---|---|
 | an anomaly that reveals no cause, such as an undecided old value | any damage, or a failed or duplicated update |
+| an element that came out of a queue twice | any damage |
 | a stale read | damage at the same node and time, or that node's earlier divergence |
 | other anomalies, such as a wrong refusal or a gap in a watch | worse damage at the same time |
 | a revision that goes back, or a wrong watch, around a restart of all nodes | a loss at any time |
@@ -24,7 +25,11 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK
-from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations, compute_finding_signature
+from splitbrain.harness.analysis.failure_signature import (
+    REMOVED_TWICE,
+    common_name_for_related_violations,
+    compute_finding_signature,
+)
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles, merge_node_roles_with_same_likely_bug
@@ -77,6 +82,8 @@ class _Damage:
 
     def explains_anomaly(self, finding: Finding) -> bool:
         rule = _name_rule(finding)
+        if finding.part == REMOVED_TWICE:
+            return bool(self._proved)
         if finding.is_broken_user_invariant or rules.severity(rule) <= rules.severity(rules.INVENTED):
             return False
         worse = DAMAGE[: DAMAGE.index(rule)] if rule in DAMAGE else DAMAGE

@@ -89,8 +89,11 @@ class FailureGroup(msgspec.Struct):
         counts: Counter[str] = Counter()
         for bucket in self.buckets:
             counts[bucket.signature] += bucket.runs
-        # An undecided anomaly does not name a group that has a decided one.
-        return sorted(counts, key=lambda name: (name.endswith(rules.STALE_OR_LOST), -counts[name], name))
+        # A group is not named after a signature that has only joined it, or after an undecided anomaly.
+        joined = {name for name in counts if find_group_signature(name, counts) != name}
+        return sorted(
+            counts, key=lambda name: (name.endswith(rules.STALE_OR_LOST), name in joined, -counts[name], name)
+        )
 
     @property
     def id(self) -> str:

@@ -17,6 +17,7 @@ from splitbrain.harness.driver.polling import wait_before_retry
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
+from splitbrain.workloads.queues import PILE_MODELS
 from splitbrain.workloads.workload import FinalPhase
 
 RECENT_READS = 6  # for each workload
@@ -25,6 +26,11 @@ MAX_PAUSE_NS = SECOND
 
 
 def examine_stopped_run(loop: LoopState) -> None:
+    _read_all_keys(loop)
+    _empty_queues(loop)
+
+
+def _read_all_keys(loop: LoopState) -> None:
     """Reads every key at every node, the newest keys first, for at most the recovery timeout."""
     recent: list[Op] = []
     older: list[Op] = []
@@ -43,12 +49,32 @@ def examine_stopped_run(loop: LoopState) -> None:
         _read_until_settled(loop, older, deadline_ns)
 
 
+def _empty_queues(loop: LoopState) -> None:
+    """Empties queues and stacks. Until then, an element that was lost only seems to have been overtaken."""
+    workloads = {name for name in loop.plan.workloads if WORKLOADS[name].model in PILE_MODELS}
+    removals = [op for op in loop.load.final_ops() if op.workload in workloads]
+    if not removals or loop.has_unhealed_faults():  # A removal that times out could have taken any element.
+        return
+    loop.progress.print_message("examining the cluster: taking out the remaining elements")
+    deadline_ns = loop.new_recovery_deadline()
+    while removals and loop.can_wait_until(deadline_ns):
+        removal = removals[-1]
+        # It takes two clients that find nothing to show a loss, even with a single node.
+        send_to_every_node(loop, [removal, removal], deadline_ns)
+        completed = (worker.last_completed for worker in loop.workers)
+        results = [op.value for op in completed if op and op.type == "ok" and op.key == removal.key]
+        if results.count(None) >= min(2, len(loop.workers)):
+            removals.pop()
+        elif not results:
+            wait_before_retry(loop, deadline_ns)
+
+
 def examine_disagreements(loop: LoopState) -> None:
-    """Repeats the final reads on which the nodes have disagreed, until they agree or the recovery timeout expires."""
+    """Repeats the final reads on which the nodes disagree or all lag, for at most the recovery timeout."""
     if loop.log.capabilities.is_deterministic:  # Simulated nodes are seen to converge before the final reads.
         return
-    if reads := [op for op in _list_examinable_reads(loop) if _count_results(loop, op) > 1]:
-        loop.progress.print_message("examining the cluster: the nodes disagree; waiting for them to catch up")
+    if reads := [op for op in _list_examinable_reads(loop) if _may_lag(loop, op)]:
+        loop.progress.print_message("examining the cluster: waiting for the nodes to catch up")
         _read_until_settled(loop, reads, loop.new_recovery_deadline())
 
 
@@ -70,16 +96,18 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
     pause_ns = RETRY_INTERVAL_NS
     while reads and loop.can_wait_until(deadline_ns):
         previous_results, loop.convergence_results = loop.convergence_results, {}
+        frozen = [op for op in reads if loop.frozen_reads.is_frozen(op)]
         send_to_every_node(loop, reads, deadline_ns)
+        if not all(map(loop.frozen_reads.is_frozen, frozen)):
+            # The nodes have begun to catch up, perhaps in the middle of this round.
+            stable_for_ns = CONVERGED_AFTER_NS
         now_ns = loop.cluster.now()
         if loop.convergence_results != previous_results:
             stable_since_ns = now_ns
         awaits_silent_nodes = now_ns < silence_deadline_ns
         # A cluster whose nodes have all come back may need the whole recovery timeout to serve again.
         awaits_unread_keys = awaits_silent_nodes or not (loop.served_final_reads or loop.has_unhealed_faults())
-        unsettled = [
-            op for op in reads if _count_results(loop, op) > 1 or (awaits_unread_keys and not _count_results(loop, op))
-        ]
+        unsettled = [op for op in reads if _may_lag(loop, op) or (awaits_unread_keys and not _count_results(loop, op))]
         if not stable_for_ns:
             reads = unsettled
         has_silent_node = awaits_silent_nodes and list_missing_reads(loop, reads, loop.served_final_reads)
@@ -87,6 +115,11 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
             return
         wait_before_retry(loop, deadline_ns, pause_ns)
         pause_ns = min(3 * pause_ns, MAX_PAUSE_NS)
+
+
+def _may_lag(loop: LoopState, op: Op) -> bool:
+    count = _count_results(loop, op)
+    return count > 1 or (count == 1 and loop.frozen_reads.is_frozen(op))
 
 
 def _count_results(loop: LoopState, op: Op) -> int:

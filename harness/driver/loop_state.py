@@ -12,6 +12,7 @@ from splitbrain.harness.cluster import Cluster, Fault, Introspection
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
 from splitbrain.harness.driver.fault_timing import FaultTiming
+from splitbrain.harness.driver.frozen_reads import FrozenReadDetector
 from splitbrain.harness.driver.recorder import Recording
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
@@ -69,6 +70,7 @@ class LoopState:
     # `before_load` is called just before the run's clock starts, for example to prepare the faults. When two builds are
     # compared side by side, it also waits until the other build's run is ready.
     before_load: Callable[[], object] = lambda: None
+    frozen_reads: FrozenReadDetector = field(default_factory=FrozenReadDetector)
     has_found_violation: Callable[[], bool] = lambda: False  # The load stops early once this callback returns True.
     introspection: Introspection | None = None
     read_replica: ReadReplica | None = None

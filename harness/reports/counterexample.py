@@ -22,6 +22,7 @@ from splitbrain.harness.reports.text.operations import (
     format_result,
     list_attempt_results,
 )
+from splitbrain.harness.reports.text.transaction_anomalies import WRONG_READ_PHRASES
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 MAX_STATE_LENGTH = 90
@@ -89,6 +90,15 @@ def _list_core_indices(verdict: dict[str, Any]) -> list[int]:
     return [op.get("invoke_index") for op in verdict.get("core") or []]
 
 
+def find_wrong_response(run: RunFiles) -> RecordedOperation | None:
+    """Returns None if no single response is the wrong one, as in a cycle of transactions."""
+    verdict = run.invalid_verdict or {}
+    if verdict.get("rule") not in WRONG_READ_PHRASES or verdict.get("first_impossible"):
+        return find_nonlinearizable_operation(run)
+    readers = _list_core_indices(verdict)[:1]
+    return next((operation for operation in run.operations if operation.invocation.i in readers), None)
+
+
 def find_violating_operation(run: RunFiles) -> RecordedOperation | None:
     """Returns the operation to blame for a violation.
 
@@ -96,7 +106,7 @@ def find_violating_operation(run: RunFiles) -> RecordedOperation | None:
     counterexample's operation that ended last.
     """
     last_to_end = max(list_counterexample_operations(run), key=lambda operation: operation.last_event_ns, default=None)
-    return find_nonlinearizable_operation(run) or last_to_end
+    return find_wrong_response(run) or last_to_end
 
 
 def find_dependency_cycle(run: RunFiles) -> list[tuple[RecordedOperation, str]]:

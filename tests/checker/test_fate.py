@@ -52,7 +52,18 @@ def find_fate(model: str, script: str) -> Fate:
         ("register", "1w1 1w2 1r1 1r1 1r1 1r2 1w3 1r2 1r2 1r2", "stale"),  # The history just ends.
         ("register", "1w1 1w2 1r2 1r1 1r1 1r1 1r1 1w3 1R3", "lost"),
         ("register", "1w1 1w2 2r1 2c[1,3] 2R3", "lost"),
-        ("register", "1w1 1w2 1R2 2R1", "stale"),
+        ("register", "1w1 1w2 1R2 2R1", "undecided"),  # n2 may have skipped it.
+        ("register", f"1w1 1w2 {' '.join(f'1w{value}/b' for value in range(20))} 1R2 2R1", "stale"),
+        ("register", "1w1 1d 1w2 1d 1w3? 1d 1R 2R2", "undecided"),
+        ("cas-register", "1w1 1w2 1w3/b 2r3/b 2r1 1c[2,4] 2r4", "undecided"),  # A replica may just copy the 4.
+        ("register", "1w1 1w2 2r1 1w3 1R1 2R1", "undecided"),  # All nodes may lag alike.
+        ("append", "1a1 1a2 2r[1] 1a3 1R[1] 2R[1]", "undecided"),
+        ("counter", "1i1 1i2 2r1 1i3 1R1 2R1", "undecided"),
+        ("append", "1a1 1a2 2r[1] 1a3 1a4/b 1R[4]/b 1R[1] 2R[1]", "lost"),
+        ("append", "1a1 1a2? 1a3 1r[1,2,3] 1R[1,3]", "lost"),
+        ("append", "1a1 1a2? 1a3 1r[1,2,3] 3r[1,2,3] 2R[1,3]", "lost"),
+        ("append", "1a1 1a2? 2a3 2r[1,3] 1r[1,2,3] 2R[1,3]", "diverged"),
+        ("append", "1a1 1a2? 1r[1,2] 1a3 1R[1,3]", "vanished"),
         ("register", "1w1 1w2 1w3/b 2R3/b 1R2 2R1", "diverged"),
         ("register", "1w1 1w2 1w3/b 2r1 2r3/b 2r1 1r2 1w4 2R4", "undecided"),
         ("register", "1w1 1w2 1w3/b 2r3/b 2R/b 1R3/b 1R2 2R1", "undecided"),  # n2 may be replaying its log.
@@ -85,6 +96,15 @@ def find_fate(model: str, script: str) -> Fate:
 )
 def test_anomaly(model: str, script: str, anomaly: str) -> None:
     assert find_fate(model, script).anomaly == anomaly
+
+
+def test_element_that_was_only_read_is_not_called_acknowledged() -> None:
+    assert find_fate("append", "1a1? 1a2 1r[1,2] 1R[2]").headline.endswith("was read, and is gone")
+
+
+def test_stale_read_says_if_an_overwrite_hides_whether_the_node_caught_up() -> None:
+    assert "or skipped it" in find_fate("register", "1w1 1w2 2r1 1r2 1w3 2r3").reason
+    assert "or skipped it" not in find_fate("register", "1w1 1w2 2r1 2r2 1w3 2r3").reason
 
 
 def test_other_keys_show_that_a_node_was_behind() -> None:

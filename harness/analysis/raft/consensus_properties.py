@@ -16,6 +16,7 @@ import msgspec
 
 from splitbrain.checker import rules as anomalies
 from splitbrain.harness.adapters.api import LINEARIZABLE
+from splitbrain.harness.analysis.failure_signature import REMOVED_TWICE
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog
@@ -126,7 +127,9 @@ def evaluate_consensus_properties(log: RunLog, raft: RaftCheck, *, requires_majo
 def _defer_to_violations(result: ConsensusProperty, violations: Sequence[Finding]) -> ConsensusProperty:
     """Corrects a result that would contradict what the stricter checks have found."""
     for violation in violations:
-        if not {violation.rule, violation.check}.isdisjoint(VIOLATIONS_BY_PROPERTY.get(result.name, ())):
+        if violation.part == REMOVED_TWICE and result.name == "exactly-once" and result.holds is not False:
+            result = msgspec.structs.replace(result, holds=None, evidence=violation.headline)
+        elif not {violation.rule, violation.check}.isdisjoint(VIOLATIONS_BY_PROPERTY.get(result.name, ())):
             evidence = result.evidence if result.holds is False else violation.lines[0]
             return msgspec.structs.replace(result, holds=False, evidence=evidence)
     if any(violation.check in DOUBTS_BY_PROPERTY.get(result.name, ()) for violation in violations):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
+from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, compute_violation_signatures
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.shrink.simulated import HELD_OUT_SALTS, ShrinkEnd, ShrinkResult
@@ -52,7 +52,9 @@ def _has_faulty_environment(scenario: Scenario) -> bool:
 
 def _simulate_trial(scenario: Scenario, signature: str) -> Trial:
     runs = [simulate(replace(scenario, salt=salt)) for salt in TRIAL_SALTS]
-    failed = sum(signature in compute_violation_signatures(run.analysis.findings) for run in runs)
+    # A loss that needs no fault comes back without a crash.
+    same = {signature, signature.removesuffix(f"/{AFTER_CRASH}"), f"{signature}/{AFTER_CRASH}"}
+    failed = sum(not same.isdisjoint(compute_violation_signatures(run.analysis.findings)) for run in runs)
     # A shrunk scenario has too few operations for a pass, but all of them are checked.
     clean = sum(run.outcome in {Outcome.PASS, Outcome.INCONCLUSIVE} for run in runs)
     name = name_faults(scenario.faults, scenario.plan) if scenario.faults else ""

@@ -16,7 +16,7 @@ from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.counterexample import find_violating_operation, list_counterexample_operations
 from splitbrain.harness.reports.leader_history import find_latest_election
 from splitbrain.harness.reports.records import RecordedOperation
-from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 
 
 class Symptom(Enum):
@@ -72,6 +72,20 @@ def find_incident(run: RunFiles) -> Incident | None:
     if broken := run.broken_invariant:
         return build_node_incident(run, finding, broken.node or finding.node, broken.at_ns)
     return None
+
+
+def list_possible_forwarders(run: RunFiles, incident: Incident) -> list[str]:
+    """Returns the writer and the witness, as far as nothing shows that they did more than pass a request on."""
+    role = run.role_of(incident.witness)
+    if incident.first_wrong is None or incident.symptom is Symptom.WATCH or list_elections(run, role):
+        return []
+    if sum(run.role_of(node) == role for node in run.nodes) < 2:
+        return []
+    nodes = {incident.writer, incident.witness} - {""}
+    has_diverged = incident.fate is not None and incident.fate.anomaly is Anomaly.DIVERGED
+    if has_diverged or incident.symptom is Symptom.STALE_READ:
+        nodes.discard(incident.witness)  # It responded differently from the others.
+    return sorted(nodes)
 
 
 def get_watch_name(operation: RecordedOperation) -> str | None:

@@ -11,7 +11,7 @@ from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_unreachable_required_peers
 from splitbrain.harness.reports.causes.incident import Incident, Symptom, get_watch_name
 from splitbrain.harness.reports.causes.suspects import RECORDING_DELAY_NS
-from splitbrain.harness.reports.counterexample import find_dependency_cycle, find_nonlinearizable_operation
+from splitbrain.harness.reports.counterexample import find_dependency_cycle, find_wrong_response
 from splitbrain.harness.reports.leader_history import find_latest_election, list_claimed_leaderships
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
@@ -57,8 +57,7 @@ def list_observations(
         yield Observation(incident.start_ns, f"watch {get_watch_name(wrong)} was opened")
         yield Observation(incident.end_ns, f"the wrong response came from {wrong.node or 'an unnamed node'}")
     else:
-        # In a cycle of transactions, no single response is the wrong one.
-        label = "wrong response" if incident.fate or find_nonlinearizable_operation(run) else "last response involved"
+        label = "wrong response" if incident.fate or find_wrong_response(run) else "last response involved"
         for operation in filter(None, (incident.update, last_good, wrong)):
             text = _describe_response(run, operation, incident) + _describe_circumstances(run, operation, told)
             if incident.fate and incident.update and operation is last_good:

@@ -16,7 +16,13 @@ import msgspec
 
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
-from splitbrain.harness.reports.causes.incident import Incident, Symptom, build_node_incident, find_incident
+from splitbrain.harness.reports.causes.incident import (
+    Incident,
+    Symptom,
+    build_node_incident,
+    find_incident,
+    list_possible_forwarders,
+)
 from splitbrain.harness.reports.causes.log_excerpts import LogLine, pick_quotes, select_log_lines
 from splitbrain.harness.reports.causes.observations import (
     FAILURE_PHRASES,
@@ -68,11 +74,11 @@ def tell_story(run: RunFiles) -> Story | None:
         *islice(_describe_other_failures(run, incident, all_steps, told), MAX_OTHER_FAILURES),
         *_list_caveats(run, told),
     ]
-    nodes = _list_suspect_nodes(incident, told)
+    nodes = _list_suspect_nodes(incident, told, list_possible_forwarders(run, incident))
     start_ns = min([incident.start_ns, *(step.start_ns for step in told)])
-    log_lines = select_log_lines(run, incident, nodes, told)
+    log_lines = select_log_lines(run, incident, nodes or list(run.nodes), told)
     steps = [suspect.step for suspect in suspects]
-    quotes = pick_quotes(log_lines, nodes, incident.end_ns)
+    quotes = pick_quotes(log_lines, nodes or list(run.nodes), incident.end_ns)
     return Story(incident, nodes, lines, steps, told, start_ns, incident.end_ns, log_lines, quotes)
 
 
@@ -91,9 +97,9 @@ def _select_told_steps(incident: Incident, suspects: Sequence[Suspect]) -> list[
     return told[:MAX_TOLD_STEPS]
 
 
-def _list_suspect_nodes(incident: Incident, told: Sequence[FaultStep]) -> list[str]:
-    involved = [incident.witness, incident.writer]
+def _list_suspect_nodes(incident: Incident, told: Sequence[FaultStep], forwarders: Sequence[str]) -> list[str]:
     hit = list(told[0].nodes) if told else []
+    involved = [node for node in (incident.witness, incident.writer) if node not in forwarders]
     if incident.symptom in {Symptom.WRONG_STATE, Symptom.EXTRA_EFFECT}:
         involved.reverse()
         victims = [node for node in involved if node in hit] or hit

@@ -3,7 +3,8 @@
 The writer is the node that acknowledged the update, and the witness is the node at which the violation showed. The
 holders of the value are these two, the node that last returned it, their leaders, and all backends. A backend, such as
 a database, serves only other nodes. A node is the owner if it is both writer and witness, keeps data itself, and no
-other node led in between: then its own copy was wrong.
+other node led in between: then its own copy was wrong. If no leader is known and several nodes lack the update in the
+end, it is chance which of them showed that first: then all its peers count as witnesses.
 
 The ranking is a guess from observations. Only an experiment (`experiment.py`) shows a cause.
 """
@@ -20,13 +21,14 @@ from splitbrain.checker.fate.record import Anomaly
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_backend_nodes, list_unreachable_required_peers
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
-from splitbrain.harness.reports.causes.incident import Incident, Symptom
+from splitbrain.harness.reports.causes.incident import Incident, Symptom, list_possible_forwarders
 from splitbrain.harness.reports.leader_history import find_latest_election
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.reports.steps.step import Effect, FaultStep
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 RECENT_NS = 10 * SECOND
+RIGHT_AFTER_NS = 200 * MILLISECOND
 RECORDING_DELAY_NS = 100 * MILLISECOND  # A resumed node may respond before the end of its pause is recorded.
 
 
@@ -39,6 +41,7 @@ class Reason(IntEnum):
     OWNER_LOST_DATA = auto()
     OWNER_RESTARTED = auto()
     WRITER_ABSENT_AT_UPDATE = auto()
+    WRITER_DEPOSED_AFTER_UPDATE = auto()
     WITNESS_CLOCK_SKEWED = auto()
     HOLDER_LOST_DATA = auto()
     PEER_LOST_DATA = auto()
@@ -104,6 +107,12 @@ def _list_data_losers(step: FaultStep) -> set[str]:
     return {node for node in step.nodes if step.lost_files.get(node) != []}
 
 
+def _is_shared_loss(run: RunFiles, incident: Incident) -> bool:
+    lasts = incident.fate.last_responses if incident.fate else []
+    lacking = [last for last in lasts if last.is_final and last.has_update is False]
+    return len(lacking) > 1 and incident.witness in list_possible_forwarders(run, incident)
+
+
 class _ValueJudge:
     """Judges the steps before a wrong response."""
 
@@ -114,6 +123,9 @@ class _ValueJudge:
         # A node may only pass requests on to its leader. If clients name no node, any may have responded.
         self._writers = self._add_leader(incident.writer, incident.start_ns)
         self._witnesses = {incident.witness} if incident.witness else set(run.nodes)
+        self._is_shared_loss = _is_shared_loss(run, incident)
+        if self._is_shared_loss:
+            self._witnesses = {node for node in run.nodes if run.role_of(node) == run.role_of(incident.witness)}
         self._backends = list_backend_nodes(run)
         self._holders = self._writers | self._witnesses | self._backends
         self._holders |= self._add_leader(incident.witness, incident.end_ns)
@@ -128,6 +140,8 @@ class _ValueJudge:
         incident, steps = self._incident, self._steps
         if incident.symptom in {Symptom.STALE_READ, Symptom.WATCH}:
             ordered = list(reversed(steps))
+        elif self._is_shared_loss:
+            ordered = sorted(steps, key=lambda step: (self._has_value_survived(step), -len(step.nodes)))
         else:
             ordered = sorted(steps, key=self._has_value_survived)
         suspects, earlier = [], []
@@ -180,10 +194,13 @@ class _ValueJudge:
             can_interrupt = not step.takes_nodes_down or incident.symptom is Symptom.EXTRA_EFFECT
             if can_interrupt and self._removes_any(step, self._writers):
                 yield Reason.WRITER_ABSENT_AT_UPDATE
-            if self._removes_any(step, self._witnesses - self._writers) or self._cuts_witness_off_from_writer(step):
+            is_witness_absent = self._removes_any(step, self._witnesses - self._writers)
+            if not self._is_shared_loss and (is_witness_absent or self._cuts_witness_off_from_writer(step)):
                 yield Reason.WITNESS_MISSED_UPDATE
         if step.start_ns < incident.start_ns or self._has_value_survived(step):
             return
+        if self._has_deposed_writer(step):
+            yield Reason.WRITER_DEPOSED_AFTER_UPDATE
         if step.takes_nodes_down and self._owner in step.nodes:
             yield Reason.OWNER_LOST_DATA if self._owner in _list_data_losers(step) else Reason.OWNER_RESTARTED
         if losers := _list_data_losers(step) & (self._holders | self._peers):
@@ -192,6 +209,24 @@ class _ValueJudge:
             yield Reason.WITNESS_CRASHED if step.crash_point else Reason.WITNESS_RESTARTED
             if step.crash_point and incident.fate and incident.fate.anomaly is Anomaly.DIVERGED:
                 yield Reason.DIVERGED_NODE_CRASHED
+
+    def _has_deposed_writer(self, step: FaultStep) -> bool:
+        """Returns whether the step caused a failover right after the update, which no response has shown since.
+
+        If the successor is the witness, or if data was lost before its election, other reasons say more.
+        """
+        run, incident = self._run, self._incident
+        if not self._update_ns or not 0 <= step.start_ns - self._update_ns[1] <= RIGHT_AFTER_NS:
+            return False
+        if not _is_absent(run, step, incident.writer):
+            return False
+        for election in list_elections(run, run.role_of(incident.writer)):
+            at_ns = election.start_ns
+            if election.node != incident.writer and step.spans(at_ns, at_ns):
+                is_seen = incident.last_good is not None and incident.last_good.start_ns > at_ns
+                meanwhile = (other for other in self._steps if other.overlaps(incident.start_ns, at_ns))
+                return election.node != incident.witness and not is_seen and not any(map(_list_data_losers, meanwhile))
+        return False
 
     def _find_owner(self) -> str | None:
         run, incident, node = self._run, self._incident, self._incident.witness

@@ -8,6 +8,7 @@ from itertools import takewhile
 import msgspec
 
 from splitbrain.checker.fate.record import Fate
+from splitbrain.harness.analysis.failure_signature import REMOVED_TWICE, compute_finding_signature
 from splitbrain.harness.analysis.findings import Finding, find_primary_violation, sort_root_causes_first
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.experiment import read_experiment
@@ -24,6 +25,7 @@ from splitbrain.harness.reports.text.findings import (
 from splitbrain.harness.reports.text.operations import ELLIPSIS
 from splitbrain.harness.reports.text.outcome import explain_outcome
 from splitbrain.harness.reports.text.rules import RuleDescription, find_violated_rule
+from splitbrain.harness.reports.text.transaction_anomalies import describe_transaction_anomaly
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.program_name import PROGRAM
@@ -94,7 +96,10 @@ def _name_violation(finding: Finding) -> str:
     place = f"workload {finding.subject}"
     if finding.node:
         place += f", at {finding.node}"
-    return f"{describe_failure_signature(finding.rule)} ({place})"
+    if anomaly := describe_transaction_anomaly(finding.rule):
+        return f"{anomaly} ({finding.rule}, {place})"
+    name = compute_finding_signature(finding) if finding.part == REMOVED_TWICE else finding.rule
+    return f"{describe_failure_signature(name)} ({place})"
 
 
 def _shorten_line(line: str) -> str:

@@ -12,6 +12,7 @@ import msgspec
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
+from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, REMOVED_TWICE
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE, SLOW_RULE
 from splitbrain.harness.faults.storage.power import POWER, UNSYNCED_NAMES
@@ -22,6 +23,7 @@ from splitbrain.harness.reports.text.sentences import (
     capitalize_sentence,
     split_outside_quotes_and_brackets,
 )
+from splitbrain.harness.reports.text.transaction_anomalies import describe_transaction_anomaly
 from splitbrain.workloads.leases.workload import TIMELY_EXPIRY
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
@@ -54,12 +56,14 @@ REASON_TEMPLATES: dict[str, str] = {
 }
 RULE_PHRASES = {
     rules.STALE: "a stale read",
-    rules.LOST: "an acknowledged update was lost",
+    rules.LOST: "an update was lost",
+    f"{rules.LOST}/{AFTER_CRASH}": "an update was lost after a node had gone down",
     rules.STALE_OR_LOST: "a stale read or a lost update",
     rules.VANISHED: "an unacknowledged update was read, and then vanished",
     MISSED_UPDATE: "a transaction that missed what another one did",
     rules.REFUSED: "an update that was refused took effect",
     rules.TWICE: "an update took effect twice",
+    f"{rules.TWICE}/{REMOVED_TWICE}": "an element came out twice: a lost removal, or a duplicated insertion",
     rules.REPLACED_TWICE: "two updates took the same value away, so one of them was lost",
     rules.REORDERED: "two clients saw the same updates in different orders",
     rules.DIVERGED: "the nodes diverged",
@@ -109,6 +113,8 @@ def _describe_rule_and_role(failure: str) -> str:
         return detail
     if failure in RULE_PHRASES:
         return RULE_PHRASES[failure]
+    if anomaly := describe_transaction_anomaly(failure):
+        return f"{anomaly} ({failure})"
     phrase = RULE_PHRASES.get(rule, rule)
     if detail in NODE_ROLE_PHRASES:
         return f"{phrase} {NODE_ROLE_PHRASES[detail]}"
@@ -163,8 +169,11 @@ def split_explanation_into_short_lines(explanation: str) -> list[str]:
                 facts.append(sentence)
                 continue
             *leading_clauses, last_clause = split_outside_quotes_and_brackets(sentence, CLAUSE_GAP)
+            label = ""
+            if leading_clauses and " " not in leading_clauses[0] and sentence.startswith(f"{leading_clauses[0]}: "):
+                label = f"{leading_clauses.pop(0)}: "
             clauses = [*(f"{clause}." for clause in leading_clauses), last_clause]
-            facts += [clauses[0], *map(capitalize_sentence, clauses[1:])]
+            facts += [label + clauses[0], *map(capitalize_sentence, clauses[1:])]
     return facts
 
 

@@ -64,6 +64,22 @@ def test_rollbacks_form_one_group(guarantees):
     assert {find_group_signature(signature, signatures) for signature in signatures} == {"lost-update"}
 
 
+def test_element_that_came_out_twice_may_be_a_loss():
+    events = []
+    for f, argument in (("enqueue", 7), ("dequeue", None), ("dequeue", None)):
+        for kind, value in (("invoke", argument), ("ok", 7)):
+            events.append({"i": len(events), "t": len(events), "process": 0, "type": kind, "f": f, "value": value})
+    assert list_signatures("queue", events, []) == {"update-happened-twice/or-lost-removal"}
+
+
+@pytest.mark.parametrize("loss", ["s: lost-update", "s: lost-update/after-crash"])
+@pytest.mark.parametrize(
+    "sign", ["unacknowledged-update-vanished", "update-happened-twice/or-lost-removal", "lost-update/after-crash"]
+)
+def test_sign_of_a_loss_joins_its_group(loss, sign):
+    assert find_group_signature(f"s: {sign}", {loss, f"s: {sign}"}) == loss
+
+
 def test_rollbacks_do_not_hide_another_bug():
     class Store(RollsBack, CreatesTwice):
         pass

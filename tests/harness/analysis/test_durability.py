@@ -6,6 +6,7 @@ import ctypes
 import errno
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from splitbrain.harness.analysis.caveats import list_caveats
@@ -15,9 +16,10 @@ from splitbrain.harness.analysis.durability import (
     make_notes_about_disk_model,
 )
 from splitbrain.harness.analysis.run_log import NodeExit, create_empty_run_log
-from splitbrain.harness.cluster import Fault
+from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.disk_fault_interface import PowerCutLosses
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
@@ -128,3 +130,19 @@ def test_cut_of_one_node_that_synced_nothing_gets_a_caveat() -> None:
     [caveat] = list_caveats(log, {})
     assert "not tested: durability" in caveat
     assert "reached only trace" in caveat
+
+
+def test_cut_of_a_restarting_node_says_nothing_about_its_syncs() -> None:
+    log = create_empty_run_log(Plan(nodes=3, faults=("power",)), (POWER_CUT,))
+    losses = PowerCutLosses(0, 0, 0, 0, [])
+    log.disks.power_cuts.append(("n1", losses))
+    evidence = {"lost": {"n1": msgspec.to_builtins(losses)}}
+    log.fault_steps = [
+        FaultProgress("crash-1", FaultPhase.INSTALLED, SECOND, evidence={"action": "started", "nodes": ["n1"]}),
+        FaultProgress(POWER_CUT.id, FaultPhase.TOOK_EFFECT, 2 * SECOND, evidence=evidence),
+    ]
+    [criterion] = evaluate_durability_criteria(log)
+    assert criterion.observed.endswith("hit n1 only right after a restart")
+    assert "node.data" not in criterion.advice
+    log.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 9, 0, [], has_recent_syncs=True)))
+    assert not evaluate_durability_criteria(log)

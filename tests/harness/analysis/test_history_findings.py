@@ -50,6 +50,15 @@ def make_history(text: str, workload: str = "register") -> list[dict[str, Any]]:
         ("register", "w1@1 w2@1 r1@2 r1@3 R1@2 R1@3", {"lost-update"}),
         ("append", "w1@1 r@2 w2@1/b w3@1/b r3@1/b R1@1 R1@2 R3@1/b R3@2/b", {"stale-read/follower", "lost-update"}),
         ("register", "w1@1 w2@1 r1@2 w1@1/b r7@1/b R2@1 R2@2", {"stale-read/follower", "value-from-nowhere"}),
+        pytest.param(
+            "register",
+            "w1@1 w2@1 r1@2 r2@2 w3@1 r2@2 w4@1/b r4@2/b r2@2 r3@1 w5@1 R5@2",
+            {"stale-read/follower", "stale-or-lost"},
+            id="a follower lags, and later skips a write",
+        ),
+        pytest.param(
+            "register", "w2@1 w3@1 r2@2 w4@1/b r4@2/b r2@2 r3@2", {"stale-read/follower"}, id="keys lag independently"
+        ),
     ],
 )
 def test_each_independent_cause_gets_its_own_finding(workload: str, notation: str, signatures: set[str]) -> None:
@@ -147,7 +156,7 @@ def test_model_that_allows_stale_reads_does_not_hide_an_invented_value(promise: 
     "notation, signatures",
     [
         ("w1@1 w2@1 r1@2 w1@1/b r7@1/b R2@1 R2@2", {"value-from-nowhere"}),
-        ("w1@1 w2@1 w1@1/b r7@1/b R2@1 R1@2", {"value-from-nowhere", "stale-read/follower"}),
+        ("w1@1 w2@1 w1@1/b r7@1/b R2@1 R1@2", {"value-from-nowhere", "stale-or-lost"}),
     ],
 )
 def test_allowed_stale_read_is_not_reported_next_to_another_anomaly(notation: str, signatures: set[str]) -> None:
@@ -223,3 +232,11 @@ def test_damage_is_noted_only_if_a_node_ran_with_it_before_the_violation(
     violation, *notes = analyze_run(log).findings
     assert violation.rule == "stale-read"
     assert [(note.check, note.outcome) for note in notes] == [("control", outcome) for outcome in outcomes]
+
+
+@pytest.mark.parametrize("kill_seconds, signature", [(2.7, "lost-update/after-crash"), (9, "lost-update")])
+def test_signature_of_a_loss_says_whether_a_node_had_gone_down(kill_seconds: float, signature: str) -> None:
+    log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
+    log.history, log.completed = make_history("w1@1 w2@1 R1@1 R1@2"), True
+    log.crash_times["n3"] = [round(kill_seconds * SECOND)]
+    assert compute_violation_signatures(analyze_run(log).findings) == (signature,)

@@ -37,6 +37,7 @@ def list_signatures(findings: str, unresponsive: tuple[str, ...] = ()) -> str:
         ("stale-or-lost/leader n2 5, value-replaced-twice n2 9, lost-update n1 30", "lost-update"),
         ("stale-read/restarted n1 5, lost-update n1 6, replicas n1 0", "lost-update"),
         ("stale-or-lost n1 5, wrong-refusal n1 5, watch-missing-event n1 6, lost-update n1 30", "lost-update"),
+        ("update-happened-twice/or-lost-removal n1 5, lost-update n2 30", "lost-update"),
         ("updates-diverged n1 5, stale-read/leader n1 20", "updates-diverged"),
         ("stale-read/restarted n1 5, stale-read/follower n2 9, stale-or-lost/follower n3 20", "stale-read/follower"),
         ("stale-read/deposed-leader n1 5, stale-or-lost/follower n1 6", "stale-read/deposed-leader"),

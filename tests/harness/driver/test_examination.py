@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.examined_keys import list_examined_keys
@@ -25,10 +26,10 @@ STOP_SECONDS = 3
 Respond = Callable[[OperationRequest, dict[str, Any], float], OperationAttempt]
 
 
-def run_store(respond: Respond, *, stops: bool = True) -> RunLog:
-    cluster, recording, log = FakeCluster(PLAN.node_ids), MemoryRecording(), create_empty_run_log(PLAN, ())
+def run_store(respond: Respond, *, stops: bool = True, plan: Plan = PLAN) -> RunLog:
+    cluster, recording, log = FakeCluster(plan.node_ids), MemoryRecording(), create_empty_run_log(plan, ())
     cluster.respond = lambda request, state: respond(request, state, cluster.now() / SECOND)
-    loop = create_run_loop_state(PLAN, cluster, recording, log, SilentProgress())
+    loop = create_run_loop_state(plan, cluster, recording, log, SilentProgress())
     loop.latest_end_ns = loop.end_ns
     loop.has_found_violation = lambda: stops and cluster.now() >= STOP_SECONDS * SECOND
     run_all_test_phases(loop)
@@ -100,3 +101,42 @@ def test_loss_in_all_workloads_is_one_finding() -> None:
     analysis = analyze_run(run_store(forget_everything))
     assert [finding.rule or finding.check for finding in analysis.findings] == ["lost-update", "stopped"]
     assert {failure.kind for failure in analysis.failures} == {"register", "append"}
+
+
+@pytest.mark.parametrize("stops", [True, False])
+@pytest.mark.parametrize("until_seconds, rule", [(8, "stale-read"), (math.inf, "stale-or-lost")])
+def test_nodes_that_all_lag_alike_have_lost_nothing(until_seconds: float, rule: str, *, stops: bool) -> None:
+    old_state: dict[str, Any] = {}
+
+    def respond(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
+        if seconds < 1:
+            old_state.update(state)
+        return correct_response(request, old_state if request.f != "append" and seconds < until_seconds else state)
+
+    log = run_store(respond, stops=stops, plan=replace(PLAN, workloads=("append",)))
+    assert {finding.rule for finding in analyze_run(log).findings if finding.is_violation} == {rule}
+
+
+def serve_queues(request: OperationRequest, state: dict[str, Any], _seconds: float) -> OperationAttempt:
+    node, queue = request.preferred_node or "n1", state.setdefault(request.key, [])
+    if request.f == "enqueue":
+        queue.append(request.value)
+        return OperationAttempt(node, 200, body={"index": 1})
+    return OperationAttempt(node, 200, body={"value": queue.pop(0) if queue else None})
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_stopped_run_empties_its_queues_to_find_a_loss(nodes: int) -> None:
+    def respond(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
+        is_lost = request.f == "enqueue" and seconds > 2.5 and len(state.get(request.key, ())) > 2
+        return serve_queues(request, {} if is_lost else state, seconds)
+
+    log = run_store(respond, plan=replace(PLAN, workloads=("queue",), nodes=nodes))
+    assert [finding.rule for finding in analyze_run(log).findings if finding.is_violation] == ["lost-update"]
+    assert measure_seconds(log) < STOP_SECONDS + 1
+
+
+def test_work_queue_that_was_not_drained_is_undecided_because_of_the_stop() -> None:
+    findings = analyze_run(run_store(serve_queues, plan=replace(PLAN, workloads=("work-queue",)))).findings
+    assert not any(finding.is_violation for finding in findings)
+    assert findings[0].evidence.endswith("the run was stopped early")

@@ -4,6 +4,7 @@
 |---|---|
 | lag | n3 stops applying updates for a while |
 | lasting lag | n3 stops applying updates for good |
+| common lag, lasting common lag | the same for the reads of all nodes |
 | rollback | all nodes forget the latest updates |
 | drop | all nodes forget one update in the middle of the log |
 | skip | n3 never applies a few updates, but applies the later ones |
@@ -45,7 +46,7 @@ class FaultyReplicas:
         for step in range(_STEPS):
             if step == start:
                 self._break()
-            if step == start + _STEPS // 3 and self._defect == "lag":
+            if step == start + _STEPS // 3 and self._defect in {"lag", "common lag"}:
                 self._hidden = range(0)
             process = self._rng.randrange(3)
             if process in pending:
@@ -72,7 +73,10 @@ class FaultyReplicas:
             self._hidden = range(len(self._log), len(self._log) + (3 if self._defect == "skip" else _STEPS))
 
     def _read(self, node: str, key: str) -> Any:
-        visible = [entry for index, entry in enumerate(self._log) if node != "n3" or index not in self._hidden]
+        return self._apply_log(key, self._hidden if node == "n3" or "common" in self._defect else range(0))
+
+    def _apply_log(self, key: str, hidden: range) -> Any:
+        visible = [entry for index, entry in enumerate(self._log) if index not in hidden]
         entries = [(f, value) for entry_key, f, value in visible if entry_key == key]
         values = [value for _, value in entries]
         if self._model == "counter":
@@ -93,7 +97,7 @@ class FaultyReplicas:
             written: Any = {"kv": f"<{len(self._events)}>"}.get(self._model, len(self._events) + 1)
             if f == "delete":
                 written = None
-            value = result = [self._read(node, key), written] if f == "cas" else written
+            value = result = [self._apply_log(key, range(0)), written] if f == "cas" else written
             outcome = "info" if self._rng.random() < 0.05 else "ok"
             if outcome == "ok" or self._rng.random() < 0.5:
                 self._log.append((key, f, written))

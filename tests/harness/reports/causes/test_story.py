@@ -114,7 +114,7 @@ def test_duplicate_is_traced_to_the_attempt_at_the_leader(load):
 
 def test_killed_node_that_last_had_the_value_is_worth_a_look(load):
     operations = [*LOST_WRITE, (3.0, 3.01, "read", None, 2, "n3")]
-    assert tell_story(load(operations, node_fault("kill", ["n2", "n3"], 4, 5))).nodes == ["n2", "n3", "n1"]
+    assert tell_story(load(operations, node_fault("kill", ["n2", "n3"], 4, 5))).nodes == ["n2", "n3"]
 
 
 def test_story_has_the_first_wrong_response_although_the_value_was_seen_later(load):
@@ -137,7 +137,7 @@ def test_story_of_an_element_that_two_clients_took_at_once_begins_with_its_inser
     removals = [(3.0, 3.2, "dequeue", None, 7, "n2"), (3.1, 3.3, "dequeue", None, 7, "n3")]
     story = tell_story(load([(1.0, 1.01, "enqueue", 7, 7, "n1"), *removals], kill("n1", 2), model="queue"))
     assert story.lines[1] == "1.010 s: n1 acknowledged enqueue 7."
-    assert story.nodes == ["n1", "n3"]
+    assert story.nodes == ["n1"]
 
 
 def test_only_final_reads_say_what_a_node_has_at_the_end(load):
@@ -266,3 +266,17 @@ def test_rare_lines_are_quoted_in_the_order_of_the_log(load):
 def test_first_log_line_that_mentions_the_written_value_is_quoted(load):
     logs = {"n1": [(3.15, 'applied {"x": 2}'), (3.2, 'applied {"x": 2} again')]}
     assert [line.text for line in tell_story(load(STALE_READ_AT_N1, logs=logs)).quotes] == ['applied {"x": 2}']
+
+
+def test_without_a_known_leader_the_nodes_that_clients_asked_are_not_blamed_for_a_shared_loss(load):
+    run = load(LOST_WRITE, isolation("n2", 1.5, 2.5), kill("n3", 3))
+    for response in run.invalid_verdict["fate"]["last_responses"]:
+        response["is_final"] = True
+    story = tell_story(run)
+    assert (story.nodes, story.told_steps[0].fault_id) == (["n3"], "kill@3")
+
+
+def test_failover_right_after_the_update_goes_before_a_later_power_cut(load):
+    failover, leaders = isolation("n1", 2.05, 4), [(0, "n1"), (3, "n2"), (5, "n1")]
+    run = load(LOST_AT_ITS_WRITER, failover, power_cut(8, n1=["wal"]), leaders=leaders)
+    assert tell_story(run).told_steps[0].fault_id == failover.id

@@ -1,0 +1,40 @@
+"""Says in plain words what Adya's and Elle's names for anomalies of transactions mean."""
+
+from __future__ import annotations
+
+WRONG_READ_PHRASES = {
+    "duplicate-elements": "a read returned an element twice",
+    "garbage-read": "a read returned a value that no transaction wrote",
+    "G1a": "a read returned a write of an aborted transaction",
+    "G1b": "a read returned an intermediate state of another transaction",
+    "internal": "a read contradicted an earlier step of its transaction",
+    "missed-own-write": "a transaction did not see its own write",
+    "future-read": "a transaction read what it wrote only later",
+}
+"""The anomalies in which a single read is wrong. Its transaction is the first one of the counterexample."""
+
+_PHRASES = {
+    **WRONG_READ_PHRASES,
+    "dirty-update": "a committed update built on an aborted one",
+    "incompatible-order": "two reads disagree on the order of a list",
+    "cyclic-versions": "the values of a key fit no single order",
+    "G0": "the writes of some transactions fit no order",
+    "G1c": "the reads and writes of some transactions depend on each other in a cycle",
+    "G-single": "a transaction missed a write that came before it",
+    "G-nonadjacent": "several transactions missed writes, so that they fit no order",
+    "G2-item": "transactions missed each other's writes",
+    "G-monotonic": "a transaction missed a write after it had seen a later one",
+    "G-update": "a transaction saw a state that no order of the updates gives",
+    "observed-transaction-vanishes": "a transaction saw one write of another, and then missed a second one",
+    "fractured-read": "a transaction saw only some writes of another",
+    "causality-violation": "a transaction saw an effect without its cause",
+    "long-fork": "two transactions saw writes in opposite orders",
+}
+_ORDER_PHRASES = {"": "", "-process": ", given each client's order", "-realtime": ", given their order in real time"}
+
+
+def describe_transaction_anomaly(rule: str) -> str | None:
+    for suffix, order in _ORDER_PHRASES.items():
+        if rule.endswith(suffix) and (phrase := _PHRASES.get(rule.removesuffix(suffix))):
+            return phrase + order
+    return None
