@@ -73,7 +73,10 @@ ETCD_10219 = Signature(checks=frozenset({"exit", "liveness", "log"}), log=r"stat
 # A leader that hangs in a sync revokes the leases that its successor has renewed.
 ETCD_15247 = Signature(checks=frozenset({"history"}), evidence=r"A renewal of .* found nothing")
 # Only the member that serves a transaction notices that it reads a compacted revision. The others apply its updates.
-ETCD_18667 = Signature(checks=frozenset({"replicas"}), any_log=r"failed to apply request.* txn:<.*has been compacted")
+ETCD_18667 = (
+    Signature(checks=frozenset({"replicas"}), any_log=r"failed to apply request.* txn:<.*has been compacted"),
+    Signature(headline=r"^Failed update took effect: .* transaction:old"),
+)
 # The two bugs that lose acknowledged writes leave no trace in a log. Only their controls show that the loss is theirs.
 ETCD_14370 = Signature(checks=frozenset({"history"}), workloads=frozenset({"register", "append", "kv"}))
 ZOOKEEPER_4643 = Signature(checks=frozenset({"history", "replicas"}))
@@ -164,7 +167,7 @@ CASES = (
         Group.KNOWN,
         ETCD_GRPC_ADAPTER,
         3,
-        (ETCD_18667,),
+        ETCD_18667,
         release=Release("etcd", "3.4.23", Origin.DEBIAN_12),
     ),
     Case("minio-21526", Group.KNOWN, str(S3_ADAPTERS / "minio_store.py"), 1, (MINIO_21526,), release=MINIO),

@@ -1,4 +1,4 @@
-"""One PostgreSQL server: use `--nodes 1`. `initdb` and `postgres` must be in PATH.
+"""One server of PostgreSQL 14 or later: use `--nodes 1`. `initdb` and `postgres` must be in PATH.
 
 Debian has them in /usr/lib/postgresql/VERSION/bin. If you are root, the user `nobody` must be able to run them.
 Chaos varies the isolation level unless `--set` gives it.
@@ -11,20 +11,21 @@ START = """
 set -e
 if [ ! -e db ]; then
   rm -rf new
-  initdb --username postgres --auth trust --locale C --encoding UTF8 new
+  initdb --no-sync --username postgres --auth trust --locale C --encoding UTF8 new
   echo 'host all all samenet trust' >> new/pg_hba.conf
-  sync new/pg_hba.conf
+  sync --file-system new
   mv new db
   sync .
 fi
 rm -f db/postmaster.pid  # Another process may have the id by now.
-exec postgres -D db -h "$1" -p "$2" -k '' -c max_connections=200 -c shared_buffers=16MB -c autovacuum_naptime=5
+exec postgres -D db -h "$1" -p "$2" -k '' -c max_connections=200 -c shared_buffers=16MB -c autovacuum_naptime=5 \\
+  -c recovery_init_sync_method=syncfs  # Syncing each of a thousand files would take most of a run.
 """
 
 
 class SingleServer(Postgres):
     run_as = "nobody"  # PostgreSQL refuses to run as root.
-    recovery_timeout_seconds = 60  # `initdb` and the recovery after a crash sync a thousand files.
+    recovery_timeout_seconds = 60
     settings = {"isolation": LEVELS}
     varied = {"isolation": LEVELS}
 

@@ -20,7 +20,7 @@ from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import REAL_TIME, ClusterTiming, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, OUTAGE_TYPES, can_fault_types_overlap
-from splitbrain.harness.faults.scheduling.pacer import FaultPacer
+from splitbrain.harness.faults.scheduling.pacer import ChaosPacer, FaultPacer
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
 from splitbrain.harness.util.units import SECOND
 
@@ -49,10 +49,12 @@ class FaultTiming:
         self._is_replay = is_replay
         self._cluster_timing = cluster_timing
         self._pacer = FaultPacer()
+        self._chaos_pacer = ChaosPacer(log.plan.rate, log.plan.time_scale)
 
     def record_update(self, now_ns: int) -> None:
         """Records that the store has acknowledged a write. The pace of writes shows whether it has recovered."""
         self._pacer.record_update(now_ns, self._log.baseline_end_ns)
+        self._chaos_pacer.record_update(now_ns)
 
     def must_hold(self, scheduler: FaultScheduler, unrecovered: AbstractSet[str], now_ns: int) -> bool:
         """Returns whether the next faults must be postponed, for example because the cluster is still recovering."""
@@ -60,6 +62,8 @@ class FaultTiming:
         if self._would_overlap_exclusive_fault(scheduler, unrecovered, now_ns):
             return True
         if any(self.would_exceed_outage_limit(fault, unrecovered) for fault in scheduler.timed_faults_due_by(now_ns)):
+            return True
+        if self._paces_chaos() and not active and self._chaos_pacer.needs_recovery(now_ns):
             return True
         # The checks below give the cluster time to recover between faults. Skip them if the run is being extended with
         # extra faults (`planned_faults_end_ns` is set). The code that adds an extra fault waits for recovery itself.
@@ -148,6 +152,11 @@ class FaultTiming:
         """
         log = self._log
         return self._cluster_timing.paces_faults and not log.plan.scheduled_faults and log.baseline_end_ns > 0
+
+    def _paces_chaos(self) -> bool:
+        plan = self._log.plan
+        is_planned_by_chaos = plan.varies_settings and not plan.scheduled_faults and not self._is_replay
+        return self._cluster_timing.paces_faults and is_planned_by_chaos
 
     def _is_fault_installed(self, fault_id: str) -> bool:
         """Returns whether the fault has been applied to the nodes or the network, even if it had no effect."""

@@ -32,6 +32,28 @@ RESERVE_OUTAGE_COUNT = 3
 # factor. A fixed limit alone would not work, because long pauses are normal at low request rates.
 OUTAGE_GAP_FACTOR = 5
 MIN_OUTAGE_NS = SECOND // 4
+MIN_CHAOS_UPTIME_SHARE = 1 / 4
+# Chaos lowers the rate at times, and most requests may be reads or conflicts.
+MAX_REQUESTS_PER_CHAOS_UPDATE = 30
+
+
+class ChaosPacer:
+    """Paces chaos, which has no baseline, by uptime alone. A single node would otherwise hardly ever serve."""
+
+    def __init__(self, rate: float, time_scale: float) -> None:
+        usual_gap_ns = MAX_REQUESTS_PER_CHAOS_UPDATE * SECOND / rate if rate else 0
+        self._min_outage_ns = max(MIN_OUTAGE_NS * time_scale, usual_gap_ns)
+        self._grace_ns = INITIAL_GRACE_NS * time_scale
+        self._last_update_ns = 0
+        self._available_ns = 0.0
+
+    def record_update(self, now_ns: int) -> None:
+        self._available_ns += min(now_ns - self._last_update_ns, self._min_outage_ns)
+        self._last_update_ns = now_ns
+
+    def needs_recovery(self, now_ns: int) -> bool:
+        """Returns False until the first update, since a workload may have none."""
+        return 0 < self._available_ns < MIN_CHAOS_UPTIME_SHARE * (now_ns - self._grace_ns)
 
 
 class FaultPacer:

@@ -1,0 +1,28 @@
+"""Tests that chaos on real nodes lets a store serve between its episodes."""
+
+import pytest
+
+from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.fault_timing import FaultTiming
+from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
+from splitbrain.harness.util.units import SECOND
+
+
+@pytest.mark.parametrize(
+    "serving_seconds, is_replay, is_held",
+    [
+        pytest.param([0], False, True, id="down since the first fault"),
+        pytest.param([0, 19], False, True, id="just back"),
+        pytest.param([0, 16, 17, 18, 19], False, False, id="has served for a while"),
+        pytest.param([], False, False, id="a workload without updates"),
+        pytest.param([0], True, False, id="a replay keeps its times"),
+    ],
+)
+def test_next_episode_waits_for_uptime(serving_seconds, is_replay, is_held):
+    log = create_empty_run_log(Plan(nodes=1, faults=("chaos",)), ())
+    timing = FaultTiming(log, log.plan.end_ns, is_replay=is_replay)
+    for second in serving_seconds:
+        for tenth in range(1, 11):
+            timing.record_update(second * SECOND + tenth * SECOND // 10)
+    assert timing.must_hold(FaultScheduler((), log.faults_end_ns), set(), 20 * SECOND) == is_held
