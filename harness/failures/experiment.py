@@ -35,9 +35,10 @@ from splitbrain.harness.failures.same_failure import (
     may_be_repeat,
 )
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
-from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
+from splitbrain.harness.failures.suspect_faults import has_failed_before_any_fault, rank_suspect_episodes
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import (
+    FAILED_BEFORE_ANY_FAULT,
     Conclusion,
     Experiment,
     OtherViolation,
@@ -88,6 +89,10 @@ def run_experiment(failed_run: Path, results_folder: Path, budget_seconds: float
         run = read_run(failed_run)
         if not run.operations:
             return  # The cluster never came up. The run itself has then tried a start without faults.
+        if has_failed_before_any_fault(run):
+            write_experiment(failed_run, FAILED_BEFORE_ANY_FAULT)
+            write_report(failed_run)
+            return
         with open_series(min(budget_seconds, MAX_EXPERIMENT_SECONDS)) as series:
             _Experimenter(run, scratch_folder, series, progress).run_trials()
     except (ClusterError, UsageError, ResultsWriteError, OSError) as error:

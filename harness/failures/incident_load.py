@@ -17,6 +17,8 @@ from splitbrain.workloads.varied_load import LoadPeriod
 
 # An idle period that ended longer than this before the incident is not repeated.
 MAX_IDLE_DISTANCE_NS = SECOND
+HEAVY_RATE_FACTOR = 3
+MAX_HEAVY_RATE = 3000.0
 
 
 def focus_load_on_incident(scenario: Scenario, run: RunFiles) -> Scenario:
@@ -44,6 +46,14 @@ def focus_load_on_incident(scenario: Scenario, run: RunFiles) -> Scenario:
         for period in periods
     )
     return replace(scenario, plan=replace(plan, load_periods=focused, vary_load=()))
+
+
+def intensify_load(scenario: Scenario) -> Scenario:
+    """More operations then meet each race, and an absent node falls further behind, such as behind a snapshot."""
+    plan = scenario.plan
+    periods = tuple(replace(period, clients=0) for period in plan.load_periods)
+    rate = max(plan.rate, min(plan.rate * HEAVY_RATE_FACTOR, MAX_HEAVY_RATE))
+    return replace(scenario, plan=replace(plan, rate=rate, load_periods=periods))
 
 
 def _rotate_cycle(cycle: Sequence[LoadPeriod], seconds: float) -> list[LoadPeriod]:

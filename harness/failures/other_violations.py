@@ -12,7 +12,7 @@ from splitbrain.harness.failures.same_failure import UNDECIDED_ANOMALIES, is_rep
 from splitbrain.harness.reports.causes.experiment import OtherViolation
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.run_report import write_report
-from splitbrain.harness.reports.text.findings import format_finding_for_terminal
+from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.runner.run_result import RunResult
 
 OTHER_VIOLATIONS_FOLDER = "experiment"
@@ -29,7 +29,7 @@ def keep_other_violations(
     for finding in result.findings:
         signature = compute_finding_signature(finding)
         if signature in new_signatures and not any(_adds_nothing(earlier, finding) for earlier in failed_run.findings):
-            reason, is_primary = format_finding_for_terminal(finding)[0], signature == signatures[0]
+            reason, is_primary = format_finding_as_line(finding), signature == signatures[0]
             others.setdefault(signature, OtherViolation(signature, reason, str(folder), finding, is_primary))
     if others:
         folder.parent.mkdir(exist_ok=True)

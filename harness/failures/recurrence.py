@@ -2,7 +2,8 @@
 
 An attempt is one run that stops at its first violation. The first attempt repeats the main suspect episode. But damage
 may show only in a later episode, or need a state that earlier ones have built up. So later attempts add more suspects,
-up to the run as it was recorded. Then the series begins again, with longer runs and the next suspect.
+a heavier load and stand-ins, and end with the run as it was recorded. Then the series begins again, with longer runs
+and the next suspect.
 """
 
 from __future__ import annotations
@@ -14,14 +15,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations
 from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.cluster import Fault
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
-from splitbrain.harness.failures.incident_load import focus_load_on_incident
+from splitbrain.harness.failures.episodes import LOAD_BEFORE_FAULTS_NS, Episode, build_repeating_scenario
+from splitbrain.harness.failures.incident_load import focus_load_on_incident, intensify_load
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
     compute_replay_statistics,
@@ -31,12 +34,16 @@ from splitbrain.harness.failures.replay import (
 )
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
+from splitbrain.harness.failures.stand_ins import choose_stand_ins
 from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import describe_fault
+from splitbrain.harness.faults.crashes.records import CrashParameters
 from splitbrain.harness.faults.scheduling.rounds import split_round_from_id
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.causes.incident import Symptom, find_incident
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
+from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.series import open_series
@@ -44,10 +51,10 @@ from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 
-# An attempt has time for this many rounds, within these limits. The limits are scaled up for slow stores.
+# An attempt has time for this many rounds, within about these limits. The limits are scaled up for slow stores.
 WANTED_ROUNDS = 6
 MIN_ATTEMPT_SECONDS = 15.0
-MAX_ATTEMPT_SECONDS = 30.0
+MAX_ATTEMPT_SECONDS = 20.0
 FEW_SUSPECTS = 3
 MANY_SUSPECTS = 9
 # The workload that shows these is a matter of chance, and another may show them better: a register overwrites a loss.
@@ -73,28 +80,55 @@ class Recurrence(NamedTuple):
 
 def plan_attempts(scenario: Scenario, run: RunFiles) -> Iterator[list[Scenario]]:
     """Yields endless series of scenarios. The main suspect is usually right, so it gets two attempts in each."""
-    scenario = focus_load_on_incident(scenario, run)
-    suspects = rank_suspect_episodes(scenario, run)
+    usual = focus_load_on_incident(scenario, run)
+    suspects = _promote_crashed_nodes(rank_suspect_episodes(usual, run), run)
+    # An external cluster gets nothing that the user did not ask for.
+    is_own_cluster = scenario.plan.cluster in CLUSTER_OPENERS
+    heavy = intensify_load(usual) if is_own_cluster else usual
+    stand_ins = choose_stand_ins(usual.plan, run) if is_own_cluster else []
     for number in itertools.count():
         stretch = 2 if number else 1
+        # A heavy load can also hide damage, for example by an early snapshot that replaces it.
+        alternating = usual if number % 2 else heavy
         series = []
         if number and len(suspects) > 1:
-            series.append(_build_attempt(scenario, [suspects[1 + (number - 1) % (len(suspects) - 1)]], 1))
-        main_attempt = _build_attempt(scenario, suspects[:1], stretch)
-        series.append(_keep_violated_workloads(main_attempt, run.findings))
+            series.append(_build_attempt(usual, [suspects[1 + (number - 1) % (len(suspects) - 1)]], 1))
+        series.append(_keep_violated_workloads(_build_attempt(usual, suspects[:1], stretch), run.findings))
+        if stand_ins:
+            series.append(_build_attempt(alternating, stand_ins, stretch))
         if len(suspects) > 1:
-            series.append(_build_attempt(scenario, suspects[:FEW_SUSPECTS], stretch))
-        series.append(main_attempt)
+            series.append(_build_attempt(alternating, suspects[:FEW_SUSPECTS], stretch))
+        series.append(_build_attempt(alternating, suspects[:1], stretch))
         if len(suspects) > FEW_SUSPECTS:
-            series.append(_build_attempt(scenario, suspects[: MANY_SUSPECTS * (number + 1)], stretch))
+            series.append(_build_attempt(usual, suspects[: MANY_SUSPECTS * (number + 1)], stretch))
         yield series
+
+
+def _promote_crashed_nodes(episodes: list[Episode], run: RunFiles) -> list[Episode]:
+    """Wrong data may show only while its node leads. In the failed run, a lucky election may have seen to that."""
+    incident = find_incident(run)
+    if incident is None or incident.symptom is not Symptom.WRONG_STATE:
+        return episodes
+
+    def promote(fault: Fault) -> Fault:
+        crash = CrashParameters.from_fault(fault)
+        if crash.point is None or crash.spares_majority:
+            return fault
+        return replace(fault, parameters={**fault.parameters, "promote": True})
+
+    return [tuple(map(promote, episode)) for episode in episodes]
 
 
 def _build_attempt(scenario: Scenario, episodes: Sequence[Episode], stretch: int) -> Scenario:
     scale = max(1.0, scenario.plan.time_scale)
-    wanted_seconds = WANTED_ROUNDS * build_repeating_scenario(scenario, episodes, 0).round_ns / SECOND + scale
-    seconds = min(max(wanted_seconds, scale * MIN_ATTEMPT_SECONDS), scale * MAX_ATTEMPT_SECONDS)
-    return build_repeating_scenario(scenario, episodes, stretch * seconds)
+    round_seconds = build_repeating_scenario(scenario, episodes, 0).round_ns / SECOND
+    seconds = stretch * min(
+        max(WANTED_ROUNDS * round_seconds, scale * MIN_ATTEMPT_SECONDS), scale * MAX_ATTEMPT_SECONDS
+    )
+    if round_seconds:
+        # Time for part of a round would pass without faults.
+        seconds = round(seconds / round_seconds) * round_seconds + LOAD_BEFORE_FAULTS_NS / SECOND
+    return build_repeating_scenario(scenario, episodes, seconds)
 
 
 def _keep_violated_workloads(scenario: Scenario, findings: Sequence[Finding]) -> Scenario:
@@ -133,6 +167,8 @@ def replay_until_failure_recurs(
 
     def run_attempt(scenario: Scenario) -> RunResult:
         faults = "the recorded schedule" if scenario is recorded else _describe_faults(scenario)
+        if scenario.plan.rate != recorded.plan.rate:
+            faults += f" at --rate {scenario.plan.rate:g}"
         progress.print_message(f"try {len(attempts) + 1}: {faults}, for up to {scenario.plan.seconds:.0f} s")
         # Another bug that shows sooner would end every run too early.
         stops = all(result.outcome != Outcome.VIOLATION for result in series.results)

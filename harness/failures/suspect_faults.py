@@ -21,6 +21,7 @@ from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
 from splitbrain.harness.reports.causes.incident import Incident, Symptom, find_incident
 from splitbrain.harness.reports.causes.suspects import Reason, rank_suspects
+from splitbrain.harness.reports.counterexample import list_counterexample_operations
 from splitbrain.harness.reports.records import RecordedFault
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
@@ -42,6 +43,19 @@ def rank_suspect_episodes(scenario: Scenario, run: RunFiles) -> list[Episode]:
         suspects = [fault for fault in suspects if fault not in episode]
         episodes.append(_record_former_leaders(episode, scenario.plan, run))
     return episodes
+
+
+def has_failed_before_any_fault(run: RunFiles) -> bool:
+    """Returns whether all evidence of the primary violation is older than the start of the first fault."""
+    incident = find_incident(run)
+    if incident is None:
+        return False
+    proven_ns = max([incident.end_ns, *(operation.last_event_ns for operation in list_counterexample_operations(run))])
+    starts_ns = [step.start_ns for step in list_fault_steps(run)]
+    starts_ns += [
+        _find_start_ns(fault) for fault in run.faults if fault.phase_time_ns(FaultPhase.REQUESTED) is not None
+    ]
+    return all(start_ns > proven_ns for start_ns in starts_ns)
 
 
 def _keep_one_round(suspects: Sequence[Fault]) -> list[Fault]:

@@ -40,6 +40,7 @@ from splitbrain.harness.failures.shrink.metrics import FailureRate, scenario_dig
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.shrink.simulated import ShrinkBudgetExceeded, ShrinkEnd, ShrinkResult
 from splitbrain.harness.failures.sim_to_real import node_error_signature
+from splitbrain.harness.failures.stand_ins import has_stand_ins
 from splitbrain.harness.failures.suspect_faults import (
     rank_suspect_episodes,
 )
@@ -138,7 +139,10 @@ def shrink_real_cluster_run(
         wall_seconds=series.elapsed_seconds,
     )
     example_run = shrinker.choose_run_for_bug_report()
-    shrinker.record_experiment(rate, {failed_run, example_run})
+    run_folders = {failed_run, example_run}
+    if has_stand_ins(shrinker.best.faults) and not has_stand_ins(scenario.faults):
+        run_folders.remove(failed_run)  # A fault that it did not have is not its cause.
+    shrinker.record_experiment(rate, run_folders)
     return result, example_run
 
 

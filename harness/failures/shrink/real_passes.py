@@ -19,7 +19,7 @@ from splitbrain.harness.failures.scripted_faults import (
 )
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields, restrict_scenario_to_nodes
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.scheduling.rounds import FORMER_LEADER_PARAMETER, LeaderExchange
+from splitbrain.harness.faults.scheduling.rounds import FORMER_LEADER_PARAMETER, LeaderExchange, split_round_from_id
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.search.request_coverage import list_suspect_requests
@@ -55,8 +55,19 @@ def simplify_scripted_faults(scenario: Scenario, failed_run: RunFiles) -> Iterat
     actions = list(dict.fromkeys(name for item in evidence for name in item.get("actions", ())))
     faults = scenario.faults
     for index, fault in enumerate(faults):
-        for variant in (*generate_simpler_crash_faults(fault), *split_maintenance_fault_by_action(fault, actions)):
+        simpler = (*generate_simpler_crash_faults(fault), *split_maintenance_fault_by_action(fault, actions))
+        for variant in (*_pin_crash_points(fault, failed_run), *simpler):
             yield replace(scenario, faults=(*faults[:index], variant, *faults[index + 1 :]))
+
+
+def _pin_crash_points(fault: Fault, failed_run: RunFiles) -> Iterator[Fault]:
+    """Gives a crash without a point each of those that its rounds have chosen, the latest first."""
+    if "point" in fault.parameters:
+        return
+    for recorded in reversed(failed_run.faults):
+        chosen = recorded.resolved.get("parameters", {})
+        if split_round_from_id(recorded.id)[0] == fault.id and "point" in chosen:
+            yield replace(fault, parameters={**fault.parameters, **chosen})
 
 
 def reset_varied_settings(scenario: Scenario) -> Iterator[Scenario]:

@@ -66,8 +66,16 @@ class Experiment(msgspec.Struct, frozen=True):
     @property
     def lines(self) -> list[str]:
         """Returns all that a page or the terminal should say."""
-        others = [f"the experiment also found: {other.reason} ({other.run})" for other in self.other_violations]
+        signatures_by_run: dict[str, list[str]] = {}
+        for other in self.other_violations:
+            signatures_by_run.setdefault(other.run, []).append(other.signature)
+        others = [f"the experiment also found: {', '.join(names)} ({run})" for run, names in signatures_by_run.items()]
         return [self.sentence, *others]
+
+
+FAILED_BEFORE_ANY_FAULT = Experiment(
+    Conclusion.NEEDS_NO_FAULT, "needs no fault: it came before the run's first fault", Trial(), ()
+)
 
 
 def conclude_experiment(

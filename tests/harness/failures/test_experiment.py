@@ -190,3 +190,16 @@ def test_fault_is_named_by_the_nodes_that_it_hits(family, target, nodes, paramet
     fault = Fault("f", family, "kill", (target,), {**ORDER, "method": "kill before", **parameters}, 1, 2)
     recorded = RecordedFault("f", family, "kill", "", resolved={"nodes": nodes})
     assert name_faults([fault], Plan(), [recorded]).startswith(phrase)
+
+
+def test_violation_before_any_fault_takes_no_further_run(store):
+    (store.folder / "faults.jsonl").write_text("")
+    assert store.experiment(lambda _: PASS).conclusion == Conclusion.NEEDS_NO_FAULT
+    assert (store.scenarios, store.rendered) == ([], [store.folder])
+
+
+def test_other_violations_of_one_run_are_named_in_one_line(store):
+    findings = [*OTHER_VIOLATION, Finding(Outcome.VIOLATION, Check.HISTORY, rules.LOST)]
+    _, line = store.experiment(lambda _: findings).lines
+    assert rules.INVENTED in line
+    assert rules.LOST in line

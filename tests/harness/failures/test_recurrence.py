@@ -17,14 +17,15 @@ from splitbrain.harness.failures.episodes import build_repeating_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.same_failure import find_violation_to_reproduce, has_same_violation
 from splitbrain.harness.failures.scenario_validation import find_scenario_problems
-from splitbrain.harness.failures.shrink.real_passes import remove_nodes_and_clients
-from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
+from splitbrain.harness.failures.shrink.real_passes import remove_nodes_and_clients, simplify_scripted_faults
+from splitbrain.harness.failures.stand_ins import has_stand_ins
+from splitbrain.harness.failures.suspect_faults import has_failed_before_any_fault, rank_suspect_episodes
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.rounds import LeaderExchange
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.incident import Incident, Symptom
-from splitbrain.harness.reports.records import RecordedEvent
+from splitbrain.harness.reports.records import RecordedEvent, RecordedFault
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.simenv.environment_parameters import Conditions
@@ -185,7 +186,7 @@ def test_stale_read_of_a_run_that_was_stopped_without_examination_is_undecided(t
 def test_replay_adds_suspects_until_the_failure_is_back(replay):
     status, text, tried = replay(lambda scenario: [EXIT] * ("kill-1" in list_ids(scenario.faults)), "--budget", "1h")
     assert (status, [len(scenario.faults) for scenario in tried]) == (1, [2, 4])
-    assert text.startswith("the same failure came back (exit/bad log): 2 runs with 8 rounds")
+    assert text.startswith("the same failure came back (exit/bad log): 2 runs with 7 rounds")
 
 
 def test_another_failure_is_counted_and_does_not_end_the_replay(replay):
@@ -239,3 +240,58 @@ def test_attempts_have_the_load_of_the_incident(tmp_path, monkeypatch, seconds, 
         assert not attempt.plan.opening_seconds
         assert [period.rate_scale for period in attempt.plan.load_periods] == rate_scales
         assert any(period.idle_seconds for period in attempt.plan.load_periods) == idles
+
+
+@pytest.fixture
+def failed_run(tmp_path):
+    return read_run(write_run(tmp_path / "run", FAULTS))
+
+
+def plan_first_series(run, **settings):
+    return next(recurrence.plan_attempts(replace(SCENARIO, plan=replace(PLAN, **settings)), run))
+
+
+@pytest.mark.parametrize(
+    "settings, kinds",
+    [
+        ({"faults": ("chaos",)}, ["kill", "relapse"]),
+        ({"faults": ("chaos", "-partition")}, ["kill"]),
+        ({"faults": ("chaos",), "cluster": "external"}, []),
+        ({}, []),
+    ],
+)
+def test_kill_gets_only_stand_ins_that_the_run_was_allowed(failed_run, settings, kinds):
+    attempts = [attempt for attempt in plan_first_series(failed_run, **settings) if has_stand_ins(attempt.faults)]
+    assert [fault.kind for attempt in attempts for fault in attempt.faults] == kinds
+    assert not [problem for attempt in attempts for problem in find_scenario_problems(attempt)]
+
+
+def test_shrinking_pins_a_stand_in_to_a_point_that_it_has_hit(failed_run):
+    attempt = plan_first_series(failed_run, faults=("chaos",))[1]
+    resolved = {"parameters": {"point": "rename index", "method": "kill after"}}
+    failed_run.faults.append(RecordedFault("stand-in-1.round2", "crash", "kill", "", resolved=resolved))
+    assert next(simplify_scripted_faults(attempt, failed_run)).faults[0].parameters["point"] == "rename index"
+
+
+@pytest.mark.parametrize("cluster, rates", [("local", [100, 300, 300]), ("external", [100, 100, 100])])
+def test_later_attempts_have_a_heavier_load(failed_run, cluster, rates):
+    assert [attempt.plan.rate for attempt in plan_first_series(failed_run, cluster=cluster, rate=100)] == rates
+
+
+def test_attempts_end_a_second_after_their_last_round(failed_run):
+    for attempt in plan_first_series(failed_run):
+        assert attempt.plan.end_ns - unroll_rounds(attempt).faults[-1].until == SECOND
+
+
+@pytest.mark.parametrize("spares_majority", [False, True])
+def test_crashed_node_is_made_the_leader_if_data_was_wrong(failed_run, monkeypatch, spares_majority):
+    parameters = {"point": "sync log", "promote": False, "spares_majority": spares_majority}
+    crash = Fault("crash-1", "crash", "kill", ("one",), parameters, SECOND, 2 * SECOND)
+    monkeypatch.setattr(recurrence, "rank_suspect_episodes", lambda *_: [(crash,)])
+    monkeypatch.setattr(recurrence, "find_incident", lambda _: Incident(Symptom.WRONG_STATE, 0, 0, "n1"))
+    assert plan_first_series(failed_run)[0].faults[0].parameters["promote"] != spares_majority
+
+
+@pytest.mark.parametrize("faults, is_before", [(FAULTS[-1:], True), (FAULTS[-2:], False)])
+def test_violation_before_the_first_fault_is_recognized(tmp_path, faults, is_before):
+    assert has_failed_before_any_fault(read_run(write_run(tmp_path / "run", faults))) == is_before

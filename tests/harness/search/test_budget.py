@@ -167,6 +167,13 @@ def test_violation_that_an_experiment_meets_has_one_group(experiments, monkeypat
     assert re.findall(r"^ {4}(\w.*?): ", summary, re.MULTILINE) == [origin, "runs 1 and 2"]
 
 
+def test_run_that_only_repeats_a_group_gets_no_experiment():
+    findings = [Finding(Outcome.VIOLATION, "history", rule) for rule in (rules.LOST, rules.STALE)]
+    result = make_run_result(Plan(), Outcome.VIOLATION, [])
+    results = [msgspec.structs.replace(result, findings=found) for found in (findings, findings[1:])]
+    assert not seed_series._needs_experiment(results)
+
+
 def test_ctrl_c_in_an_experiment_ends_the_search_with_its_violation(experiments, monkeypatch):
     monkeypatch.setattr(seed_series, "run_experiment", Mock(side_effect=KeyboardInterrupt))
     invocation = invoke_run("--seeds", "1..4", "--keep-going", "--json")

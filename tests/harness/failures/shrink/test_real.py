@@ -32,6 +32,7 @@ from splitbrain.harness.failures.shrink.real import (
     shrink_real_cluster_run,
 )
 from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, ShrinkResult
+from splitbrain.harness.failures.stand_ins import has_stand_ins
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import read_experiment, read_other_violations
@@ -136,6 +137,15 @@ def test_rarely_failing_candidates_are_rejected_and_the_rate_comes_from_new_runs
     assert result.scenario.plan.concurrency >= 3
     assert result.rate.tried == real.MEASUREMENT_RUNS
     assert result.rate.share >= real.MIN_MEASURED_FAILURE_SHARE
+
+
+def test_stand_in_is_not_recorded_as_the_cause_of_the_original_run(
+    shrink_with_fake_store: Callable[..., ShrinkResult], failed_run: Path
+) -> None:
+    original = replace(SCENARIO, plan=replace(PLAN, faults=("chaos",)))
+    result = shrink_with_fake_store(lambda scenario: has_stand_ins(scenario.faults), original=original)
+    assert [fault.kind for fault in result.scenario.faults] == ["late-responses"]
+    assert read_experiment(failed_run) is None
 
 
 def test_failure_that_never_recurs_leaves_the_scenario_unchanged(
