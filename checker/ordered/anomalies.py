@@ -77,7 +77,9 @@ class Anomaly(NamedTuple):
     key: str
     explain: Callable[[], Evidence]  # may search, so it is called only for the anomalies that are shown
     fate: Fate | None = None
-    loss: tuple[Call, Call] | None = None  # an update whose loss may explain it, and the response that lacks it
+    loss: tuple[int, int] | None = (
+        None  # the rows of an update whose loss may explain it, and of the response that lacks it
+    )
 
 
 class Anomalies:
@@ -96,7 +98,7 @@ class Anomalies:
         if anomaly.loss is None:
             self._without_loss.add(identity)
         elif len(windows := self._loss_windows[identity]) < _MAX_LOSS_WINDOWS:
-            update, wrong = (self._operations[call.row] for call in anomaly.loss)
+            update, wrong = (self._operations[row] for row in anomaly.loss)
             windows.append([update.invoke_time, wrong.return_time])
         if identity not in self._earliest or anomaly.returned < self._earliest[identity].returned:
             self._earliest[identity] = anomaly
@@ -115,7 +117,8 @@ class Anomalies:
     ) -> None:
         """`call` has the wrong response. The kinds of request are those of `cause`, if another call is to blame."""
         kinds = _select_kinds(rule, cause or call, key)
-        self.add(Anomaly(rule, kinds, call.row, call.returned, key, explain, loss=loss))
+        rows = (loss[0].row, loss[1].row) if loss else None
+        self.add(Anomaly(rule, kinds, call.row, call.returned, key, explain, loss=rows))
 
     def fill_verdict(self, verdict: Verdict) -> None:
         """Explains the worst anomaly, and lists an example for each rule and kind of request in `anomalies`."""
@@ -150,7 +153,7 @@ class Anomalies:
 
     def _list_loss_windows(self, rule: str, kind: str) -> list[list[int | None]]:
         """Returns when an update would have to be lost for each occurrence, or nothing if one has another cause."""
-        identities = [identity for identity in self._earliest if identity[0] == rule and kind in identity[1]]
+        identities = [(name, kinds) for name, kinds in self._earliest if name == rule and (not kind or kind in kinds)]
         if not self._without_loss.isdisjoint(identities):
             return []
         return [window for identity in identities for window in self._loss_windows[identity]]

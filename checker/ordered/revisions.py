@@ -107,8 +107,9 @@ class RevisionClock:
         behind = np.flatnonzero((last >= 0) & (revisions - is_change < highest[last]))
 
         def report(rule: str, kinds: tuple[str, ...], index: int, other: int, text: str) -> None:
-            explain = partial(Evidence, text, [int(rows[other])])
-            anomalies.add(Anomaly(rule, kinds, int(rows[index]), int(returned[index]), "", explain))
+            earlier, row = int(rows[other]), int(rows[index])
+            explain = partial(Evidence, text, [earlier])
+            anomalies.add(Anomaly(rule, kinds, row, int(returned[index]), "", explain, loss=(earlier, row)))
 
         for index, other in zip(behind.tolist(), np.searchsorted(highest, highest[last[behind]]), strict=True):
             text = f"The request got revision {revisions[index]}, but was sent after a response with {highest[other]}."

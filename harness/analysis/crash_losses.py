@@ -13,10 +13,11 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY, PERMANENT_KEY_GONE
+from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK
 from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, compute_finding_signature
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.stale_read_roles import NodeRoles
+from splitbrain.harness.analysis.stale_read_roles import RESTARTED, NodeRoles
 from splitbrain.harness.util.units import NEVER_NS
 
 
@@ -24,6 +25,8 @@ def rename_if_due_to_crashes(finding: Finding, windows: Sequence[Sequence[int]],
     """A single occurrence without a crash shows a bug of its own, which keeps its name."""
     if not windows or not all(roles.were_all_killed(start_ns, end_ns) for start_ns, end_ns in windows):
         return finding
+    if finding.rule in {REVISION_REUSED, REVISION_WENT_BACK}:  # The store may have lost nothing but its counter.
+        return replace(finding, part=f"{finding.part}/{RESTARTED}".removeprefix("/"))
     node = finding.node or "the store"
     if finding.rule in {EXPIRED_EARLY, PERMANENT_KEY_GONE}:
         headline = f"Lost update: after a crash, {node} no longer had {finding.key}, and it was never seen again"

@@ -11,7 +11,7 @@ from splitbrain.harness.analysis.stale_read_roles import RESTARTED
 
 SIGNS_OF_LOSS = (
     # This is all that shows of a rollback if each of its keys is overwritten before it is read.
-    *(REVISION_REUSED, f"{REVISION_WENT_BACK}/update"),
+    *(f"{REVISION_REUSED}/{RESTARTED}", f"{REVISION_WENT_BACK}/update/{RESTARTED}"),
     # It is chance which updates a loss takes.
     *(rules.VANISHED, f"{rules.TWICE}/{REMOVED_TWICE}"),
     f"{rules.LOST}/{AFTER_CRASH}",
@@ -20,9 +20,10 @@ SIGNS_OF_LOSS = (
 
 def find_group_signature(signature: str, all_signatures: Collection[str]) -> str:
     """Returns the signature whose group this one joins, or else itself. They may have a prefix such as `etcd: `."""
-    if (general_signature := signature.removesuffix(f"/{RESTARTED}")) != signature:
+    general_signature = signature.removesuffix(f"/{RESTARTED}")
+    if general_signature != signature and general_signature in all_signatures:
         # If the failure also happens without a restart, the restart does not point to a separate bug.
-        return general_signature if general_signature in all_signatures else signature
+        return general_signature
     if signature.endswith(rules.STALE_OR_LOST):
         # Overwrites hide many losses. An undecided anomaly never joins stale reads, which could hide a loss.
         store = signature.removesuffix(rules.STALE_OR_LOST)

@@ -102,6 +102,16 @@ def test_reused_revision_is_a_loss_only_if_an_update_is_missing(exists, signatur
     assert list_signatures("ordered", events, [8], others=[late_loss]) == {"lost-update"}
 
 
+@pytest.mark.parametrize("revision", [4, 5])
+@pytest.mark.parametrize("crashes, joins", [([], False), ([5], False), ([5, 25], True)])
+def test_wrong_revisions_join_the_losses_of_other_runs_only_across_crashes(revision, crashes, joins):
+    events = []
+    for second, number in ((0, 5), (9, revision), (20, 15), (29, 10 + revision)):
+        events += call(second, "put", {"key": f"a{second}", "value": second}, {"revision": number})
+    (signature,) = list_signatures("ordered", events, crashes)
+    assert find_group_signature(signature, {signature, "lost-update"}) == ("lost-update" if joins else signature)
+
+
 LEASED = call(0, "grant", 20, 20, "a") + call(1, "write", {"value": 7, "lease": "a"})
 
 
