@@ -14,6 +14,7 @@ from splitbrain.checker import rules
 from splitbrain.harness.reports.leader_history import find_latest_election_per_node_group
 from splitbrain.harness.reports.records import NodeInterval, RecordedFault, RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.text.anomaly_phrases import WRONG_READ_PHRASES
 from splitbrain.harness.reports.text.faults import format_fault_targets
 from splitbrain.harness.reports.text.operations import (
     ELLIPSIS,
@@ -22,7 +23,6 @@ from splitbrain.harness.reports.text.operations import (
     format_result,
     list_attempt_results,
 )
-from splitbrain.harness.reports.text.transaction_anomalies import WRONG_READ_PHRASES
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 MAX_STATE_LENGTH = 90

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 from splitbrain.checker.explain.text_formatting import shorten_with_ellipsis
 from splitbrain.checker.fate.record import Fate
+from splitbrain.harness.reports.causes.incident import get_watch_name
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.text.operations import (
@@ -58,6 +59,8 @@ def describe_response(
         text = "transaction"
     elif operation.is_read and operation.type == "ok" and parse_ordered_operation(operation):
         return Response(operation, shorten_with_ellipsis(format_result(operation), MAX_TEXT_LENGTH), is_read=True)
+    elif completion and get_watch_name(operation) and operation.invocation.f == "watch":
+        return Response(operation, _describe_watch_events(completion.value.get("events") or []), is_read=True)
     elif completion and operation.is_read and operation.has_result:
         return Response(operation, _describe_value(completion.value, fate), is_read=True)
     else:
@@ -83,6 +86,18 @@ def _list_micro_operations(operation: RecordedOperation, key: Any) -> list[tuple
     event = operation.completion if operation.completion and operation.type == "ok" else operation.invocation
     name = format_value_without_quotes(key)
     return [(kind, value) for kind, step_key, value in parse_micro_operations(event.value) if step_key == name]
+
+
+def _describe_watch_events(events: list[Any]) -> str:
+    """A change is a list that begins with its revision. A notice is a map, such as {"progress": 7}."""
+    revisions = [event[0] for event in events if isinstance(event, list) and event]
+    notices = [f"{name} {value}" for event in events if isinstance(event, dict) for name, value in event.items()]
+    parts = []
+    if len(revisions) > 1:
+        parts.append(f"rev {revisions[0]} to {revisions[-1]}")
+    elif revisions:
+        parts.append(f"rev {revisions[0]}")
+    return shorten_with_ellipsis(", ".join(parts + notices[-1:]) or "no events", MAX_TEXT_LENGTH)
 
 
 def _describe_value(value: Any, fate: Fate | None) -> str:

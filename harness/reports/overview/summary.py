@@ -16,6 +16,7 @@ from splitbrain.harness.reports.causes.story import Story, tell_story
 from splitbrain.harness.reports.overview.picture import Picture, draw_picture
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.statements import SentStatements, list_sent_statements
+from splitbrain.harness.reports.text.anomaly_phrases import describe_anomaly
 from splitbrain.harness.reports.text.findings import (
     describe_failure_signature,
     format_finding_as_line,
@@ -25,7 +26,6 @@ from splitbrain.harness.reports.text.findings import (
 from splitbrain.harness.reports.text.operations import ELLIPSIS
 from splitbrain.harness.reports.text.outcome import explain_outcome
 from splitbrain.harness.reports.text.rules import RuleDescription, find_violated_rule
-from splitbrain.harness.reports.text.transaction_anomalies import describe_transaction_anomaly
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.program_name import PROGRAM
@@ -86,7 +86,10 @@ def _describe_violation(run: RunFiles, finding: Finding, fate: Fate | None) -> l
         return format_finding_for_terminal(finding)
     if fate:
         return [fate.headline, *filter(None, [fate.reason])]
-    proof = split_explanation_into_short_lines("\n".join(explain_outcome(run)))
+    sentences = [
+        sentence for sentence in dict.fromkeys(explain_outcome(run)) if sentence.rstrip(".") != finding.headline
+    ]
+    proof = split_explanation_into_short_lines("\n".join(sentences))
     return [finding.headline or _name_violation(finding), *proof[:MAX_PROOF_LINES]]
 
 
@@ -96,7 +99,7 @@ def _name_violation(finding: Finding) -> str:
     place = f"workload {finding.subject}"
     if finding.node:
         place += f", at {finding.node}"
-    if anomaly := describe_transaction_anomaly(finding.rule):
+    if anomaly := describe_anomaly(finding.rule):
         return f"{anomaly} ({finding.rule}, {place})"
     name = compute_finding_signature(finding) if finding.part == REMOVED_TWICE else finding.rule
     return f"{describe_failure_signature(name)} ({place})"

@@ -18,12 +18,12 @@ from splitbrain.harness.analysis.liveness import FIRST_START_RULE, SLOW_RULE
 from splitbrain.harness.faults.storage.power import POWER, UNSYNCED_NAMES
 from splitbrain.harness.faults.storage.rot import BIT_ROT
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.text.anomaly_phrases import describe_anomaly
 from splitbrain.harness.reports.text.sentences import (
     SENTENCE_GAP,
     capitalize_sentence,
     split_outside_quotes_and_brackets,
 )
-from splitbrain.harness.reports.text.transaction_anomalies import describe_transaction_anomaly
 from splitbrain.workloads.leases.workload import TIMELY_EXPIRY
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
@@ -113,7 +113,7 @@ def _describe_rule_and_role(failure: str) -> str:
         return detail
     if failure in RULE_PHRASES:
         return RULE_PHRASES[failure]
-    if anomaly := describe_transaction_anomaly(failure):
+    if anomaly := describe_anomaly(rule):
         return f"{anomaly} ({failure})"
     phrase = RULE_PHRASES.get(rule, rule)
     if detail in NODE_ROLE_PHRASES:

@@ -1,9 +1,10 @@
-"""Tests the headline and the details of an anomaly of transactions."""
+"""Tests the headline and the details of anomalies without a traced update."""
 
+from splitbrain.harness.reports.overview.responses import describe_response
 from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.text.findings import split_explanation_into_short_lines
-from tests.support.harness.black_box_run import write_black_box_run
+from splitbrain.harness.reports.text.findings import describe_failure_signature, split_explanation_into_short_lines
+from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
 
 
 def test_wrong_read_in_a_transaction_is_named_in_plain_words(tmp_path):
@@ -24,3 +25,20 @@ def test_wrong_read_in_a_transaction_is_named_in_plain_words(tmp_path):
 def test_name_of_an_anomaly_stays_with_its_example():
     line = f"garbage-read: a transaction read {'a very ' * 30}long value."
     assert split_explanation_into_short_lines(line) == [line]
+
+
+def test_details_do_not_repeat_the_headline(tmp_path):
+    run = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1))
+    run.metadata["findings"] = [
+        {"outcome": "violation", "check": "history", "subject": "mine", "headline": "Wrong key", "evidence": "It is b."}
+    ]
+    run.invalid_verdict.update(fate=None, explanation="Wrong key.\nIt is b.")
+    assert build_overview(run).details == ["It is b."]
+
+
+def test_watch_is_described_in_words(tmp_path):
+    operation = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1)).operations[-1]
+    operation.invocation.f = "watch"
+    operation.completion.value = {"stream": "n1#1", "events": [[3, "a", 1], [5, "a", 2], {"progress": 9}]}
+    assert describe_response(operation, "x", None).text == "rev 3 to 5, progress 9"
+    assert describe_failure_signature("watch-missing-event/delete").startswith("a watch skipped a change (")

@@ -1,6 +1,8 @@
-"""Says in plain words what Adya's and Elle's names for anomalies of transactions mean."""
+"""Says in plain words what the anomalies of transactions and watches mean, whose names alone say little."""
 
 from __future__ import annotations
+
+from splitbrain.checker.watches import anomalies as watch
 
 WRONG_READ_PHRASES = {
     "duplicate-elements": "a read returned an element twice",
@@ -29,11 +31,23 @@ _PHRASES = {
     "fractured-read": "a transaction saw only some writes of another",
     "causality-violation": "a transaction saw an effect without its cause",
     "long-fork": "two transactions saw writes in opposite orders",
+    watch.MISSING: "a watch skipped a change",
+    watch.RESUME_GAP: "a new watch skipped changes at its start",
+    watch.STALLED: "a new watch stayed silent about an acknowledged change",
+    watch.DUPLICATE: "a watch delivered a change twice",
+    watch.REORDERED: "a watch delivered a change after a later one",
+    watch.BEFORE_START: "a watch delivered a change from before its start",
+    watch.WRONG_KEY: "a watch delivered a change of a key that it does not cover",
+    watch.DIVERGED: "responses disagree on what happened at one revision",
+    watch.EARLY_PROGRESS: "a watch reported progress beyond a change that it had not delivered",
+    watch.PROGRESS_WENT_BACK: "the progress of a watch went back",
+    watch.SPLIT_REVISION: "a watch delivered one revision in two responses",
+    watch.WRONG_PREVIOUS_VALUE: "a watch event contradicted the previous state of its key",
 }
 _ORDER_PHRASES = {"": "", "-process": ", given each client's order", "-realtime": ", given their order in real time"}
 
 
-def describe_transaction_anomaly(rule: str) -> str | None:
+def describe_anomaly(rule: str) -> str | None:
     for suffix, order in _ORDER_PHRASES.items():
         if rule.endswith(suffix) and (phrase := _PHRASES.get(rule.removesuffix(suffix))):
             return phrase + order
