@@ -58,7 +58,7 @@ _HEADLINES = {
     rules.INVENTED: "Value from nowhere: {node} responded to a {kind} with an entry that nobody wrote",
     rules.REFUSED: "Failed update took effect: {node} showed the value of a {kind} that was not applied",
 }
-_OF_ONE_RESPONSE = frozenset({UNSORTED, REPEATED, OUT_OF_RANGE, OVER_LIMIT, OWN_WRITE_MISSED, rules.INVENTED})
+OF_ONE_RESPONSE = frozenset({UNSORTED, REPEATED, OUT_OF_RANGE, OVER_LIMIT, OWN_WRITE_MISSED, rules.INVENTED})
 _OF_FATE = frozenset(RULE_BY_ANOMALY.values())
 _MAX_RESPONSE_LENGTH = 200
 _MAX_LOSS_WINDOWS = 200
@@ -160,7 +160,7 @@ class Anomalies:
 
     def _is_symptom(self, anomaly: Anomaly) -> bool:
         is_failed_update = anomaly.rule == rules.REFUSED and ":if-" not in anomaly.kinds[0]
-        is_independent = is_failed_update or anomaly.rule in _OF_ONE_RESPONSE | _OF_FATE
+        is_independent = is_failed_update or anomaly.rule in OF_ONE_RESPONSE | _OF_FATE
         for other in self._earliest.values():
             if anomaly.rule == REVISION_REUSED and other.rule == rules.LOST:
                 return True

@@ -14,7 +14,8 @@ A symptom is a violation that another one explains. *Damage* is a lost update or
 | replicas that differ | damage at that node or key |
 | a cluster that does not serve | nodes that have exited for good, if no majority is left |
 
-A loss is never a symptom of anything else. Neither is a value that should not exist, or a user's broken invariant.
+A loss is never a symptom of anything else. Neither is a value that should not exist, a user's broken invariant, or a
+response that is wrong in any state, such as an unsorted listing.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK
+from splitbrain.checker.ordered.anomalies import OF_ONE_RESPONSE, REVISION_REUSED, REVISION_WENT_BACK
 from splitbrain.harness.analysis.failure_signature import (
     REMOVED_TWICE,
     common_name_for_related_violations,
@@ -85,6 +86,8 @@ class _Damage:
         if finding.part == REMOVED_TWICE:
             return bool(self._proved)
         if finding.is_broken_user_invariant or rules.severity(rule) <= rules.severity(rules.INVENTED):
+            return False
+        if rule in OF_ONE_RESPONSE:
             return False
         worse = DAMAGE[: DAMAGE.index(rule)] if rule in DAMAGE else DAMAGE
         if rule in RULES_WITHOUT_CAUSE:

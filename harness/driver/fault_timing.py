@@ -63,7 +63,7 @@ class FaultTiming:
             return True
         if any(self.would_exceed_outage_limit(fault, unrecovered) for fault in scheduler.timed_faults_due_by(now_ns)):
             return True
-        if self._paces_chaos() and not active and self._chaos_pacer.needs_recovery(now_ns):
+        if self._paces_chaos() and self._chaos_pacer.needs_recovery(now_ns):
             return True
         # The checks below give the cluster time to recover between faults. Skip them if the run is being extended with
         # extra faults (`planned_faults_end_ns` is set). The code that adds an extra fault waits for recovery itself.

@@ -62,7 +62,11 @@ def summarize_faults_tried_in_run(
         crash_attempts = _mark_failed_crash_attempts(log, suspect if is_disrupted else None)
     else:
         crash_attempts = _blame_last_crash_of_aborted_run(log)
-    wrong_operations = [verdict.first_impossible for verdict in analysis.verdicts.values()]
+    # A request that only showed a symptom must not be avoided: a bug of its own would then never be reported.
+    failed_workloads = {finding.subject for finding in analysis.findings_of_checks(Check.HISTORY)}
+    wrong_operations = [
+        verdict.first_impossible for name, verdict in analysis.verdicts.items() if name in failed_workloads
+    ]
     return SearchRunRecord(
         totals,
         attempts,

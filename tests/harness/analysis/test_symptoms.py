@@ -54,6 +54,7 @@ def test_one_bug_has_one_signature(findings: str, signature: str) -> None:
         ("lost-update n1 5, stale-read/follower n2 5", "lost-update stale-read/follower"),
         ("lost-update n1 5, stale-read/leader n1 5, stale-read/leader n1 20", "lost-update stale-read/leader"),
         ("lost-update n1 5, value-from-nowhere n1 5", "lost-update value-from-nowhere"),
+        ("lost-update n1 5, keys-unsorted n1 5", "lost-update keys-unsorted"),
         ("lost-update n1 5, broken-invariant n1 5", "lost-update broken-invariant"),
         ("lost-update n1 5, watch-missing-event n1 20", "lost-update watch-missing-event"),
         ("lost-update n1 5, replicas n2 0", "lost-update replicas"),

@@ -6,8 +6,13 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.checker import Verdict
+from splitbrain.harness.analysis.analyze import RunAnalysis
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario, generate_scenario
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.history import RequestKindStats, SearchHistory, SearchRunRecord, SearchTotals
 from splitbrain.harness.search.load_planner import choose_load_variation, plan_varied_load
 from splitbrain.harness.search.request_coverage import (
@@ -16,6 +21,7 @@ from splitbrain.harness.search.request_coverage import (
     list_suspect_requests,
     rate_repeating_requests,
 )
+from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.generator import UNWRITTEN_VALUE
 
@@ -84,6 +90,17 @@ def test_served_requests_are_counted_and_the_wrong_one_is_suspect():
         events += [{**shared, "i": len(events), "type": "invoke"}, {**shared, "i": len(events) + 1, **completion}]
     assert count_request_tries(events) == {"cas": 2, "cas:missing-key": 1, "read": 1, "read:cursor": 1}
     assert list_suspect_requests(PLAN, events, [None, {"invoke_index": 0}]) == ["cas:missing-key"]
+
+
+@pytest.mark.parametrize("failed_workload, suspects", [("register", ["cas"]), ("append", [])])
+def test_a_request_that_shows_only_a_symptom_is_not_suspect(failed_workload, suspects):
+    log = create_empty_run_log(PLAN, ())
+    cas = {"workload": "register", "f": "cas", "value": [1, 2], "op": "c1", "t": 1}
+    log.history = [{**cas, "i": 0, "type": "invoke"}, {**cas, "i": 1, "type": "ok"}]
+    verdicts = {"register": Verdict(verdict="invalid", model="cas-register", first_impossible={"invoke_index": 0})}
+    finding = Finding(Outcome.VIOLATION, Check.HISTORY, subject=failed_workload)
+    analysis = RunAnalysis(Outcome.VIOLATION, [finding], verdicts, [], None)
+    assert summarize_faults_tried_in_run(log, analysis, "", None).suspect_requests == suspects
 
 
 @pytest.mark.parametrize("suspects", [{"k3", "k7"}, set()], ids=["wrong response", "hidden damage"])
