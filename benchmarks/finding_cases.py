@@ -89,7 +89,7 @@ NATS_4195 = Signature(log=r"Error unmarshalling stream metafile .*: invalid char
 SEAWEEDFS_8800 = Signature(headline=r"^Condition ignored: .* put:if-absent")
 MINIO_21526 = Signature(headline=r"^Condition ignored: .* put:if-version although the key was missing")
 # An overwrite whose client disconnects removes the object. Any other loss would match, too.
-MINIO_DISCONNECT = Signature(checks=frozenset({"history"}), headline=r"(?i)\blost\b|^Key omitted: .* get")
+MINIO_DISCONNECT = Signature(checks=frozenset({"history"}), headline=r"^Lost update")
 MINIO = Release("minio-server", "2025.01.20", Origin.CONDA_FORGE)
 ETCD_GRPC_ADAPTER = str(Path(__file__).parents[1] / "examples" / "etcd" / "etcd_grpc.py")
 S3_ADAPTERS = Path(__file__).parents[1] / "examples" / "s3"
