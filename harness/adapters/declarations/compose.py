@@ -1,6 +1,6 @@
 """Defines the class `Compose`, which an adapter uses to declare its Docker Compose files, and reads such declarations.
 
-docs/compose.md is the reference. This module runs in the adapter's environment, so it uses only the standard library
+docs/compose.md is the guide. This module runs in the adapter's environment, so it uses only the standard library
 and msgspec.
 """
 

@@ -23,8 +23,8 @@ from tests.support.source_tree import ROOT
 
 
 def make_ticket_workload_source(name: str, ticket_step: int = 1) -> str:
-    """Returns the example of docs/workloads.md under this name. Its model expects tickets `ticket_step` apart."""
-    page = (ROOT / "docs" / "workloads.md").read_text(encoding="utf-8")
+    """Returns the example of docs/custom-workloads.md under this name. Tickets must be `ticket_step` apart."""
+    page = (ROOT / "docs" / "custom-workloads.md").read_text(encoding="utf-8")
     example = re.search(r"`tickets.py`:\s+```python\n(.*?)```", page, re.DOTALL)
     assert example
     return example[1].replace('"tickets', f'"{name}').replace("state + 1", f"state + {ticket_step}")
