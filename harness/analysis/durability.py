@@ -16,6 +16,7 @@ from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.cluster import UnsupportedFault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard, PowerCutLosses
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.storage.power import POWER, PREPARATION_NS
 from splitbrain.harness.faults.storage.records import PowerCutEvidence
@@ -148,12 +149,19 @@ def _iter_power_faults(log: RunLog) -> Iterator[tuple[dict[str, PowerCutLosses],
         return
     roles = NodeRoles(log)
     fault_ids = {fault.id for fault in log.schedule if FAULT_TYPES[fault.family].cuts_power}
+    kill_times_ns = {step.fault: step.at for step in log.fault_steps if step.phase == FaultPhase.INSTALLED}
     for step in log.fault_steps:
         if step.fault in fault_ids and (lost := PowerCutEvidence.from_step(step).lost):
             idle = [node for node, losses in lost.items() if not losses.has_recent_syncs and not losses.outside_paths]
-            restarting = {node for node in idle if roles.has_just_restarted(node, step.at - PREPARATION_NS, step.at)}
-            # A cut waits for an acknowledged update, so not all nodes can have been out of service.
-            yield lost, set() if lost.keys() >= set(log.plan.topology.client_nodes) else restarting
+            start_ns = kill_times_ns.get(step.fault, step.at) - PREPARATION_NS
+            restarted = roles.find_restarted_nodes(start_ns, step.at)
+            for other in log.fault_steps:  # A disk fault ends with a cut and a restart of its own.
+                if other.phase == FaultPhase.HEALED and start_ns <= other.at < step.at:
+                    restarted.update(other.evidence.get("lost", {}))
+            # A cut waits for an acknowledged update, so not all nodes can still have been catching up.
+            if not lost.keys() >= set(log.plan.topology.client_nodes):
+                restarted.update(node for node in idle if roles.has_just_restarted(node, start_ns, step.at))
+            yield lost, restarted.intersection(idle)
 
 
 def _were_all_restarting(log: RunLog, cuts: list[tuple[str, PowerCutLosses]]) -> bool:

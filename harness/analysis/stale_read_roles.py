@@ -97,7 +97,10 @@ class NodeRoles:
         return any(at_ns <= until_ns for at_ns, _ in self._kills)
 
     def were_all_restarted(self, start_ns: int, end_ns: int) -> bool:
-        return self._client_nodes <= {node for at_ns, node in self._restarts if start_ns <= at_ns <= end_ns}
+        return self._client_nodes <= self.find_restarted_nodes(start_ns, end_ns)
+
+    def find_restarted_nodes(self, start_ns: int, end_ns: int) -> set[str]:
+        return {node for at_ns, node in self._restarts if start_ns <= at_ns <= end_ns}
 
     def has_just_restarted(self, node: str, start_ns: int, end_ns: int) -> bool:
         """Returns whether the node may still have been catching up after a restart at some time in this interval."""

@@ -45,6 +45,7 @@ POWER_CUT_MECHANISM = "SIGKILL, then unsynced writes are removed from the data"
 # The minimum preparation time before a power cut. During this time the harness copies each file that the node syncs, so
 # that it knows exactly which data must survive.
 PREPARATION_NS = SECOND // 2
+MAX_PREPARATIONS = 3
 RESTART_TIMEOUT_SECONDS = 60.0
 LEADER_POLL_SECONDS = 0.5
 MAX_SURVIVAL_SEED = 2**31
@@ -130,15 +131,33 @@ def _run_real_power_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
             raise ClusterError("its nodes were restarted before their unsynced writes could be removed")
         return dict(msgspec.to_builtins(PowerCutEvidence(loss_by_node)))
 
-    updates_before = ctx.acknowledged_updates()
-    map_in_threads(ctx.disks.prepare_power_cut, targets.nodes)
-    lifecycle.sleep_ns(PREPARATION_NS)
-    if not lifecycle.poll_until(lambda: ctx.acknowledged_updates() > updates_before):
+    if not _await_update_to_lose(lifecycle, ctx, targets):
         map_in_threads(ctx.disks.cancel_power_cut, targets.nodes)
         reason = "no update was acknowledged in time, so there was nothing to lose"
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
         return
     kill_and_restart_nodes(lifecycle, ctx, targets, POWER_CUT_MECHANISM, drop_unsynced_writes_of_all)
+
+
+def _await_update_to_lose(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> bool:
+    """Prepares the cut. Starts over if other faults take all targets down: it would hit them as they start."""
+    nodes = [ctx.nodes[name] for name in targets.nodes]
+
+    def has_more_updates(count: int) -> bool:
+        return ctx.acknowledged_updates() > count
+
+    for _ in range(MAX_PREPARATIONS):
+        start_counts = {node.name: node.start_count for node in nodes}
+        updates_before = ctx.acknowledged_updates()
+        map_in_threads(ctx.disks.prepare_power_cut, targets.nodes)
+        lifecycle.sleep_ns(PREPARATION_NS)
+        if not lifecycle.poll_until(partial(has_more_updates, updates_before)):
+            return False
+        if any(not node.is_down and node.start_count == start_counts[node.name] for node in nodes):
+            return True
+        if not lifecycle.poll_until(lambda: any(not node.is_down for node in nodes)):
+            return True  # The kill reports that its targets stay down.
+    return False
 
 
 def _sample_power_cut_variant(variant: str, rng: Random, _number: int) -> SampledFault:

@@ -146,3 +146,16 @@ def test_cut_of_a_restarting_node_says_nothing_about_its_syncs() -> None:
     assert "node.data" not in criterion.advice
     log.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 9, 0, [], has_recent_syncs=True)))
     assert not evaluate_durability_criteria(log)
+
+
+@pytest.mark.parametrize("uptime_ns, is_tested", [(SECOND // 20, True), (SECOND, False)])
+def test_cut_of_the_only_node_counts_only_if_it_had_time_to_sync(uptime_ns: int, *, is_tested: bool) -> None:
+    log = create_empty_run_log(Plan(nodes=1, faults=("power",)), (POWER_CUT,))
+    for fault, phase, at_ns, losses in (
+        ("disk-1", FaultPhase.HEALED, SECOND, PowerCutLosses(0, 0, 9, 0, [], has_recent_syncs=True)),
+        (POWER_CUT.id, FaultPhase.TOOK_EFFECT, SECOND + uptime_ns, PowerCutLosses(0, 0, 0, 0, [])),
+    ):
+        log.disks.power_cuts.append(("n1", losses))
+        evidence = {"lost": {"n1": msgspec.to_builtins(losses)}}
+        log.fault_steps.append(FaultProgress(fault, phase, at_ns, evidence=evidence))
+    assert (not evaluate_durability_criteria(log)) == is_tested

@@ -170,6 +170,20 @@ def test_nodes_keep_serving_until_their_power_is_cut(fake_nodes: FaultFixture, d
     assert dict(fake_nodes.progress)[FaultPhase.TOOK_EFFECT]["lost"] == {"n1": LOSSES, "n2": LOSSES}
 
 
+def test_cut_is_prepared_again_if_its_node_restarts_meanwhile(fake_nodes: FaultFixture, disks: RecordingDisks) -> None:
+    update_counts = itertools.count()
+
+    def count_updates() -> int:
+        if (count := next(update_counts)) == 1:
+            with fake_nodes.context.nodes["n1"].kill_then_restart():
+                pass
+        return count
+
+    fake_nodes.context = msgspec.structs.replace(fake_nodes.context, acknowledged_updates=count_updates)
+    fake_nodes.run_fault("power", ["n1"])
+    assert [action for action, *_ in disks.calls] == ["prepare", "prepare", "cut"]
+
+
 def scheduled_kinds(*faults):
     schedule = generate_schedule(1, faults, Plan(nodes=3).topology, 0, 100 * SECOND)
     return {fault.kind for fault in schedule}
