@@ -75,7 +75,10 @@ def examine_disagreements(loop: LoopState) -> None:
         return
     if reads := [op for op in _list_examinable_reads(loop) if _may_lag(loop, op)]:
         loop.progress.print_message("examining the cluster: waiting for the nodes to catch up")
+        before = {read: set(results) for read, results in (loop.convergence_results or {}).items() if len(results) > 1}
         _read_until_settled(loop, reads, loop.new_recovery_deadline())
+        after = loop.convergence_results or {}
+        loop.has_lasting_disagreement = any(after.get(read) == results for read, results in before.items())
 
 
 def _list_examinable_reads(loop: LoopState) -> list[Op]:

@@ -21,6 +21,7 @@ from splitbrain.workloads.generator import Op
 from splitbrain.workloads.load import Invocation
 
 CONVERGED_AFTER_NS = SECOND  # How long read results must stay unchanged before the nodes count as converged.
+REPLICA_CONFIRMATION_NS = 5 * SECOND
 REPLICA_POLL_INTERVAL_NS = 500 * MILLISECOND
 
 
@@ -253,7 +254,10 @@ def _compare_replicas_until_decided(loop: LoopState, nodes: list[str]) -> None:
     if loop.read_replica is None or len(nodes) < 2 or loop.should_stop_load():
         return
     used_keys = {op.key for op in loop.load.final_ops()}
-    comparison = ReplicaComparison(nodes, loop.read_replica, used_keys, loop.elapsed_ns(), loop.log.recovery_timeout_ns)
+    timeout_ns = loop.log.recovery_timeout_ns
+    if loop.has_lasting_disagreement:  # The replicas have had their time to catch up.
+        timeout_ns = min(timeout_ns, REPLICA_CONFIRMATION_NS)
+    comparison = ReplicaComparison(nodes, loop.read_replica, used_keys, loop.elapsed_ns(), timeout_ns)
     comparison.run_round(loop.elapsed_ns())
     if comparison.summary is None:
         loop.progress.print_message("waiting for the replicas to converge")

@@ -89,6 +89,7 @@ class LoopState:
     # For each request, such as "read key x", this holds the distinct values that were returned in the current round. It
     # is None during the rest of the run.
     convergence_results: dict[ReadId, set[str]] | None = None
+    has_lasting_disagreement: bool = False  # Final reads still differed in the same way after the recovery timeout.
     # The reads that succeeded while the harness waited for the replicas to converge, each with the node that served it.
     served_convergence_reads: set[tuple[ReadId, str]] = field(default_factory=set)
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.examined_keys import list_examined_keys
+from splitbrain.harness.analysis.replica_comparison import ReadReplica
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
@@ -26,10 +27,13 @@ STOP_SECONDS = 3
 Respond = Callable[[OperationRequest, dict[str, Any], float], OperationAttempt]
 
 
-def run_store(respond: Respond, *, stops: bool = True, plan: Plan = PLAN) -> RunLog:
+def run_store(
+    respond: Respond, *, stops: bool = True, plan: Plan = PLAN, read_replica: ReadReplica | None = None
+) -> RunLog:
     cluster, recording, log = FakeCluster(plan.node_ids), MemoryRecording(), create_empty_run_log(plan, ())
     cluster.respond = lambda request, state: respond(request, state, cluster.now() / SECOND)
     loop = create_run_loop_state(plan, cluster, recording, log, SilentProgress())
+    loop.read_replica = read_replica
     loop.latest_end_ns = loop.end_ns
     loop.has_found_violation = lambda: stops and cluster.now() >= STOP_SECONDS * SECOND
     run_all_test_phases(loop)
@@ -140,3 +144,26 @@ def test_work_queue_that_was_not_drained_is_undecided_because_of_the_stop() -> N
     findings = analyze_run(run_store(serve_queues, plan=replace(PLAN, workloads=("work-queue",)))).findings
     assert not any(finding.is_violation for finding in findings)
     assert findings[0].evidence.endswith("the run was stopped early")
+
+
+@pytest.mark.parametrize("stops", [True, False])
+@pytest.mark.parametrize("lag_seconds", [0.2, 0.5, 2])
+def test_replica_that_is_always_a_little_behind_serves_stale_reads(lag_seconds: float, *, stops: bool) -> None:
+    past: list[tuple[float, dict[str, Any]]] = []
+
+    def respond(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
+        if request.preferred_node == "n1" and request.f == "read":
+            state = next((old for at, old in reversed(past) if at <= seconds - lag_seconds), {})
+            return correct_response(request, state)
+        response = correct_response(request, state)
+        past.append((seconds, dict(state)))
+        return response
+
+    log = run_store(respond, stops=stops, plan=replace(PLAN, workloads=("register",), rate=100.0))
+    assert {finding.rule for finding in analyze_run(log).findings if finding.is_violation} == {"stale-read"}
+
+
+@pytest.mark.parametrize("until_seconds, waited_seconds", [(math.inf, 5), (8, PLAN.recovery_seconds)])
+def test_replicas_get_their_time_to_catch_up_only_once(until_seconds: float, waited_seconds: float) -> None:
+    log = run_store(lag_at_n1(until_seconds), stops=False, read_replica=lambda node: {"r0": node == "n1"})
+    assert log.findings[-1].evidence.endswith(f"did not change for {waited_seconds:.0f} s")
