@@ -54,7 +54,11 @@ def add_anomalies(verdict: Verdict, anomalies: Sequence[LeaseAnomaly]) -> None:
             explanation = f"The key {key} was still there after {quiet}. {explanation}"
         example = {"headline": headline, "explanation": explanation, "node": read.node, "time": read.return_time}
         windows = [[each.loss_start_ns, each.read.return_time] for each in anomalies if each.rule == rule]
-        details = {"key": key, "loss_windows": [] if any(None in window for window in windows) else windows}
+        details = {
+            "key": key,
+            "proof": [op.invoke_index for op in core],
+            "loss_windows": [] if any(None in window for window in windows) else windows,
+        }
         verdict.anomalies[rule] = {"count": 1, "forbidden": True, "example": {**example, **details}}
         if verdict.verdict != INVALID:
             verdict.verdict, verdict.key = INVALID, read.key

@@ -19,7 +19,7 @@ from ..fate.verdicts import RULE_BY_ANOMALY
 from ..history import OK, Op
 from ..verdict import INVALID, Verdict
 from .records import Call, Request, Response, list_request_kinds
-from .wording import describe_request, describe_response
+from .wording import describe_request, describe_response, quote
 
 ALGORITHM = "rounds"
 
@@ -55,6 +55,8 @@ _HEADLINES = {
     REVISION_WENT_BACK: "Revision went back: {node} responded with a revision that the store had already passed",
     REVISION_REUSED: "Revision reused: {node} gave a change the revision of another one",
     rules.LOST: "Lost update: {node} went back to an earlier revision, and lacks an update that it had acknowledged",
+    rules.VANISHED: "Unacknowledged update vanished: an entry of key {key} was listed, and is gone",
+    rules.STALE_OR_LOST: "Stale read or lost update: {node} responded without an entry of key {key} that was listed",
     rules.INVENTED: "Value from nowhere: {node} responded to a {kind} with an entry that nobody wrote",
     rules.REFUSED: "Failed update took effect: {node} showed the value of a {kind} that was not applied",
 }
@@ -67,6 +69,7 @@ _MAX_LOSS_WINDOWS = 200
 class Evidence(NamedTuple):
     text: str
     rows: Sequence[int] = ()  # the other operations that it rests on
+    is_disputed: bool = False  # The response was possible until a later request contradicted it.
 
 
 class Anomaly(NamedTuple):
@@ -134,7 +137,10 @@ class Anomalies:
             if anomaly.fate:
                 headline = anomaly.fate.headline
             else:
-                headline = _HEADLINES[anomaly.rule].format(node=wrong.node or "the store", kind=kind)
+                key = quote(get_prefix(wrong) + anomaly.key)
+                headline = _HEADLINES[anomaly.rule].format(key=key, node=wrong.node or "the store", kind=kind)
+            if evidence.is_disputed:
+                headline += ", or a later response is wrong"
             example = examples[kind] = {
                 "headline": headline,
                 "explanation": "\n".join([evidence.text, *map(_describe_operation, core)]),
@@ -143,6 +149,7 @@ class Anomalies:
                 "time": wrong.return_time,
                 "invoke_time": wrong.invoke_time,
                 "return_index": wrong.return_index,
+                "proof": [op.invoke_index for op in (*core, wrong)],
                 "loss_windows": self._list_loss_windows(anomaly.rule, kind),
             }
             if verdict.verdict != INVALID:
@@ -166,6 +173,8 @@ class Anomalies:
                 return True
             if other.rule == anomaly.rule and set(other.kinds) < set(anomaly.kinds):
                 return True  # A simpler request goes wrong in the same way.
+            if anomaly.rule == KEY_OMITTED and other.rule == OUT_OF_RANGE and other.row == anomaly.row:
+                return True  # The scan has covered another range.
             if anomaly.rule == REVISION_WENT_BACK and other.rule in {REVISION_REUSED, rules.LOST, rules.DIVERGED}:
                 return True
             if anomaly.rule == REVISION_WENT_BACK and other.rule in _OF_FATE and anomaly.kinds == ("read",):
@@ -189,6 +198,8 @@ def _select_kinds(rule: str, call: Call, key: str) -> tuple[str, ...]:
         return (*(f"{call.f}:{test.kind}" for test in tests if not key or test.key in {None, key}), call.f)
     if rule == rules.REFUSED:
         return tuple(kinds)
+    if rule == UNSORTED:  # Other options only select among the keys.
+        return tuple(kind for kind in kinds if kind == call.f or kind.endswith((":reverse", ":delimiter")))
     return tuple(kind for kind in kinds if ":if-" not in kind and not kind.endswith(":else"))
 
 

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
 from ..explain import rules
 from . import anomalies as names
 from .accesses import Access, RoundAccesses
-from .anomalies import Anomalies, Evidence
+from .anomalies import Anomalies, Anomaly, Evidence
 from .losses import find_missed_update
+from .records import GET, SCAN
 from .states import KeyBits
 from .wording import quote
 
@@ -27,6 +28,9 @@ class Mismatch(NamedTuple):
 
 
 def blame_mismatch(mismatch: Mismatch, round_: RoundAccesses, anomalies: Anomalies) -> None:
+    if vanished := _find_vanished_entry(mismatch, round_):
+        anomalies.add(vanished)
+        return
     access, key, could_hold, *_ = mismatch
     contradicts_itself = not key.all & ~access.forbidden  # such as a create that returns the entry that it replaced
     if not access.guard & key.all or (not contradicts_itself and could_hold(key.all & ~access.guard)):
@@ -43,17 +47,41 @@ def blame_mismatch(mismatch: Mismatch, round_: RoundAccesses, anomalies: Anomali
     anomalies.blame(rule, access.call, key.name, explain, loss=(update.call, witness.call) if update else None)
 
 
-def blame_count(access: Access, moment: str, round_: RoundAccesses, anomalies: Anomalies) -> None:
+def _find_vanished_entry(mismatch: Mismatch, round_: RoundAccesses) -> Anomaly | None:
+    """A listing may show a put whose outcome is unknown. If a later read lacks it, that is the wrong response."""
+    listing, key, _, _, read = mismatch
+    if read is None or read.invoked < listing.returned or listing.call.f != SCAN or read.call.f not in {GET, SCAN}:
+        return None
+    shown = key.all & ~listing.forbidden
+    puts = [round_.states.writers[bit] for bit in key.by_value.values() if bit & shown]
+    puts = [put for put in puts if put.invoked < listing.returned]
+    if shown & (key.missing | ~read.forbidden) or not puts or any(put.response is not None for put in puts):
+        return None
+    later = [access for access in round_.current if access.invoked >= read.invoked]
+    if not any(access.call.f == GET and not shown & ~access.forbidden for access in later):
+        return None  # Only listings lack it, so they may be what is broken.
+    if any(access.clears & key.all or not key.all & ~access.forbidden & ~shown for access in later):
+        rule, fate = rules.STALE_OR_LOST, "A later read lacks it"
+    else:
+        rule, fate = rules.VANISHED, "A later read lacks it, and it was never seen again"
+    text = f"Key {quote(key.name)} was listed with an entry that only a put with an unknown outcome explains. {fate}."
+    explain = partial(Evidence, text, [listing.call.row, *(put.row for put in puts[-_MAX_SHOWN_VALUES:])])
+    return Anomaly(rule, (), read.call.row, read.returned, key.name, explain)
+
+
+def blame_count(
+    access: Access, moment: str, round_: RoundAccesses, anomalies: Anomalies, rows: Sequence[int] = ()
+) -> None:
     if not access.is_applied and not access.guard and len(access.counts) == 1:
         rule, text = rules.REFUSED_WRONGLY, f"{_PREMISE}, all guards held {moment}."
     else:
         rule, text = names.WRONG_COUNT, f"{_PREMISE}, the keys that existed {moment} do not fit this one."
     loss = next(((other.call, access.call) for other in round_.current if other.clears), None)
-    anomalies.blame(rule, access.call, "", partial(Evidence, text), loss=loss)
+    anomalies.blame(rule, access.call, "", partial(Evidence, text, rows), loss=loss)
 
 
 def explain_mismatch(mismatch: Mismatch, round_: RoundAccesses) -> Evidence:
-    access, key, could_hold, moment, _ = mismatch
+    access, key, could_hold, moment, witness = mismatch
     states = round_.states
     possible = [(value, bit) for value, bit in key.by_value.items() if could_hold(bit)]
     phrases = [f"held {quote(value)}" for value, _ in possible[:_MAX_SHOWN_VALUES]]
@@ -65,7 +93,11 @@ def explain_mismatch(mismatch: Mismatch, round_: RoundAccesses) -> Evidence:
         phrases.append("was missing")
         deletes = [other for other in round_.current if other.sets & key.missing and _may_precede(other, access)]
         rows += [delete.call.row for delete in deletes[-1:]]
-    return Evidence(f"{_PREMISE}, key {quote(key.name)} {' or '.join(phrases)} {moment}.", rows)
+    claim = f"key {quote(key.name)} {' or '.join(phrases)} {moment}"
+    if witness is None:
+        return Evidence(f"{_PREMISE}, {claim}.", rows)
+    text = f"{_PREMISE}, including that to a later {witness.call.f}, {claim}."
+    return Evidence(text, [*rows, witness.call.row], is_disputed=witness.call.invoked > access.returned)
 
 
 def _may_precede(first: Access, second: Access) -> bool:

@@ -66,28 +66,33 @@ class RealTimeCheck:
             if kind == GET:
                 self.wrong_gets.append(mismatch)
                 return
-            self.mismatches.append(mismatch._replace(witness=self._find_witness(culprit, others, key)))
+            self.mismatches.append(mismatch._replace(witness=self._find_witness(culprit, others, key.missing)))
             self._blamed[kind] += 1
             accesses = _excuse_kind(accesses, kind)
 
-    def _find_witness(self, culprit: Access, others: Sequence[Access], key: KeyBits) -> Access | None:
-        def is_invalid_by(last: Access) -> bool:
-            known = [other if other.returned <= last.returned else other.drop_requirements() for other in others]
-            return self._is_invalid([*known, culprit], key.missing)
+    def _find_witness(self, culprit: Access, others: Sequence[Access], initial: int) -> Access | None:
+        """Returns the first impossible response, unless that is the culprit's."""
 
-        later = [other for other in others if other.forbidden and culprit.returned < other.returned < NEVER]
-        if not later or is_invalid_by(culprit):
+        def is_invalid_by(position: int) -> bool:
+            known = [other if other.returned <= position else _excuse_response(other) for other in others]
+            return self._is_invalid([*known, culprit], initial)
+
+        end = culprit.call.invoked if culprit.returned == NEVER else culprit.returned
+        later = [other for other in others if (other.forbidden or other.counts) and end < other.returned < NEVER]
+        if not later or is_invalid_by(end):
             return None
         later.sort(key=lambda access: access.returned)
-        return later[bisect_left(later, True, hi=len(later) - 1, key=is_invalid_by)]
+        return later[bisect_left(later, True, hi=len(later) - 1, key=lambda access: is_invalid_by(access.returned))]
 
     def _check_whole(self, accesses: list[Access]) -> None:
         initial = self._round.states.initial
         if (found := self._find_culprit(accesses, initial)) is None:
             return
         culprit, others = found
+        witness = self._find_witness(culprit, others, initial)
+        later_rows = [witness.call.row] if witness else []
         if culprit.counts and not self._is_invalid([*others, replace(culprit, counts=())], initial):
-            blame_count(culprit, _MOMENT, self._round, self._anomalies)
+            blame_count(culprit, _MOMENT, self._round, self._anomalies, later_rows)
             return
         rivals = [
             access.call.row
@@ -96,7 +101,7 @@ class RealTimeCheck:
             if access.returned > culprit.invoked
         ]
         text = "Each key alone is linearizable, but no order of the requests explains all keys."
-        self._anomalies.blame(NOT_ATOMIC, culprit.call, "", partial(Evidence, text, sorted(rivals)[-4:]))
+        self._anomalies.blame(NOT_ATOMIC, culprit.call, "", partial(Evidence, text, sorted(rivals)[-4:] + later_rows))
 
     def _find_culprit(self, accesses: Sequence[Access], initial: int) -> tuple[Access, list[Access]] | None:
         """Returns the first access whose requirements leave no order, and the others as they were at that point."""
@@ -134,6 +139,11 @@ def restrict_to_key(accesses: Sequence[Access], key: KeyBits) -> list[Access]:
         for access in accesses
         if (access.forbidden | access.clears) & mask
     ]
+
+
+def _excuse_response(access: Access) -> Access:
+    """Without a response, all requirements come from the request."""
+    return access if access.returned == NEVER else access.drop_requirements()
 
 
 def _excuse_kind(accesses: Sequence[Access], kind: str) -> list[Access]:

@@ -86,7 +86,8 @@ def build_watch_verdict(
         summary = verdict.anomalies.setdefault(anomaly.kind, {"count": 0, "forbidden": is_forbidden, "examples": {}})
         summary["count"] += 1
         last = anomaly.operations[-1]
-        example = {"explanation": message, "node": last.node, "time": last.return_time}
+        proof = [op.invoke_index for op in anomaly.operations]
+        example = {"explanation": message, "node": last.node, "time": last.return_time, "proof": proof}
         summary["examples"].setdefault(anomaly.cause, example)
         if is_forbidden and verdict.verdict == VALID:
             verdict.verdict = INVALID

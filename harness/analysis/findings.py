@@ -77,6 +77,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     at_ns: int | None = None  # when the problem was first seen; in a history, that is the first wrong response
     key: str = ""  # the key of that response
     headline: str = ""  # the checker's short name for the anomaly, if it has traced the update
+    proof: tuple[int, ...] = ()  # the invocations in the history that show an anomaly; the wrong response is last
 
     @property
     def is_violation(self) -> bool:
@@ -172,7 +173,8 @@ def rank_violation(finding: Finding) -> tuple[int, int]:
             return 1, DOWNSTREAM_INVARIANTS.index(finding.rule)
         return 0, 0
     if finding.check == Check.HISTORY:
-        return 2, rules.severity(finding.rule)
+        # The checker ranks a divergence low, because it reveals no cause. But it is lasting damage.
+        return 2, rules.severity(rules.INVENTED if finding.rule == rules.DIVERGED else finding.rule)
     return 3, 0
 
 

@@ -7,7 +7,7 @@ this module also reports the other invalid keys, and the other responses that la
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import asdict, replace
 
@@ -45,6 +45,7 @@ from splitbrain.workloads.queues import PILE_MODELS
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 MAX_SAMPLES = 100  # for each anomaly, node and role
+MAX_PROOF_LENGTH = 50
 
 
 def correct_responding_nodes(log: RunLog) -> Events:
@@ -115,6 +116,7 @@ def _watch_findings(workload: str, verdict: Verdict) -> Iterator[Finding]:
                     node,
                     evidence,
                     example["time"],
+                    proof=_make_proof(example["proof"]),
                 )
 
 
@@ -138,6 +140,7 @@ def _ordered_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
                 at_ns=example["time"],
                 key=example["key"],
                 headline=example["headline"],
+                proof=_make_proof(example["proof"]),
             )
             finding = _add_role(finding, example["invoke_time"], example["return_index"], roles)
             yield rename_if_due_to_crashes(finding, example["loss_windows"], roles)
@@ -157,6 +160,7 @@ def _lease_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Fi
             at_ns=example["time"],
             key=example["key"],
             headline=example["headline"],
+            proof=_make_proof(example["proof"]),
         )
         yield rename_if_due_to_crashes(finding, example["loss_windows"], NodeRoles(log))
 
@@ -221,6 +225,7 @@ def _convert_verdict(base: Finding, verdict: Verdict, roles: NodeRoles) -> Findi
         at_ns=wrong.get("return_time"),
         key="" if key is None else str(key),
         headline=fate.headline if fate else "",
+        proof=_make_proof(op.get("invoke_index") for op in (*verdict.core, wrong)),
     )
     if rule == rules.TWICE and WORKLOADS[base.subject].model in PILE_MODELS:
         headline = f"An element came out of {key} twice: its removal was lost, or its insertion took effect twice"
@@ -228,8 +233,15 @@ def _convert_verdict(base: Finding, verdict: Verdict, roles: NodeRoles) -> Findi
     return _add_role(finding, wrong.get("invoke_time"), wrong.get("return_index"), roles)
 
 
+def _make_proof(indexes: Iterable[int | None]) -> tuple[int, ...]:
+    last_first = dict.fromkeys(index for index in reversed(list(indexes)) if index is not None)
+    return tuple(reversed(last_first))[-MAX_PROOF_LENGTH:]
+
+
 def _violated_rule(verdict: Verdict) -> str:
     rule = verdict.rule or rules.NO_ORDER
+    if verdict.fate and verdict.fate.anomaly is Anomaly.DIVERGED:
+        return rules.DIVERGED
     # The transaction checker, which sets `anomalies`, uses Elle's term "lost update". It means that two transactions
     # read the same version of a key and both updated it. Rename that anomaly, so that nobody mistakes it for data loss.
     if verdict.anomalies and rule == rules.LOST:
@@ -273,4 +285,5 @@ def _sample_missed_updates(base: Finding, classifier: Classifier, roles: NodeRol
                 f"At {op.return_time / SECOND:.3f} s, {op.node or 'a node'} responded to a {op.f} of {case.key} without"
                 f" an earlier update. {case.reason}"
             )
-            yield replace(finding, evidence=evidence)
+            proof = _make_proof(each.invoke_index for each in (case.miss.update, op) if each)
+            yield replace(finding, evidence=evidence, proof=proof)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 
 from splitbrain.checker import rules
-from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK
+from splitbrain.checker.ordered.anomalies import CONDITION_IGNORED, REVISION_REUSED, REVISION_WENT_BACK
 from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, REMOVED_TWICE, matches_known_failure_entry
 from splitbrain.harness.analysis.stale_read_roles import RESTARTED
 
@@ -16,6 +17,8 @@ SIGNS_OF_LOSS = (
     *(rules.VANISHED, f"{rules.TWICE}/{REMOVED_TWICE}"),
     f"{rules.LOST}/{AFTER_CRASH}",
 )
+SIGNS_OF_IGNORED_CONDITION = (rules.REPLACED_TWICE, rules.NO_ORDER)
+READ_OPTION = re.compile(r"(/(?:get|scan)):[a-z-]+$")
 
 
 def find_group_signature(signature: str, all_signatures: Collection[str]) -> str:
@@ -24,6 +27,12 @@ def find_group_signature(signature: str, all_signatures: Collection[str]) -> str
     if general_signature != signature and general_signature in all_signatures:
         # If the failure also happens without a restart, the restart does not point to a separate bug.
         return general_signature
+    plain_signature = READ_OPTION.sub(r"\1", signature)
+    if plain_signature != signature and plain_signature in all_signatures:
+        return plain_signature  # The read goes wrong without the option too.
+    for sign in SIGNS_OF_IGNORED_CONDITION:
+        if signature.endswith(sign):
+            return _find_ignored_condition(signature.removesuffix(sign), all_signatures) or signature
     if signature.endswith(rules.STALE_OR_LOST):
         # Overwrites hide many losses. An undecided anomaly never joins stale reads, which could hide a loss.
         store = signature.removesuffix(rules.STALE_OR_LOST)
@@ -39,3 +48,9 @@ def find_group_signature(signature: str, all_signatures: Collection[str]) -> str
 def _find_loss(store: str, all_signatures: Collection[str]) -> str | None:
     losses = (f"{store}{rules.LOST}", f"{store}{rules.LOST}/{AFTER_CRASH}")
     return next((loss for loss in losses if loss in all_signatures), None)
+
+
+def _find_ignored_condition(store: str, all_signatures: Collection[str]) -> str | None:
+    """Returns the group of a put that compares like a cas."""
+    puts = (f"{store}{CONDITION_IGNORED}/put:{condition}" for condition in ("if-value", "if-version"))
+    return next((put for put in puts if put in all_signatures), None)

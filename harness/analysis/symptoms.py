@@ -5,17 +5,20 @@ A symptom is a violation that another one explains. *Damage* is a lost update or
 | symptom | explained by |
 |---|---|
 | an anomaly that reveals no cause, such as an undecided old value | any damage, or a failed or duplicated update |
+| a value that was replaced twice, or responses without an order | an ignored condition |
 | an element that came out of a queue twice | any damage |
 | a stale read | damage at the same node and time, or that node's earlier divergence |
 | other anomalies, such as a wrong refusal or a gap in a watch | worse damage at the same time |
 | a revision that goes back, or a wrong watch, around a restart of all nodes | a loss at any time |
 | an undecided old value, or a stale read | a stale read in a related role (`stale_read_roles.py`) |
 | an anomaly | the same one in another key or workload |
-| replicas that differ | damage at that node or key |
+| responses that contradict each other | an earlier divergence (`divergence.py`) |
+| a divergence, and the losses after its onset | a failed update of the key in which the replicas differ |
+| replicas that differ | a divergence, or a loss at that node or key |
 | a cluster that does not serve | nodes that have exited for good, if no majority is left |
 
-A loss is never a symptom of anything else. Neither is a value that should not exist, a user's broken invariant, or a
-response that is wrong in any state, such as an unsorted listing.
+Nothing else explains a loss, a value that should not exist, a user's broken invariant, or a response that is wrong in
+any state, such as an unsorted listing.
 """
 
 from __future__ import annotations
@@ -25,7 +28,14 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.checker.ordered.anomalies import OF_ONE_RESPONSE, REVISION_REUSED, REVISION_WENT_BACK
+from splitbrain.checker.ordered.anomalies import (
+    CONDITION_IGNORED,
+    MISSING_KEY_MATCHED,
+    OF_ONE_RESPONSE,
+    REVISION_REUSED,
+    REVISION_WENT_BACK,
+)
+from splitbrain.harness.analysis.divergence import INDEPENDENT_RULES, Divergence, name_divergence
 from splitbrain.harness.analysis.failure_signature import (
     REMOVED_TWICE,
     common_name_for_related_violations,
@@ -33,6 +43,7 @@ from splitbrain.harness.analysis.failure_signature import (
 )
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.analysis.signature_groups import SIGNS_OF_IGNORED_CONDITION
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles, merge_node_roles_with_same_likely_bug
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.units import NEVER_NS, SECOND
@@ -48,11 +59,12 @@ def separate_symptoms(log: RunLog, findings: Sequence[Finding]) -> tuple[list[Fi
 
     Among anomalies with the same signature, the first one remains.
     """
+    findings = name_divergence(findings)
     anomalies = [finding for finding in findings if finding.check == Check.HISTORY]
-    damage = _Damage(log, anomalies)
+    final_reads_ns = next((event["t"] for event in log.history if event.get("final")), NEVER_NS)
+    damage = _Damage(log, findings, final_reads_ns)
     unexplained = [finding for finding in anomalies if not damage.explains_anomaly(finding)]
     by_signature: dict[str, Finding] = {}
-    final_reads_ns = next((event["t"] for event in log.history if event.get("final")), NEVER_NS)
     for finding in _merge_stale_reads(unexplained, final_reads_ns):
         by_signature.setdefault(compute_finding_signature(finding), finding)
     remaining = list(by_signature.values())
@@ -73,9 +85,12 @@ def separate_symptoms(log: RunLog, findings: Sequence[Finding]) -> tuple[list[Fi
 class _Damage:
     """Knows when and where responses have shown damage."""
 
-    def __init__(self, log: RunLog, anomalies: Sequence[Finding]) -> None:
+    def __init__(self, log: RunLog, findings: Sequence[Finding], final_reads_ns: int) -> None:
+        anomalies = [finding for finding in findings if finding.check == Check.HISTORY]
+        self._final_reads_ns = final_reads_ns
         self._log = log
         self._same_time_ns = round(SAME_TIME_NS * log.time_scale)
+        self._divergence = Divergence(findings, self._same_time_ns, final_reads_ns)
         self._rules = set(map(_name_rule, anomalies))
         self._proved = [finding for finding in anomalies if _name_rule(finding) in DAMAGE]
         # Overwrites hide most losses of a register. Once one is proved, the undecided values mark further ones.
@@ -83,6 +98,10 @@ class _Damage:
 
     def explains_anomaly(self, finding: Finding) -> bool:
         rule = _name_rule(finding)
+        if self._divergence.explains(finding):
+            return True
+        if rule in SIGNS_OF_IGNORED_CONDITION and CONDITION_IGNORED in self._rules:
+            return True
         if finding.part == REMOVED_TWICE:
             return bool(self._proved)
         if finding.is_broken_user_invariant or rules.severity(rule) <= rules.severity(rules.INVENTED):
@@ -103,10 +122,16 @@ class _Damage:
             )
         if rules.LOST in self._rules and self._is_sign_of_rollback(finding):
             return True
+        if rule in {CONDITION_IGNORED, MISSING_KEY_MATCHED} and rules.LOST not in self._rules:
+            return any(cause.key and cause.key == finding.key for cause in causes)
+        if rule in INDEPENDENT_RULES and self._rules.isdisjoint({rules.LOST, rules.VANISHED}):
+            return False
         return any(self._is_same_time(cause, finding) for cause in (*causes, *self._presumed))
 
     def explains_replicas(self, finding: Finding) -> bool:
-        return finding.check == Check.REPLICAS and any(
+        if finding.check != Check.REPLICAS:
+            return False
+        return self._divergence.explains(finding) or any(
             (cause.node and cause.node == finding.node) or (cause.key and cause.key == finding.key)
             for cause in self._proved
         )
@@ -122,6 +147,8 @@ class _Damage:
     def _is_same_time(self, cause: Finding, finding: Finding) -> bool:
         if cause.at_ns is None or finding.at_ns is None:
             return False
+        if cause.rule in RULES_WITHOUT_CAUSE and finding.at_ns < self._final_reads_ns <= cause.at_ns:
+            return bool(cause.key) and cause.key == finding.key  # A final read does not tell when a value went.
         return abs(cause.at_ns - finding.at_ns) <= self._same_time_ns
 
 

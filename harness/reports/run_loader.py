@@ -171,8 +171,30 @@ class RunFiles(msgspec.Struct):
         verdicts = [check for check in self.checks if check.get("verdict") == "invalid" and "broken" not in check]
         for finding in sort_root_causes_first(self.findings):
             if finding.check == Check.HISTORY:
-                return _find_verdict_of_finding(verdicts, finding)
+                verdict = _find_verdict_of_finding(verdicts, finding)
+                return self._narrow_verdict(verdict, finding) if verdict else None
         return next(iter(verdicts), None)
+
+    def _narrow_verdict(self, verdict: dict[str, Any], finding: Finding) -> dict[str, Any]:
+        """A verdict explains one anomaly of its workload. If the finding is another, its proof takes that place."""
+        if not finding.proof or finding.evidence in (verdict.get("explanation") or verdict.get("reason", "")):
+            return verdict
+        by_index = {op.invocation.i: op for op in self.operations if op.invocation.i in finding.proof}
+        core = [_make_core_row(by_index[index]) for index in finding.proof if index in by_index]
+        if not core:
+            return verdict
+        return {
+            **verdict,
+            "rule": finding.rule,
+            "key": core[-1]["key"],
+            "reason": finding.evidence,
+            "explanation": finding.evidence,
+            "core": core,
+            "first_impossible": core[-1],
+            "fate": None,
+            "prefix": [],
+            "possible_states": [],
+        }
 
     @property
     def broken_invariant(self) -> BrokenInvariantAt | None:
@@ -247,6 +269,24 @@ def list_elections(run: RunFiles, node_group: str | None = None) -> list[NodeInt
             elections.append(NodeInterval(node, event["t"], next_win_ns_by_role.get(winner_role), event.get("term", 0)))
         next_win_ns_by_role[winner_role] = event["t"]
     return elections[::-1]
+
+
+def _make_core_row(operation: RecordedOperation) -> dict[str, Any]:
+    invocation, completion = operation.invocation, operation.completion
+    return {
+        "op": invocation.op,
+        "process": invocation.process,
+        "f": invocation.f,
+        "key": invocation.key,
+        "value": invocation.value,
+        "result": completion.value if completion else None,
+        "type": operation.type,
+        "node": operation.node,
+        "invoke_index": invocation.i,
+        "return_index": completion.i if completion else None,
+        "invoke_time": operation.start_ns,
+        "return_time": operation.end_ns,
+    }
 
 
 def _find_verdict_of_finding(verdicts: list[dict[str, Any]], finding: Finding) -> dict[str, Any] | None:

@@ -212,3 +212,31 @@ def test_file_needs_no_options(tmp_path):
 def test_malformed_operation_is_rejected(f, request_, response, message):
     with pytest.raises(HistoryError, match=message):
         check(build_history((0, 1, f, request_, response)), make_model("ordered"))
+
+
+@pytest.mark.parametrize("later, rule", [([], "unacknowledged-update-vanished"), ([put(60, "a", 3)], "stale-or-lost")])
+def test_get_that_lacks_a_listed_entry_is_the_wrong_response(later, rule):
+    puts = [(value, 5 + value, "put", {"key": "a", "value": value}, None) for value in (1, 2)]
+    scan = 10, 11, "scan", {}, {"entries": [["a", None, "e"]]}
+    verdict = check(build_history(*puts, scan, get(50, "a", None), *later), make_model("ordered"))
+    assert (verdict.rule, verdict.first_impossible["invoke_index"]) == (rule, 50)
+    assert 10 in [op["invoke_index"] for op in verdict.core]
+
+
+@pytest.mark.parametrize(
+    "operations, value, is_disputed",
+    [
+        ([(2, 3, "delete", {"key": "a"}, None), (4, 5, "scan", {}, {})], 1, True),
+        ([(2, 3, "put", {"key": "a", "value": 2, "if": {"exists": False}}, None)], 2, False),
+    ],
+)
+def test_proof_includes_the_later_response_that_it_needs(operations, value, is_disputed):
+    verdict = check(build_history(put(0, "a", 1), *operations, get(50, "a", value)), make_model("ordered"))
+    assert verdict.core[-1]["invoke_index"] == 50
+    assert ("or a later response is wrong" in verdict.explanation) == is_disputed
+
+
+def test_unsorted_listing_has_one_signature_whatever_selects_its_keys():
+    response = {"entries": [["c", 2, None], ["b", 1, None]]}
+    scans = (4, 5, "scan", {"after": "a"}, response), (6, 7, "scan", {"limit": 5}, response)
+    assert list_signatures(build_history(put(0, "b", 1), put(2, "c", 2), *scans)) == {"keys-unsorted/scan"}

@@ -9,8 +9,10 @@ import msgspec
 from splitbrain.checker import rules
 from splitbrain.checker.fate.record import Anomaly, Event, Fate
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
+from splitbrain.harness.analysis.divergence import is_ambiguous_revision
 from splitbrain.harness.analysis.findings import Finding, find_primary_violation
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE
+from splitbrain.harness.analysis.symptoms import SAME_TIME_NS
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.counterexample import find_violating_operation, list_counterexample_operations
@@ -74,6 +76,23 @@ def find_incident(run: RunFiles) -> Incident | None:
     return None
 
 
+def find_onset(run: RunFiles, incident: Incident) -> Incident | None:
+    """Returns the earlier moment at which the revisions of diverged replicas first disagreed, if there is one."""
+    symptoms = msgspec.convert(run.metadata.get("symptoms") or [], list[Finding])
+    finding = incident.finding
+    differing_keys = {symptom.key for symptom in symptoms if symptom.check == Check.REPLICAS}
+    if finding is None:
+        return None
+    if finding.rule != rules.DIVERGED and not (finding.rule == rules.REFUSED and finding.key in differing_keys):
+        return None
+    times_ns = [symptom.at_ns for symptom in symptoms if is_ambiguous_revision(symptom) and symptom.at_ns is not None]
+    onset_ns = min(times_ns, default=incident.end_ns)
+    if onset_ns >= incident.end_ns:
+        return None
+    start_ns = max(0, min(incident.start_ns, onset_ns - SAME_TIME_NS))
+    return msgspec.structs.replace(incident, start_ns=start_ns, end_ns=onset_ns, update=None, last_good=None)
+
+
 def list_possible_forwarders(run: RunFiles, incident: Incident) -> list[str]:
     """Returns the writer and the witness, as far as nothing shows that they did more than pass a request on."""
     role = run.role_of(incident.witness)
@@ -115,7 +134,12 @@ def _build_response_incident(run: RunFiles, finding: Finding | None, wrong: Reco
     last_good = next((operation for operation in earlier[-1:] if operation.is_read), None)
     first = update or last_good
     start_ns = first.start_ns if first else min(core[0].start_ns, _find_previous_success_ns(run, wrong))
-    incident = Incident(symptom, start_ns, wrong.last_event_ns, wrong.node, finding, update, last_good, wrong)
+    if not start_ns and verdict.get("anomalies") and verdict.get("rule") != rules.BROKEN_INVARIANT:
+        start_ns = _find_first_use_ns(run, core)
+    # A response may have been possible until a later one contradicted it. Faults in between are suspects too.
+    later = [operation for operation in core if operation.type == "ok" and operation.start_ns > wrong.last_event_ns]
+    end_ns = max(operation.last_event_ns for operation in (wrong, *later))
+    incident = Incident(symptom, start_ns, end_ns, wrong.node, finding, update, last_good, wrong)
     return _add_writer(run, incident)
 
 
@@ -141,6 +165,20 @@ def _find_previous_success_ns(run: RunFiles, wrong: RecordedOperation) -> int:
         if is_earlier_success and (invocation.workload, invocation.f, invocation.key) == question:
             return operation.start_ns
     return 0
+
+
+def _find_first_use_ns(run: RunFiles, core: list[RecordedOperation]) -> int:
+    """Returns when the keys of a counterexample were first used. Earlier faults cannot have hit their values."""
+    keys = {key for operation in core for key in _list_keys(operation)}
+    own = (operation for operation in run.operations if operation.invocation.workload == core[0].invocation.workload)
+    return next((operation.start_ns for operation in own if not keys.isdisjoint(_list_keys(operation))), 0)
+
+
+def _list_keys(operation: RecordedOperation) -> list[str]:
+    invocation = operation.invocation
+    if invocation.f == "txn" and isinstance(invocation.value, list):
+        return [str(step[1:2]) for step in invocation.value if isinstance(step, list)]
+    return [str(invocation.key)]
 
 
 def _build_incident_from_fate(

@@ -11,7 +11,7 @@ from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_unreachable_required_peers
 from splitbrain.harness.reports.causes.incident import Incident, Symptom, get_watch_name
 from splitbrain.harness.reports.causes.suspects import RECORDING_DELAY_NS
-from splitbrain.harness.reports.counterexample import find_dependency_cycle, find_wrong_response
+from splitbrain.harness.reports.counterexample import find_wrong_response
 from splitbrain.harness.reports.leader_history import find_latest_election, list_claimed_leaderships
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
@@ -22,7 +22,6 @@ from splitbrain.harness.util.units import SECOND
 
 MAX_VALUE_LENGTH = 36
 MAX_NAMED_UPDATES = 2
-MAX_EXPLAINED_CYCLE_LENGTH = 3
 FAILURE_PHRASES = {
     Check.EXIT: "exited",
     Check.ASSERTION: "failed an assertion",
@@ -72,10 +71,6 @@ def list_observations(
 def summarize_end_state(run: RunFiles, incident: Incident) -> Iterator[str]:
     if incident.fate:
         yield from _describe_last_responses(run, incident.fate)
-        return
-    reasons = [reason for _, reason in find_dependency_cycle(run)]
-    if incident.first_wrong and 0 < len(reasons) <= MAX_EXPLAINED_CYCLE_LENGTH:
-        yield f"These transactions have no order: {'; '.join(reasons)}."
 
 
 def _describe_last_responses(run: RunFiles, fate: Fate) -> Iterator[str]:

@@ -21,6 +21,7 @@ from splitbrain.harness.reports.causes.incident import (
     Symptom,
     build_node_incident,
     find_incident,
+    find_onset,
     list_possible_forwarders,
 )
 from splitbrain.harness.reports.causes.log_excerpts import LogLine, pick_quotes, select_log_lines
@@ -62,20 +63,24 @@ def tell_story(run: RunFiles) -> Story | None:
     if incident is None:
         return None
     all_steps = list_fault_steps(run)
-    suspects = rank_suspects(run, incident, all_steps)
+    onset = find_onset(run, incident)
+    origin = onset or incident
+    suspects = rank_suspects(run, origin, all_steps)
     told = _select_told_steps(incident, suspects)
     observations = list(list_observations(run, incident, told, all_steps))
     observations += [Observation(step.start_ns, _describe_step(incident, step)) for step in told[1:]]
+    if onset:
+        observations.append(Observation(onset.end_ns, "responses first disagreed on what happened at a revision"))
     observations.sort(key=lambda observation: observation.at_ns)
     lines = [
-        *(f"{capitalize_sentence(line, run.nodes)}." for line in _write_opening(run, incident, suspects, all_steps)),
+        *(f"{capitalize_sentence(line, run.nodes)}." for line in _write_opening(run, origin, suspects, all_steps)),
         *(f"{format_time(at_ns)}: {text}." for at_ns, text in observations),
         *summarize_end_state(run, incident),
         *islice(_describe_other_failures(run, incident, all_steps, told), MAX_OTHER_FAILURES),
         *_list_caveats(run, told),
     ]
     nodes = _list_suspect_nodes(incident, told, list_possible_forwarders(run, incident))
-    start_ns = min([incident.start_ns, *(step.start_ns for step in told)])
+    start_ns = min([origin.start_ns, *(step.start_ns for step in told)])
     log_lines = select_log_lines(run, incident, nodes or list(run.nodes), told)
     steps = [suspect.step for suspect in suspects]
     quotes = pick_quotes(log_lines, nodes or list(run.nodes), incident.end_ns)
@@ -116,7 +121,8 @@ def _write_opening(
     if run.imported_from or (experiment and experiment.conclusion == Conclusion.NEEDS_NO_FAULT):
         return
     if not any(step.start_ns <= incident.end_ns for step in all_steps):
-        yield "no fault had taken effect until then"
+        is_onset = incident.first_wrong is not None and incident.end_ns < incident.first_wrong.last_event_ns
+        yield f"no fault had taken effect until {format_time(incident.end_ns) if is_onset else 'then'}"
         return
     if not suspects or suspects[0].reason is Reason.EARLIER:
         if incident.symptom is Symptom.NODE_FAILURE:

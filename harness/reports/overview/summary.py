@@ -13,6 +13,7 @@ from splitbrain.harness.analysis.findings import Finding, find_primary_violation
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.reports.causes.story import Story, tell_story
+from splitbrain.harness.reports.counterexample import find_dependency_cycle
 from splitbrain.harness.reports.overview.picture import Picture, draw_picture
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.statements import SentStatements, list_sent_statements
@@ -32,6 +33,7 @@ from splitbrain.harness.util.program_name import PROGRAM
 
 MAX_LINE_LENGTH = 300
 MAX_PROOF_LINES = 3
+MAX_CYCLE_LINES = 4
 MAX_OTHER_VIOLATIONS = 3
 REPLAY_BUDGET = "2m"
 
@@ -84,13 +86,23 @@ def build_overview(run: RunFiles) -> Overview | None:
 def _describe_violation(run: RunFiles, finding: Finding, fate: Fate | None) -> list[str]:
     if finding.check != Check.HISTORY or finding.is_broken_user_invariant:
         return format_finding_for_terminal(finding)
-    if fate:
+    if fate and finding.headline in {"", fate.headline}:
         return [fate.headline, *filter(None, [fate.reason])]
+    headline = finding.headline or _name_violation(finding)
+    if cycle := find_dependency_cycle(run):
+        return [headline, *_explain_cycle(run, [reason for _, reason in cycle])]
     sentences = [
         sentence for sentence in dict.fromkeys(explain_outcome(run)) if sentence.rstrip(".") != finding.headline
     ]
-    proof = split_explanation_into_short_lines("\n".join(sentences))
-    return [finding.headline or _name_violation(finding), *proof[:MAX_PROOF_LINES]]
+    return [headline, *split_explanation_into_short_lines("\n".join(sentences))[:MAX_PROOF_LINES]]
+
+
+def _explain_cycle(run: RunFiles, reasons: list[str]) -> list[str]:
+    lines = [f"{reason}." for reason in reasons]
+    if len(lines) > MAX_CYCLE_LINES:
+        lines[MAX_CYCLE_LINES - 1 :] = [f"{len(lines) - MAX_CYCLE_LINES + 1} more dependencies lead back to T1."]
+    level = (run.invalid_verdict or {}).get("consistency", {}).get("asked") or "the consistency model"
+    return [*lines, f"These transactions have no order that {level} allows."]
 
 
 def _name_violation(finding: Finding) -> str:

@@ -1,7 +1,10 @@
-"""Says in plain words what the anomalies of transactions and watches mean, whose names alone say little."""
+"""Says in plain words what the anomalies of transactions, watches, ordered keys and timers mean."""
 
 from __future__ import annotations
 
+from splitbrain.checker import rules
+from splitbrain.checker.leases import anomalies as lease
+from splitbrain.checker.ordered import anomalies as ordered
 from splitbrain.checker.watches import anomalies as watch
 
 WRONG_READ_PHRASES = {
@@ -43,6 +46,26 @@ _PHRASES = {
     watch.PROGRESS_WENT_BACK: "the progress of a watch went back",
     watch.SPLIT_REVISION: "a watch delivered one revision in two responses",
     watch.WRONG_PREVIOUS_VALUE: "a watch event contradicted the previous state of its key",
+    rules.REFUSED_WRONGLY: "an update was refused although its condition held",
+    rules.STALE_VALUE: "an update was refused because of a stale value",
+    ordered.CONDITION_IGNORED: "an update was applied although its condition did not hold",
+    ordered.MISSING_KEY_MATCHED: "a conditional update was applied although its key was missing or different",
+    ordered.KEY_OMITTED: "a response left out a key that existed",
+    ordered.WRONG_ENTRY: "a response had an entry that the key did not have then",
+    ordered.WRONG_VERSION: "a version did not fit its value",
+    ordered.WRONG_COUNT: "a response had a wrong number of keys",
+    ordered.NOT_ATOMIC: "a response showed a state that the keys never had together",
+    ordered.OWN_WRITE_MISSED: "a transaction did not see its own update",
+    ordered.UNSORTED: "a listing was not sorted",
+    ordered.REPEATED: "a listing had a key twice",
+    ordered.OUT_OF_RANGE: "a response had a key that was not asked for",
+    ordered.OVER_LIMIT: "a listing had more keys than its limit",
+    ordered.REVISION_WENT_BACK: "the store's revision went back",
+    ordered.REVISION_REUSED: "two changes got the same revision",
+    lease.EXPIRED_EARLY: "a key was gone before its time was up",
+    lease.PERMANENT_KEY_GONE: "a key without a lease or a time to live was gone",
+    lease.SURVIVED_REVOCATION: "a key outlived the revocation of its lease",
+    lease.CAME_BACK: "a key came back after it was gone",
 }
 _ORDER_PHRASES = {"": "", "-process": ", given each client's order", "-realtime": ", given their order in real time"}
 

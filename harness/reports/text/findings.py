@@ -11,6 +11,7 @@ from collections.abc import Iterable
 import msgspec
 
 from splitbrain.checker import rules
+from splitbrain.checker.leases.anomalies import NEVER_EXPIRED
 from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
 from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, REMOVED_TWICE
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
@@ -76,6 +77,7 @@ RULE_PHRASES = {
     "liveness": "the cluster did not recover after the faults were healed",
     f"liveness/{FIRST_START_RULE}": "the cluster did not come up after a crash in its first start",
     f"liveness/{SLOW_RULE}": "the cluster recovered more slowly than its adapter allows",
+    f"liveness/{NEVER_EXPIRED}": "a key was still there long after its time was up",
     "exit": "a node exited unexpectedly",
     "assertion": "an assertion of a node failed",
     "log": "a node logged an error",

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.analysis.signature_groups import find_group_signature
 from splitbrain.harness.analysis.symptoms import separate_symptoms
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Check, Outcome
@@ -38,6 +40,9 @@ def list_signatures(findings: str, unresponsive: tuple[str, ...] = ()) -> str:
         ("stale-read/restarted n1 5, lost-update n1 6, replicas n1 0", "lost-update"),
         ("stale-or-lost n1 5, wrong-refusal n1 5, watch-missing-event n1 6, lost-update n1 30", "lost-update"),
         ("update-happened-twice/or-lost-removal n1 5, lost-update n2 30", "lost-update"),
+        ("watch-diverged n2 5, wrong-version n2 9, updates-diverged n1 20, replicas n3 0", "updates-diverged"),
+        ("revision-reused n2 5, watch-resume-gap n1 50, replicas n3 0", "updates-diverged"),
+        ("value-replaced-twice n1 5, no-order n1 9, condition-ignored n1 30", "condition-ignored"),
         ("updates-diverged n1 5, stale-read/leader n1 20", "updates-diverged"),
         ("stale-read/restarted n1 5, stale-read/follower n2 9, stale-or-lost/follower n3 20", "stale-read/follower"),
         ("stale-read/deposed-leader n1 5, stale-or-lost/follower n1 6", "stale-read/deposed-leader"),
@@ -54,6 +59,16 @@ def test_one_bug_has_one_signature(findings: str, signature: str) -> None:
         ("lost-update n1 5, stale-read/follower n2 5", "lost-update stale-read/follower"),
         ("lost-update n1 5, stale-read/leader n1 5, stale-read/leader n1 20", "lost-update stale-read/leader"),
         ("lost-update n1 5, value-from-nowhere n1 5", "lost-update value-from-nowhere"),
+        ("expired-early n1 5, updates-diverged n1 5", "updates-diverged expired-early"),
+        ("updates-diverged n1 5, watch-early-progress n1 6", "updates-diverged watch-early-progress"),
+        ("wrong-version n1 5, updates-diverged n1 20", "updates-diverged wrong-version"),
+        ("updates-diverged n1 5, lost-update n2 20", "lost-update updates-diverged"),
+        ("revision-reused n1 5, key-omitted n1 20", "revision-reused key-omitted"),
+        ("key-omitted n1 59, unacknowledged-update-vanished n1 61", "key-omitted unacknowledged-update-vanished"),
+        (
+            "condition-ignored n1 5, unacknowledged-update-vanished n1 5",
+            "condition-ignored unacknowledged-update-vanished",
+        ),
         ("lost-update n1 5, keys-unsorted n1 5", "lost-update keys-unsorted"),
         ("lost-update n1 5, broken-invariant n1 5", "lost-update broken-invariant"),
         ("lost-update n1 5, watch-missing-event n1 20", "lost-update watch-missing-event"),
@@ -73,3 +88,25 @@ def test_exits_explain_an_outage_only_if_they_leave_no_majority() -> None:
     assert list_signatures("exit n1 0, exit n2 0, liveness n3 0", nodes) == "exit"
     assert list_signatures("exit n1 0, liveness n3 0", nodes) == "exit liveness"
     assert list_signatures("exit n1 0, exit n2 0, liveness n3 0", ("n3",)) == "exit liveness"
+
+
+@pytest.mark.parametrize("key, is_origin", [("a", True), ("b", False)])
+def test_failed_update_explains_damage_only_if_the_replicas_differ_in_its_key(key: str, *, is_origin: bool) -> None:
+    failed = replace(parse_finding("refused-update-happened n1 5"), key=key)
+    replicas = replace(parse_finding("replicas n2 0"), key="a")
+    findings = [failed, replicas, parse_finding("revision-reused n2 5"), parse_finding("lost-update n2 20")]
+    remaining, _ = separate_symptoms(create_empty_run_log(Plan(nodes=3, faults=()), ()), findings)
+    assert (remaining == [failed]) == is_origin
+
+
+@pytest.mark.parametrize(
+    "signature, other, joins",
+    [
+        ("s: key-omitted/scan:paged", "s: key-omitted/scan", True),
+        ("s: key-omitted/scan:paged", "s: key-omitted/scan:prefix", False),
+        ("s: no-order", "s: condition-ignored/put:if-version", True),
+        ("s: value-replaced-twice", "t: condition-ignored/put:if-version", False),
+    ],
+)
+def test_groups_across_runs(signature: str, other: str, *, joins: bool) -> None:
+    assert find_group_signature(signature, {signature, other}) == (other if joins else signature)

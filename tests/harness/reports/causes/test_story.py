@@ -199,14 +199,14 @@ def test_compound_fault_with_clock_skew_adds_its_caveat(load):
     assert "bounded clock drift" in tell_story(load(STALE_READ_AT_N1, fault)).lines[-1]
 
 
-def test_dependency_cycle_is_explained_by_its_edges(load):
+def test_dependency_cycle_has_no_single_wrong_response(load):
     write_skew = [
         (1.0, 1.2, "txn", [["r", "a", None], ["append", "b", 1]], [["r", "a", []], ["append", "b", 1]], "n1"),
         (1.1, 1.3, "txn", [["r", "b", None], ["append", "a", 2]], [["r", "b", []], ["append", "a", 2]], "n2"),
         (2.0, 2.1, "txn", [["r", "a", None], ["r", "b", None]], [["r", "a", [2]], ["r", "b", [1]]], "n3"),
     ]
     lines = tell_story(load(write_skew, model="list-append", key="txn")).lines
-    assert lines[-1].startswith("These transactions have no order: T1 did not observe ")
+    assert "last response involved" in lines[-1]
     assert "wrong response" not in " ".join(lines)
 
 

@@ -4,6 +4,7 @@ from splitbrain.harness.reports.overview.responses import describe_response
 from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.text.findings import describe_failure_signature, split_explanation_into_short_lines
+from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
 
 
@@ -20,6 +21,12 @@ def test_wrong_read_in_a_transaction_is_named_in_plain_words(tmp_path):
     overview = build_overview(run)
     assert overview.headline == "a read returned an element twice (duplicate-elements, workload mine)"
     assert overview.events[-1].startswith("2.100 s: wrong response: n2")
+
+
+def test_story_starts_when_the_keys_were_first_used(tmp_path):
+    operations = [(9, 9.1, "txn", [["r", "k", None]], [["r", "k", [7]]], "n2")]
+    run = read_run(write_black_box_run(tmp_path, operations, model="list-append"))
+    assert build_overview(run).story.start_ns == 9 * SECOND
 
 
 def test_name_of_an_anomaly_stays_with_its_example():
@@ -42,3 +49,36 @@ def test_watch_is_described_in_words(tmp_path):
     operation.completion.value = {"stream": "n1#1", "events": [[3, "a", 1], [5, "a", 2], {"progress": 9}]}
     assert describe_response(operation, "x", None).text == "rev 3 to 5, progress 9"
     assert describe_failure_signature("watch-missing-event/delete").startswith("a watch skipped a change (")
+
+
+def test_details_and_story_are_about_the_finding_of_the_headline(tmp_path):
+    run = read_run(write_black_box_run(tmp_path, [*STALE_READ_AT_N1, (90, 90.5, "read", None, 77, "n3")]))
+    finding = {"rule": "key-omitted", "evidence": "It lacks b.", "proof": [run.operations[0].invocation.i]}
+    run.metadata["findings"] = [{"outcome": "violation", "check": "history", "subject": "mine", **finding}]
+    overview = build_overview(run)
+    assert overview.headline.startswith("a response left out a key")
+    assert overview.details == ["It lacks b."]
+    assert overview.story.incident.first_wrong == run.operations[0]
+
+
+def test_story_of_a_divergence_starts_at_its_onset(tmp_path):
+    run = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1))
+    common = {"outcome": "violation", "check": "history", "subject": "mine"}
+    run.metadata["findings"] = [{**common, "rule": "updates-diverged"}]
+    run.metadata["symptoms"] = [{**common, "rule": "revision-reused", "at_ns": SECOND // 10}]
+    overview = build_overview(run)
+    assert overview.opening == ["No fault had taken effect until 0.100 s."]
+    assert overview.events[0].startswith("0.100 s: responses first disagreed")
+
+
+def test_details_of_a_cycle_are_its_dependencies(tmp_path):
+    operations = [
+        (1, 2, "txn", [["r", read, None], ["append", written, 1]], [["r", read, []], ["append", written, 1]], "n1")
+        for read, written in ("ab", "ba")
+    ]
+    run = read_run(write_black_box_run(tmp_path, operations, model="list-append"))
+    run.metadata["findings"] = [{"outcome": "violation", "check": "history", "rule": "G2-item", "subject": "mine"}]
+    first, second, conclusion = build_overview(run).details
+    assert first.startswith("T1 did not observe")
+    assert second.startswith("T2 did not observe")
+    assert conclusion.startswith("These transactions have no order")
