@@ -1,7 +1,7 @@
 """Measures which bugs `run --faults chaos --budget` finds on real nodes, from outside.
 
 There are two groups of cases: `planted`, the built-in store's planted bugs behind a black-box adapter, and `known`,
-bugs in released versions of etcd, ZooKeeper and NATS. Each has correct builds as controls. Every finished try is
+bugs in released versions of other stores. Each has correct builds as controls. Every finished try is
 appended to a journal, so the same command continues an interrupted measurement.
 
 Exit status: 0 done, 1 a control showed a bug, 2 wrong usage, 3 interrupted, or cases were skipped.

@@ -1,4 +1,4 @@
-"""Unpacks released versions of etcd, NATS and ZooKeeper into a cache folder, without installing anything system-wide.
+"""Unpacks released versions of stores into a cache folder, without installing anything system-wide.
 
 Each release gets a folder `bin` for the front of PATH. The adapters of every revision of Splitbrain look for their
 programs there, including those that have no setting for the program.
