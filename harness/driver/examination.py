@@ -73,6 +73,9 @@ def examine_disagreements(loop: LoopState) -> None:
     """Repeats the final reads on which the nodes disagree or all lag, for at most the recovery timeout."""
     if loop.log.capabilities.is_deterministic:  # Simulated nodes are seen to converge before the final reads.
         return
+    if len(loop.plan.topology.client_nodes) == 1 and not loop.log.unread_keys:
+        # Without another node, only a second read tells a passing wrong response from a loss.
+        send_to_every_node(loop, _list_examinable_reads(loop), loop.new_recovery_deadline())
     if reads := [op for op in _list_examinable_reads(loop) if _may_lag(loop, op)]:
         loop.progress.print_message("examining the cluster: waiting for the nodes to catch up")
         before = {read: set(results) for read, results in (loop.convergence_results or {}).items() if len(results) > 1}

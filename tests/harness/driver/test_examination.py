@@ -167,3 +167,20 @@ def test_replica_that_is_always_a_little_behind_serves_stale_reads(lag_seconds: 
 def test_replicas_get_their_time_to_catch_up_only_once(until_seconds: float, waited_seconds: float) -> None:
     log = run_store(lag_at_n1(until_seconds), stops=False, read_replica=lambda node: {"r0": node == "n1"})
     assert log.findings[-1].evidence.endswith(f"did not change for {waited_seconds:.0f} s")
+
+
+@pytest.mark.parametrize("wrong_read", [1, 2])
+def test_single_wrong_final_read_of_the_only_node_is_no_loss(wrong_read: int) -> None:
+    plan = replace(PLAN, workloads=("append",), nodes=1)
+    history = run_store(lag_at_n1(0), stops=False, plan=plan).history
+    key = next(event["key"] for event in history if event["f"] == "append")
+    invocations = [event for event in history if event["type"] == "invoke" and event["key"] == key]
+    remaining = sum(not event.get("final") for event in invocations) + wrong_read
+
+    def respond(request: OperationRequest, state: dict[str, Any], _seconds: float) -> OperationAttempt:
+        nonlocal remaining
+        remaining -= request.key == key
+        return correct_response(request, {} if request.key == key and remaining == 0 else state)
+
+    findings = analyze_run(run_store(respond, stops=False, plan=plan)).findings
+    assert [finding.rule for finding in findings if finding.is_violation] == ["stale-read"]
