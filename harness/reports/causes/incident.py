@@ -8,6 +8,7 @@ import msgspec
 
 from splitbrain.checker import rules
 from splitbrain.checker.fate.record import Anomaly, Event, Fate
+from splitbrain.checker.leases.anomalies import EXPIRED_EARLY
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
 from splitbrain.harness.analysis.divergence import is_ambiguous_revision
 from splitbrain.harness.analysis.findings import Finding, find_primary_violation
@@ -125,6 +126,10 @@ def _build_response_incident(run: RunFiles, finding: Finding | None, wrong: Reco
     symptom = Symptom.STALE_READ if verdict.get("rule") in {rules.STALE, rules.STALE_VALUE} else Symptom.WRONG_STATE
     core = list_counterexample_operations(run)
     earlier = [operation for operation in core if operation.type == "ok" and operation.last_event_ns <= wrong.start_ns]
+    if verdict.get("rule") == EXPIRED_EARLY and earlier:  # The promise runs from the last grant or renewal.
+        renewal = earlier[-1]
+        incident = Incident(symptom, renewal.start_ns, wrong.last_event_ns, wrong.node, finding, renewal, None, wrong)
+        return _add_writer(run, incident)
     returned = wrong.completion.value if wrong.completion else None
     updates = [operation for operation in earlier if not operation.is_read and operation.invocation.value != returned]
     if not updates and verdict.get("rule") == rules.TWICE:  # The two removals of an element overlapped.

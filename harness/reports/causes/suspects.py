@@ -18,6 +18,7 @@ from pathlib import PurePath
 from typing import NamedTuple
 
 from splitbrain.checker.fate.record import Anomaly
+from splitbrain.checker.leases.anomalies import EXPIRED_EARLY
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_backend_nodes, list_unreachable_required_peers
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
@@ -40,6 +41,7 @@ class Reason(IntEnum):
     WITNESS_ABSENT_BEFORE_READ = auto()
     OWNER_LOST_DATA = auto()
     OWNER_RESTARTED = auto()
+    TIMER_KEEPER_HELD_UP = auto()
     WRITER_ABSENT_AT_UPDATE = auto()
     WRITER_DEPOSED_AFTER_UPDATE = auto()
     WITNESS_CLOCK_SKEWED = auto()
@@ -163,6 +165,8 @@ class _ValueJudge:
             yield from self._list_reasons_for_lag(step)
         else:
             yield from self._list_reasons_for_wrong_state(step)
+        if self._has_held_up_timers(step):
+            yield Reason.TIMER_KEEPER_HELD_UP
         if step.effect is Effect.CUSTOM:
             yield Reason.CUSTOM_FAULT
         if step.effect is Effect.BAD_REQUESTS and self._holders.intersection(step.nodes):
@@ -209,6 +213,16 @@ class _ValueJudge:
             yield Reason.WITNESS_CRASHED if step.crash_point else Reason.WITNESS_RESTARTED
             if step.crash_point and incident.fate and incident.fate.anomaly is Anomaly.DIVERGED:
                 yield Reason.DIVERGED_NODE_CRASHED
+
+    def _has_held_up_timers(self, step: FaultStep) -> bool:
+        """A leader that is held up misses renewals, and may still act on its old timers after it has been replaced."""
+        run, incident = self._run, self._incident
+        if incident.finding is None or incident.finding.rule != EXPIRED_EARLY:
+            return False
+        election = find_latest_election(run, step.start_ns, run.role_of(incident.witness))
+        if election is None or election.node not in step.nodes or step.takes_nodes_down:
+            return False
+        return step.effect is Effect.SLOWDOWN or _is_absent(run, step, election.node)
 
     def _has_deposed_writer(self, step: FaultStep) -> bool:
         """Returns whether the step caused a failover right after the update, which no response has shown since.

@@ -280,3 +280,15 @@ def test_failover_right_after_the_update_goes_before_a_later_power_cut(load):
     failover, leaders = isolation("n1", 2.05, 4), [(0, "n1"), (3, "n2"), (5, "n1")]
     run = load(LOST_AT_ITS_WRITER, failover, power_cut(8, n1=["wal"]), leaders=leaders)
     assert tell_story(run).told_steps[0].fault_id == failover.id
+
+
+def test_early_expiry_is_told_from_the_last_renewal_and_suspects_the_former_leader(tmp_path):
+    operations = [(1, 1.1, "write", 1, 1, "n2"), (8, 8.1, "write", 2, 2, "n2"), (9, 9.1, "read", None, None, "n2")]
+    faults = [("kill", "kill", {"nodes": ["n2"]}, 2, 3), ("pause", "pause", {"nodes": ["n1"]}, 4, 8.5)]
+    run = read_run(write_black_box_run(tmp_path, operations, faults=faults, leaders=[(0, "n1"), (6, "n2")]))
+    run.operations[1].invocation.f, run.operations[1].invocation.value = "renew", None
+    finding = {"rule": "expired-early", "evidence": "Gone.", "proof": [op.invocation.i for op in run.operations]}
+    run.metadata["findings"] = [{"outcome": "violation", "check": "history", "subject": "mine", **finding}]
+    story = tell_story(run)
+    assert "n1 was paused" in story.lines[0]
+    assert story.incident.update is run.operations[1]
