@@ -60,7 +60,7 @@ def _run_script(fixture: CheckFixture, collector: FindingCollector, script: Scri
                 problem += f" instead of {format_value(expected)}"
             if earlier_calls:
                 problem += f" after {', '.join(earlier_calls)}"
-            advice = "Compare the method with its description in docs/systems.md"
+            advice = "Compare the method with its description in docs/systems.md or docs/reference/adapters.md"
             collector.add_finding(f, problem, advice, "the store's response is wrong")
             return
         earlier_results.append(actual)

@@ -1,6 +1,6 @@
 """The adapter API: how a store's nodes start, which node is the leader, and how clients send operations.
 
-docs/systems.md is the reference. This module is imported in each adapter's environment, so it uses only the standard
+See docs/reference/adapters.md. This module is imported in each adapter's environment, so it uses only the standard
 library and msgspec.
 """
 

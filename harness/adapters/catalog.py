@@ -429,7 +429,7 @@ def list_store_commits(adapter_name: str, good: str, bad: str, print_message: Lo
     if not capabilities.repository:
         raise UsageError(
             f"the adapter {adapter_name} does not say where the sources of its store are: give it `repository`, and"
-            " `make` if they have to be built (docs/systems.md)"
+            " `make` if they have to be built (docs/reference/adapters.md)"
         )
     return _open_repository(capabilities, adapter_name).list_commits(good, bad)
 

@@ -28,7 +28,7 @@ HELP = """Find the commit that introduced a failure, even an intermittent one.
 The failing run is repeated on revisions between a good and a bad one. On real nodes it is repeated as it was; in the
 simulator, each repetition has different delays, disks and clocks. Revisions that do not build or start are skipped. On
 real nodes, a scenario from `shrink` takes only a fraction of the time. To bisect your own store, give its adapter a
-`repository`: see docs/systems.md.
+`repository`: see docs/reference/adapters.md.
 
 Exit status: 0 found, 2 usage error or the bad revision does not fail, 3 interrupted.
 

@@ -78,7 +78,7 @@ ConsistencyOption = Annotated[
     typer.Option(
         metavar="LEVEL",
         help="Check this consistency model instead of the one that the adapter declares: linearizable,"
-        " 'snapshot isolation', ... (see docs/systems.md).",
+        " 'snapshot isolation', ... (see docs/reference/consistency.md).",
     ),
 ]
 RateOption = Annotated[float, typer.Option(help="Operations per second. 0 means as many as the store can handle.")]

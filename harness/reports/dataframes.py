@@ -1,6 +1,6 @@
 """Loads runs as pandas data frames for notebooks: `from splitbrain.runs import run, runs`.
 
-Times are nanoseconds from the start of the run, as in the run's files. docs/runs.md describes the columns.
+Times are nanoseconds from the start of the run, as in the run's files. docs/reference/results.md has the columns.
 """
 
 from __future__ import annotations

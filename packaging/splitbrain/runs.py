@@ -1,4 +1,4 @@
-"""Runs as data frames, for notebooks: see docs/runs.md."""
+"""Runs as data frames, for notebooks: see docs/reference/results.md."""
 
 from splitbrain.harness.reports.dataframes import Run, run, runs
 

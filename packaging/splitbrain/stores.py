@@ -1,4 +1,4 @@
-"""The shipped adapters, as base classes for your own: see docs/systems.md.
+"""The shipped adapters, as base classes for your own: see docs/reference/shipped-adapters.md.
 
 Each is imported on first use, because most need the client library of their store.
 """

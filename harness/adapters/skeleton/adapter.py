@@ -3,7 +3,7 @@
     splitbrain try FILE             # check the adapter itself; run this after each change
     splitbrain run --system FILE    # test the store
 
-Splitbrain's docs/systems.md describes everything that an adapter can do. To have libraries installed for this file,
+Splitbrain's docs/reference/adapters.md lists all that an adapter can do. To have libraries installed for this file,
 list them in a block like the following one, with a single `#` at the start of each line:
 
 ## /// script

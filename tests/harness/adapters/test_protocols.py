@@ -24,7 +24,7 @@ SHIPPED_WORKLOADS = tuple(WORKLOADS.values())
 
 def test_every_protocol_is_exported_and_documented() -> None:
     assert set(PROTOCOLS) == set(DECLARED_METHODS)
-    manual = (ROOT / "docs" / "systems.md").read_text()
+    manual = "".join((ROOT / "docs/reference" / page).read_text() for page in ("adapters.md", "clusters.md"))
     assert [protocol for protocol in PROTOCOLS if f"`{protocol.__name__}`" not in manual] == []
 
 

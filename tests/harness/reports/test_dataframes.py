@@ -1,4 +1,4 @@
-"""Tests the data frames of `splitbrain.runs`, including the notebook example in docs/runs.md."""
+"""Tests the data frames of `splitbrain.runs`, including the notebook example in docs/reference/results.md."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.source_tree import ROOT
 
 
 def test_documented_notebook_example_draws_a_chart() -> None:
-    blocks = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs" / "runs.md").read_text(encoding="utf-8"))
+    blocks = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/reference/results.md").read_text(encoding="utf-8"))
     (example,) = [block for block in blocks if "alt.Chart" in block]
     *setup_lines, chart_expression = example.strip().splitlines()
     assert len([line for line in [*setup_lines, chart_expression] if line]) <= 6
