@@ -1,9 +1,8 @@
-"""Checks the Markdown pages: their commands run and print the output shown, and their links lead somewhere."""
+"""Checks the Markdown pages: their commands run and print the output shown. `test_site.py` checks their links."""
 
 from __future__ import annotations
 
 import ast
-import os
 import re
 import shlex
 from collections import defaultdict
@@ -21,8 +20,7 @@ from tests.support.document_runner import (
     is_line_in_output,
     is_store_missing,
 )
-from tests.support.document_steps import CODE_BLOCK, PAGES, Command, heading_anchors, parse_steps
-from tests.support.source_tree import ROOT
+from tests.support.document_steps import CODE_BLOCK, PAGES, Command, parse_steps
 
 FAST_COMMAND = re.compile(r"\./splitbrain (list|doctor|(check|convert|report|show) results/sample)")
 MAX_COLUMNS = 120
@@ -119,25 +117,6 @@ def test_fast_command_has_the_documented_exit_status(text: str, clone: Path, mon
 @pytest.mark.parametrize("page", PAGES)
 def test_python_blocks_have_valid_syntax(page: str) -> None:
     assert all(ast.parse(content) for language, content in CODE_BLOCK.findall(PAGES[page]) if language == "python")
-
-
-@pytest.mark.parametrize("page", PAGES)
-def test_links_lead_to_existing_files_and_headings(page: str) -> None:
-    dead_links = []
-    for link in re.findall(r"\]\(([^)\s]+)\)", PAGES[page]):
-        if re.match(r"https?:", link):
-            continue
-        path, _, anchor = link.partition("#")
-        target = (ROOT / page).parent.joinpath(path).resolve() if path else ROOT / page
-        target_text = PAGES.get(os.path.relpath(target, ROOT), "")
-        if not target.exists() or (anchor and anchor not in heading_anchors(target_text)):
-            dead_links.append(link)
-    assert dead_links == []
-
-
-def test_every_page_is_linked_from_the_readme_or_the_findings() -> None:
-    index_text = PAGES["README.md"] + PAGES["docs/findings.md"].replace("(findings/", "(docs/findings/")
-    assert [page for page in PAGES if page != "README.md" and f"({page})" not in index_text] == []
 
 
 @pytest.mark.parametrize("page", PAGES)

@@ -24,7 +24,7 @@ def documented_names(page: str) -> dict[str, set[str]]:
 
 
 def test_keys_and_columns_are_those_of_a_new_run(tmp_path: Path) -> None:
-    run_command_line(["run", "--cluster", "sim", "--time", "5", "--rate", "30", "--seed", "1", "--out", str(tmp_path)])
+    run_command_line(["run", "--cluster", "sim", "--time", "10", "--seed", "1", "--out", str(tmp_path)])
     result = run(tmp_path / "latest")
 
     keys = documented_names("docs/reference/run-json.md")

@@ -77,6 +77,8 @@ class Binder(Protocol):
 
 
 class Generator(Protocol):
+    """Produces a workload's operations from its seed, the time, and the completions that it has observed."""
+
     def next_op(self, now: int, free: int) -> Op | None:
         """Returns the next operation, or None if there is none at the moment.
 

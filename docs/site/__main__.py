@@ -4,6 +4,7 @@ Zensical renders the pages and checks the links between them. `zensical.toml` ha
 """
 
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from docs.site.python_reference import PYTHON_PAGE, format_module_index, format_
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 SETTINGS = HERE / "zensical.toml"
+ANSI_COLOR = re.compile(r"\x1b\[[\d;]*m")
 
 
 def build_manual(out: Path) -> None:
@@ -27,6 +29,8 @@ def build_manual(out: Path) -> None:
     settings = SETTINGS.read_text()
     check_navigation(tomllib.loads(settings)["project"]["nav"], pages)
     render_site(pages, settings, out)
+    # The sample's report links to the files beside it.
+    shutil.copytree(ROOT / "results/sample", out / "results/sample", dirs_exist_ok=True)
 
 
 def render_site(pages: dict[str, str], settings: str, out: Path) -> None:
@@ -39,7 +43,7 @@ def render_site(pages: dict[str, str], settings: str, out: Path) -> None:
         command = [sys.executable, "-m", "zensical", "build", "--strict", "--config-file", str(project / SETTINGS.name)]
         result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
         if result.returncode != 0:
-            raise SiteError(result.stdout + result.stderr)
+            raise SiteError(ANSI_COLOR.sub("", result.stdout + result.stderr))
         _embed_search_worker(project / "site")
         shutil.copytree(project / "site", out, dirs_exist_ok=True)
 

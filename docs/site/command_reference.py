@@ -9,6 +9,7 @@ from typing import Any
 
 from typer.main import get_command
 
+from docs.site.pages import link_page_names
 from splitbrain.harness.__main__ import COMMANDS, HELP_PANELS, build_app
 
 COMMANDS_PAGE = "docs/reference/commands.md"
@@ -31,12 +32,12 @@ def _format_command(name: str) -> Iterator[str]:
     help_text = importlib.import_module(f"splitbrain.harness.commands.{COMMANDS[name].module_name}").HELP
     for is_indented, lines in itertools.groupby(help_text.splitlines(), lambda line: line.startswith(" ")):
         text = "\n".join(lines).replace("\\[", "[")  # Help texts escape brackets for rich.
-        yield f"\n```text\n{textwrap.dedent(text)}\n```\n" if is_indented else _escape_prose(text)
+        yield f"\n```text\n{textwrap.dedent(text)}\n```\n" if is_indented else _format_prose(text)
     panels: dict[str, list[str]] = {}
     for parameter in command.get_params(context):
         if parameter.name != "help" and (record := parameter.get_help_record(context)):
             usage, meaning = record
-            meaning = _escape_prose(" ".join(meaning.replace("\\[", "[").split()))
+            meaning = _format_prose(" ".join(meaning.replace("\\[", "[").split()))
             panel = parameter.rich_help_panel or f"{parameter.param_type_name.title()}s"
             panels.setdefault(panel, []).append(f"| `{usage.strip()}` | {meaning} |")
     for panel, rows in panels.items():
@@ -44,6 +45,7 @@ def _format_command(name: str) -> Iterator[str]:
         yield from rows
 
 
-def _escape_prose(text: str) -> str:
+def _format_prose(text: str) -> str:
     """Help texts are plain text, except for their code spans."""
-    return re.sub(r"(`[^`]+`)|[<*|\[\]]", lambda match: match[1] or f"&#{ord(match[0])};", text)
+    escaped = re.sub(r"(`[^`]+`)|[<*|\[\]]", lambda match: match[1] or f"&#{ord(match[0])};", text)
+    return link_page_names(escaped, to_root="../../")

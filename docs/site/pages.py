@@ -17,7 +17,7 @@ from pygments.lexers import find_lexer_class_for_filename
 EXCLUDED_FOLDERS = ("results/", "tests/")  # Markdown there is the output of a run, or the licence of test data.
 COPIED_SUFFIXES = (".png", ".svg", ".html")
 CODE_BLOCK_OR_LINK = re.compile(r"^```.*?^```$|\]\((?!https?:)(?P<path>[^)\s#]+)(?=[)#])", re.MULTILINE | re.DOTALL)
-TABLE_ROW = re.compile(r"^\|.*", re.MULTILINE)
+CODE_BLOCK_OR_LINE = re.compile(r"^```.*?^```$|^[^\n]+", re.MULTILINE | re.DOTALL)
 CODE_SPAN = re.compile(r"`[^`]+`")
 NOT_SEARCHED = "---\nsearch:\n  exclude: true\n---\n"
 
@@ -38,6 +38,11 @@ def _list_files(root: Path) -> list[str]:
     command = ["git", "-C", str(root), "ls-files", "--cached", "--others", "--exclude-standard"]
     listing = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     return [path for path in sorted(set(listing.splitlines())) if (root / path).is_file()]
+
+
+def link_page_names(text: str, to_root: str) -> str:
+    """Turns paths such as docs/runs.md, as docstrings and help texts have them, into links."""
+    return re.sub(r"(?<![`/])\bdocs/[\w/-]+\.md", rf"[\g<0>]({to_root}\g<0>)", text)
 
 
 def check_navigation(navigation: list[Any], pages: Collection[str]) -> None:
@@ -85,7 +90,7 @@ class _SourceWriter:
                 return match[0]
             return f"]({posixpath.relpath(target, parent)}"
 
-        text = TABLE_ROW.sub(_unescape_pipes_in_code, CODE_BLOCK_OR_LINK.sub(rewrite_link, text))
+        text = CODE_BLOCK_OR_LINE.sub(_convert_github_markdown, CODE_BLOCK_OR_LINK.sub(rewrite_link, text))
         self._prepare_path(page).write_text(text, encoding="utf-8")
 
     def _add_target(self, path: str) -> str | None:
@@ -122,6 +127,8 @@ def _format_source(file: Path) -> str:
     return f"``````{lexer.aliases[0] if lexer else 'text'}\n{text}\n``````\n"
 
 
-def _unescape_pipes_in_code(row: re.Match[str]) -> str:
-    """GitHub needs a backslash before each pipe in a table's code, and Python-Markdown would print it."""
-    return CODE_SPAN.sub(lambda code: code[0].replace("\\|", "|"), row[0])
+def _convert_github_markdown(line: re.Match[str]) -> str:
+    """Python-Markdown takes pipes in a table's code unescaped, and needs four spaces before a nested list."""
+    if line[0].startswith("|"):
+        return CODE_SPAN.sub(lambda code: code[0].replace("\\|", "|"), line[0])
+    return re.sub(r"^ {2,3}- ", "    - ", line[0])

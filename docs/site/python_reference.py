@@ -2,9 +2,12 @@
 
 import ast
 import itertools
+import re
 from typing import Any, NamedTuple
 
 import griffe
+
+from docs.site.pages import link_page_names
 
 PYTHON_PAGE = "docs/reference/python.md"
 
@@ -32,7 +35,8 @@ MODULE_PAGES = {
             "workloads.generator.Op",
         ),
     ),
-    "checker": ModulePage("Histories, models and verdicts", ("checker",)),
+    # mkdocstrings would leave out `check`, because a module has the same name.
+    "checker": ModulePage("Histories, models and verdicts", ("checker", "checker.check.check", "checker.rules")),
     "testing": ModulePage(
         "pytest's fixtures and assertions",
         (
@@ -46,13 +50,21 @@ MODULE_PAGES = {
     ),
     "runs": ModulePage("Results as pandas data frames", ("runs",)),
     "raftnode.client": ModulePage(
-        "Clients of the built-in store", ("raftnode.client.Client", "raftnode.client.AsyncClient")
+        "Clients of the built-in store",
+        (
+            "raftnode.client.Client",
+            "raftnode.client.AsyncClient",
+            "raftnode.client.Operations",
+            "raftnode.client.KvError",
+        ),
     ),
 }
 
 
 def format_module_index() -> str:
-    rows = [f"| [`splitbrain.{name}`](../../python/{name}.md) | {page.summary} |\n" for name, page in MODULE_PAGES.items()]
+    rows = [
+        f"| [`splitbrain.{name}`](../../python/{name}.md) | {page.summary} |\n" for name, page in MODULE_PAGES.items()
+    ]
     return "\n| module | contents |\n|---|---|\n" + "".join(rows)
 
 
@@ -81,3 +93,12 @@ class FieldComments(griffe.Extension):
             comment = " ".join(line.lstrip("# ") for line in reversed(block))
         if comment:
             attr.docstring = griffe.Docstring(comment, parent=attr)
+
+
+class DocstringMarkup(griffe.Extension):
+    """Turns doctests into code blocks, and the paths of pages into links."""
+
+    def on_instance(self, *, obj: griffe.Object, **_: Any) -> None:
+        if obj.docstring:
+            text = re.sub(r"(?m)^>>> .*(?:\n.+)*", r"```pycon\n\g<0>\n```", obj.docstring.value)
+            obj.docstring.value = link_page_names(text, to_root="../")

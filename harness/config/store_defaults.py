@@ -338,7 +338,9 @@ def _require_adapter_supports_fault(plan: Plan, name: str, capabilities: Adapter
     if missing := sorted(required_methods - set(capabilities.methods)):
         raise UsageError(f"the adapter of {plan.system} has no methods for {name} faults ({', '.join(missing)})")
     if parse_fault_type_from_name(name) == MAINTENANCE.name and not capabilities.maintenance:
-        raise UsageError(f"{plan.system} cannot have {name} faults: {NO_MAINTENANCE_ACTIONS} (docs/reference/adapters.md)")
+        raise UsageError(
+            f"{plan.system} cannot have {name} faults: {NO_MAINTENANCE_ACTIONS} (docs/reference/adapters.md)"
+        )
 
 
 def _required_adapter_methods(

@@ -14,20 +14,15 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from tests.support.source_tree import ROOT, repository_files
+from docs.site.pages import read_pages
+from tests.support.source_tree import ROOT
 
-# Markdown in these folders is the output of a run, or the licence of test data.
-EXCLUDED_FOLDERS = ("results/", "tests/")
 CODE_BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 TRAILING_FILE_NAME = re.compile(r"`([\w.-]+\.\w+)`:\s*\Z")
 INLINE_COMMAND = re.compile(r"`((?:\./splitbrain|\.venv\S*/python) [^`]+)`")
 SHELL_COMMENT = re.compile(r"\s+#\s*(?:exit (\d))?.*$")
 
-PAGES = {
-    path: (ROOT / path).read_text(encoding="utf-8")
-    for path in repository_files()
-    if path.endswith(".md") and not path.startswith(EXCLUDED_FOLDERS)
-}
+PAGES = read_pages(ROOT)
 
 
 @dataclass(frozen=True)
@@ -93,9 +88,3 @@ def _parse_shell_block(block: str) -> Iterator[Command]:
 def _side_of_diff(diff: str, sign: str) -> str:
     """Returns the old text of a diff for the sign "-", and the new text for "+"."""
     return "".join(f"{line[1:]}\n" for line in diff.splitlines() if line[:1] in {sign, " ", ""})
-
-
-def heading_anchors(page_text: str) -> set[str]:
-    """Returns the anchors that GitHub generates for the headings of a page."""
-    headings = re.findall(r"^#+ (.*)$", CODE_BLOCK.sub("", page_text), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}

@@ -31,6 +31,8 @@ class SupportsLeases(Protocol):
 
 @declaration_only
 class SupportsLeaseRevocation(Protocol):
+    """Adds revocations to `lease`."""
+
     def lease_revoke(self, client: Any, lease: str, /) -> MaybeAwaitable[bool]:
         """Ends the lease and deletes its keys. Returns whether the lease existed."""
 
@@ -48,5 +50,7 @@ class SupportsExpiry(Protocol):
 
 @declaration_only
 class SupportsExpiryRenewal(Protocol):
+    """Adds changes of a key's time to live to `expiry`."""
+
     def expiry_renew(self, client: Any, key: str, ttl: int | None, /) -> MaybeAwaitable[bool]:
         """Replaces the key's time to live, or removes it for None. Returns False if there was nothing to change."""

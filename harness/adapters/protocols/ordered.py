@@ -27,12 +27,16 @@ class Condition(msgspec.Struct, frozen=True):
 
 
 class Get(msgspec.Struct, frozen=True):
+    """Asks for the entry at one key."""
+
     key: str
     revision: int | None = None  # get:old
     keys_only: bool = False  # get:keys-only
 
 
 class Put(msgspec.Struct, frozen=True):
+    """Sets a key's value, if the condition holds."""
+
     key: str
     value: str
     condition: Condition | None = None  # put:if-absent, put:if-exists, put:if-version, put:if-value
@@ -41,6 +45,8 @@ class Put(msgspec.Struct, frozen=True):
 
 
 class Delete(msgspec.Struct, frozen=True):
+    """Removes a key, if the condition holds."""
+
     key: str
     condition: Condition | None = None  # delete:if-version, delete:if-value
     previous: bool = False  # delete:previous
@@ -149,29 +155,39 @@ class SupportsOrdered(Protocol):
 
 @declaration_only
 class SupportsOrderedDelete(Protocol):
+    """Adds deletes of single keys to `ordered`."""
+
     def ordered_delete(self, client: Any, request: Delete, /) -> MaybeAwaitable[Reply]:
         """Removes the key if the condition holds. Without `count`, it may also be `applied` to a missing key."""
 
 
 @declaration_only
 class SupportsOrderedScan(Protocol):
+    """Adds scans of ranges to `ordered`."""
+
     def ordered_scan(self, client: Any, request: Scan, /) -> MaybeAwaitable[Reply]:
         """Replies with one page, as the store has sent it. Splitbrain asks for the next one."""
 
 
 @declaration_only
 class SupportsOrderedDeleteRange(Protocol):
+    """Adds deletes of ranges to `ordered`."""
+
     def ordered_delete_range(self, client: Any, request: DeleteRange, /) -> MaybeAwaitable[Reply]:
         """Removes all keys in the range."""
 
 
 @declaration_only
 class SupportsOrderedTransaction(Protocol):
+    """Adds transactions to `ordered`."""
+
     def ordered_transaction(self, client: Any, request: Transaction, /) -> MaybeAwaitable[Reply]:
         """Replies with `applied` and `replies`."""
 
 
 @declaration_only
 class SupportsOrderedCompact(Protocol):
+    """Adds compactions to `ordered`."""
+
     def ordered_compact(self, client: Any, revision: int, /) -> MaybeAwaitable[Reply]:
         """Discards the whole store's history before the revision."""

@@ -49,9 +49,11 @@ SQLITE = Dialect(
     reads=READS,
     updates=(*UPDATES, *standard.SAVEPOINT_UPDATES),
 )
+"""The schemas and statements for SQLite."""
 DUCKDB = Dialect(
     schemas=standard.SCHEMAS,
     styles=(*STYLES, Style("read-only", "BEGIN READ ONLY", begin=["begin transaction read only"], is_read_only=True)),
     reads=READS,
     updates=(*UPDATES, standard.MERGE),
 )
+"""The schemas and statements for DuckDB."""

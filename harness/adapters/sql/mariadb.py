@@ -98,3 +98,4 @@ UPDATES = (
 MARIADB = Dialect(
     SCHEMAS, STYLES, READS, UPDATES, "concat({}, {})", lambda text: quote_text(text.replace("\\", "\\\\"))
 )
+"""The schemas and statements for MariaDB."""

@@ -214,3 +214,4 @@ def _quote(text: str) -> str:
 
 
 POSTGRESQL = Dialect(SCHEMAS, STYLES, READS, UPDATES, quote=_quote)
+"""The schemas and statements for PostgreSQL."""

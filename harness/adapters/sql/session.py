@@ -16,6 +16,8 @@ PARAMETER = re.compile(r"(?<!:):([a-z]+)\b")
 
 
 class Result(NamedTuple):
+    """The database's response to one statement."""
+
     row_count: int
     """The number of rows that the statement has returned or matched."""
     rows: Sequence[Sequence[Any]] = ()
@@ -26,6 +28,8 @@ class Duplicate(RolledBack):
 
 
 class Session(ABC):
+    """One connection, which sends and records statements. Subclass it for your database library."""
+
     dialect: Dialect
     placeholder = "?"
 
