@@ -5,6 +5,7 @@ from pathlib import Path
 
 import msgspec
 import pandas as pd
+import pytest
 
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.analysis.findings import Finding
@@ -23,6 +24,7 @@ def documented_names(page: str) -> dict[str, set[str]]:
     return sections
 
 
+@pytest.mark.slow
 def test_keys_and_columns_are_those_of_a_new_run(tmp_path: Path) -> None:
     run_command_line(["run", "--cluster", "sim", "--time", "10", "--seed", "1", "--out", str(tmp_path)])
     result = run(tmp_path / "latest")

@@ -30,7 +30,7 @@ def read_anchors(page: Path) -> set[str]:
 
 @pytest.mark.slow
 def test_site_builds_with_every_command_and_public_name(site: Path) -> None:
-    assert COMMANDS.keys() <= read_anchors(site / "docs/reference/commands.html")
+    assert COMMANDS.keys() <= read_anchors(site / "docs" / "reference" / "commands.html")
     modules = (checker, protocols, runs, sql, stores, systems, testing)
     names = {f"{module.__name__}.{name}" for module in modules for name in module.__all__}
     names = names - {"splitbrain.checker.check"} | {"splitbrain.checker.check.check"}
@@ -47,7 +47,7 @@ def test_search_works_from_disk_without_other_hosts(site: Path) -> None:
         page.on("request", lambda request: urls.append(request.url))
         page.goto((site / "index.html").as_uri())
         page.click(".md-search__button")
-        page.get_by_role("combobox").fill("pandas")
+        page.get_by_role("combobox").fill("How do I load a run into pandas?")
         page.locator("ol a", has_text="Load a run into pandas").first.click()
         page.wait_for_selector("#load-a-run-into-pandas")
     assert [url for url in urls if not url.startswith(("file:", "blob:"))] == []

@@ -49,14 +49,11 @@ def render_site(pages: dict[str, str], settings: str, out: Path) -> None:
 
 
 def _embed_search_worker(site: Path) -> None:
-    """Starts the search worker from a blob, because browsers refuse to start one from a `file:` URL.
-
-    Zensical would load a workaround from another host, unless the site has a script named `iframe-worker`.
-    """
+    """Makes search work from disk. Zensical loads a script for that from another host, unless one has this name."""
     (worker,) = site.glob("assets/javascripts/workers/search.*.js")
-    blob = f"new Blob([{json.dumps(worker.read_text(encoding='utf-8'))}])"
-    script = f"window.Worker = class extends Worker {{ constructor() {{ super(URL.createObjectURL({blob})); }} }};\n"
-    (site / "iframe-worker.js").write_text(script)
+    source = json.dumps(worker.read_text(encoding="utf-8"))
+    wrapper = (HERE / "search_worker.js").read_text()
+    (site / "iframe-worker.js").write_text(f"const SEARCH_WORKER_SOURCE = {source};\n{wrapper}")
 
 
 if __name__ == "__main__":
