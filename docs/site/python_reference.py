@@ -83,10 +83,10 @@ class FieldComments(griffe.Extension):
     """Uses the comment after a field, or else the one above it, as its docstring."""
 
     def on_attribute_instance(self, *, node: ast.AST | griffe.ObjectNode, attr: griffe.Attribute, **_: Any) -> None:
-        if attr.docstring or not isinstance(node, ast.stmt):
+        if attr.docstring or not isinstance(node, ast.stmt) or isinstance(attr.filepath, list):
             return
         lines = attr.lines_collection[attr.filepath]
-        comment = lines[node.end_lineno - 1][node.end_col_offset :].partition("# ")[2]
+        comment = lines[(node.end_lineno or node.lineno) - 1][node.end_col_offset :].partition("# ")[2]
         if not comment or comment.startswith(("noqa", "type:")):
             above = (line.strip() for line in reversed(lines[: node.lineno - 1]))
             block = list(itertools.takewhile(lambda line: line.startswith("#"), above))
