@@ -6,6 +6,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations
+from splitbrain.harness.analysis.symptoms import DAMAGE
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
@@ -55,6 +57,9 @@ def has_failed_before_any_fault(run: RunFiles) -> bool:
     starts_ns += [
         _find_start_ns(fault) for fault in run.faults if fault.phase_time_ns(FaultPhase.REQUESTED) is not None
     ]
+    rules = (incident.finding.rule if incident.finding else "", (run.invalid_verdict or {}).get("rule", ""))
+    if any(common_name_for_related_violations(rule) in DAMAGE for rule in rules):
+        return not starts_ns  # Its first wrong response may have been mere lag, which a later fault made permanent.
     return all(start_ns > proven_ns for start_ns in starts_ns)
 
 

@@ -13,6 +13,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 from splitbrain.harness.failures import experiment, other_violations
 from splitbrain.harness.failures.episode_names import name_faults
+from splitbrain.harness.failures.suspect_faults import has_failed_before_any_fault
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import Conclusion, Trial, conclude_experiment, read_experiment
 from splitbrain.harness.reports.records import RecordedFault
@@ -21,6 +22,7 @@ from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
+from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
 from tests.support.harness.sample_run_folder import write_run_folder
 
 ORDER = {"order": ["n1", "n2", "n3", "n4", "n5"]}
@@ -196,6 +198,14 @@ def test_violation_before_any_fault_takes_no_further_run(store):
     (store.folder / "faults.jsonl").write_text("")
     assert store.experiment(lambda _: PASS).conclusion == Conclusion.NEEDS_NO_FAULT
     assert (store.scenarios, store.rendered) == ([], [store.folder])
+
+
+@pytest.mark.parametrize("final_value, needs_no_fault", [(2, True), (1, False)])
+def test_update_that_lagged_before_a_kill_may_have_been_lost_by_it(tmp_path, final_value, needs_no_fault):
+    later_reads = [(9.0, 9.01, "read", None, final_value, node) for node in ("n1", "n2", "n3")]
+    kill = ("kill", "kill", {"nodes": ["n2"]}, 4.0, 5.0)
+    run = read_run(write_black_box_run(tmp_path, [*STALE_READ_AT_N1[:3], *later_reads], faults=[kill]))
+    assert has_failed_before_any_fault(run) == needs_no_fault
 
 
 def test_other_violations_of_one_run_are_named_in_one_line(store):
