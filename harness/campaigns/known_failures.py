@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.failure_signature import matches_known_failure_entry
+from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, matches_known_failure_entry
 from splitbrain.harness.analysis.findings import MISSED_UPDATE
 from splitbrain.harness.analysis.legacy_results import RECOVERY_STEPS, migrate_legacy_failure_signatures
 from splitbrain.harness.reports.text.findings import NODE_ROLE_PHRASES, RULE_PHRASES
@@ -117,12 +117,15 @@ def lookup_failure_triage_status(known: Sequence[KnownFailure], signature: str, 
     """
     if any(entry.status == TriageStatus.KNOWN and build in entry.planted for entry in known):
         return TriageStatus.KNOWN
-    statuses = {
-        entry.status
+    matching = [
+        entry
         for entry in known
         if (not entry.planted or build in entry.planted)
         and any(matches_known_failure_entry(pattern, signature) for pattern in entry.signatures)
-    }
+    ]
+    if signature.endswith(f"/{AFTER_CRASH}"):  # Its own entry overrules the one for all losses.
+        matching = [entry for entry in matching if signature in entry.signatures] or matching
+    statuses = {entry.status for entry in matching}
     if TriageStatus.FIXED in statuses:
         return TriageStatus.FIXED
     return TriageStatus.KNOWN if statuses else None

@@ -13,7 +13,6 @@ import typer
 from msgspec.structs import replace
 from rich.markup import escape
 
-from splitbrain.harness.analysis.failure_signature import AFTER_CRASH
 from splitbrain.harness.campaigns.failure_groups import (
     METADATA_FILE,
     SUMMARY_FILE,
@@ -176,10 +175,6 @@ def _make_entries_for_groups(
     entries = []
     for group_id in ids:
         entry = _make_known_failure(groups_by_id[group_id], status)
-        any_loss = entry.signature.removesuffix(f"/{AFTER_CRASH}")
-        if any(any_loss in old.signatures for old in known):
-            # The new mark must replace an entry for all losses, which could otherwise overrule it.
-            entry = replace(entry, signature=any_loss)
         old_note = next((old.note for old in known if old.note and entry.overlaps_with(old)), "")
         entries.append(replace(entry, note=note or old_note))
     return entries

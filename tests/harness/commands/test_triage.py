@@ -122,7 +122,9 @@ def test_earlier_signatures_of_a_loss_still_match(tmp_path: Path, rule: str) -> 
     }
 
 
-def test_known_loss_after_a_crash_covers_no_loss_without_one(tmp_path: Path) -> None:
+@pytest.mark.parametrize("entries", [[], [KnownFailure("lost-update", status=TriageStatus.FIXED)]])
+def test_known_loss_after_a_crash_covers_no_loss_without_one(tmp_path: Path, entries: list[KnownFailure]) -> None:
+    write_known_failures(tmp_path / "known.toml", entries)
     loss = replace(STALE_FOLLOWER_READ, rule="lost-update", part="")
     after_crash = replace(loss, part="after-crash")
     run_campaign_with_findings(tmp_path, [after_crash])
@@ -130,10 +132,5 @@ def test_known_loss_after_a_crash_covers_no_loss_without_one(tmp_path: Path) -> 
     assert run_campaign_with_findings(tmp_path, [after_crash]).outcome == "pass"
     report = run_campaign_with_findings(tmp_path, [after_crash, loss])
     assert (report.outcome, len(report.groups)) == ("violation", 1)
-
-
-def test_mark_replaces_an_entry_for_all_losses(tmp_path: Path) -> None:
-    write_known_failures(tmp_path / "known.toml", [KnownFailure("lost-update", status=TriageStatus.FIXED)])
-    run_campaign_with_findings(tmp_path, [replace(STALE_FOLLOWER_READ, rule="lost-update", part="after-crash")])
-    triage.list_or_mark_campaign_failures("nightly", known_="all", results=str(tmp_path / "results"))
-    assert [entry.status for entry in read_known_failures(tmp_path / "known.toml")] == [TriageStatus.KNOWN]
+    triage.list_or_mark_campaign_failures("nightly", fixed="all", results=str(tmp_path / "results"))
+    assert run_campaign_with_findings(tmp_path, [after_crash]).outcome == "violation"
