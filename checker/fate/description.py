@@ -37,7 +37,8 @@ def describe_case(case: Case, classifier: Classifier, noun: str = "update") -> F
     trace, miss, wrong = case.trace, case.miss, case.wrong[0]
     before = [response for response in trace.responses if response.op.invoked < wrong.op.invoked]
     after = [response for response in trace.responses if response.op.invoked > get_end(wrong.op)]
-    earliest = min((other.wrong[0] for other in trace.misses), key=lambda response: get_end(response.op))
+    all_wrong = (response for other in trace.misses for response in other.wrong)
+    earliest = min(all_wrong, key=lambda response: get_end(response.op))
     unknown = [
         op for op in trace.updates if op.type == INFO and op is not miss.update and op.invoked < get_end(wrong.op)
     ]

@@ -98,7 +98,7 @@ def _describe_final_state(response: LastResponse, fate: Fate) -> str:
         return f"returned {response.value}"
     if not response.is_final:
         verb = "had" if response.has_update else "lacked"
-        return f"was not observed, but {verb} it at {format_time(response.event.return_time or 0)}"
+        return f"served no final read, and {verb} it at {format_time(response.event.return_time or 0)}"
     if response.has_update:
         return "had the update"
     return "still lagged" if fate.anomaly is Anomaly.STALE else "lacked the update"
@@ -119,10 +119,11 @@ def _observe_unknown_updates(fate: Fate, start_ns: int) -> Observation | None:
     updates = [event for event in updates if not event.text.startswith(("append ", "add "))]
     if not updates or fate.anomaly is Anomaly.STALE:
         return None
-    names = [event.text for event in updates[:MAX_NAMED_UPDATES]]
+    first, *later = updates[:MAX_NAMED_UPDATES]
+    names = [first.text, *(f"{event.text} (at {format_time(event.invoke_time or start_ns)})" for event in later)]
     if len(updates) > MAX_NAMED_UPDATES:
-        names.append("more")
-    return Observation(updates[0].invoke_time or start_ns, f"sent, with unknown outcome: {join_with_and(names)}")
+        names.append("more after that")
+    return Observation(first.invoke_time or start_ns, f"sent, with unknown outcome: {join_with_and(names)}")
 
 
 def _observe_node_failure(incident: Incident, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]) -> Observation:

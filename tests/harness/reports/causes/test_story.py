@@ -127,6 +127,16 @@ def test_story_has_the_first_wrong_response_although_the_value_was_seen_later(lo
     ]
 
 
+def test_first_wrong_response_is_the_one_that_returned_first(load):
+    story = tell_story(load([*LOST_WRITE, (8.0, 9.05, "read", None, 1, "n3")]))
+    assert "9.010 s: first wrong response for this key: read 1 at n2." in story.lines
+
+
+def test_each_update_with_an_unknown_outcome_has_its_own_time(load):
+    story = tell_story(load([*LOST_WRITE, (5.0, None, "write", 3, None, "n1"), (6.0, None, "write", 4, None, "n1")]))
+    assert "5.000 s: sent, with unknown outcome: write of 3 and write of 4 (at 6.000 s)." in story.lines
+
+
 def test_story_of_a_counter_has_the_last_good_sum(load):
     operations = [(1.0, 1.01, "add", 3, None, "n1"), (2.0, 2.01, "read", None, 3, "n1")]
     story = tell_story(load([*operations, (3.0, 3.01, "read", None, 0, "n1")], model="counter"))
@@ -145,7 +155,7 @@ def test_only_final_reads_say_what_a_node_has_at_the_end(load):
     for response in run.invalid_verdict["fate"]["last_responses"]:
         response["is_final"] = response["event"]["node"] == "n2"
     assert tell_story(run).lines[-1] == (
-        "At the end: n2 lacked the update; n1 was not observed, but lacked it at 9.110 s; n3 was not observed."
+        "At the end: n2 lacked the update; n1 served no final read, and lacked it at 9.110 s; n3 was not observed."
     )
 
 
