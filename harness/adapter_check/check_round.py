@@ -17,6 +17,7 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import (
 from splitbrain.harness.adapter_check.findings import AdapterFinding, FindingCollector
 from splitbrain.harness.adapter_check.step_catalog import CheckStep
 from splitbrain.harness.adapters.clients.adapter_bugs import IGNORED_HTTP_ERROR
+from splitbrain.harness.analysis.client_errors import CAS_REJECTIONS
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.util.errors import HostError
 from splitbrain.workloads.catalog import WORKLOADS
@@ -121,7 +122,13 @@ def _record_aborted_step(
     The problem is only a warning if the store may have caused the error. If a node exited, and the adapter declares
     that its nodes exit by design (`fails_fast`), only a note is added.
     """
-    if isinstance(error, NoResponseError):
+    if isinstance(error, NoResponseError) and str(error).startswith(tuple(CAS_REJECTIONS)):
+        cause = "the store compares wrongly"
+        if len(fixture.cluster.nodes) > 1:
+            cause = "the nodes do not share their data (a store without replication needs --nodes 1)"
+        problem = f"is refused although the expected value was just written: {error}"
+        collector.add_finding(error.method, problem, "Compare the value in the form in which it is stored", cause)
+    elif isinstance(error, NoResponseError):
         is_adapter_bug = ADAPTER_BUG_ERRORS.match(str(error)) or fixture.sends_no_request(error.method, error.value)
         store_explanation = None if is_adapter_bug else "the store does not respond"
         problem = f"gets no response although there is no fault: {error}"

@@ -277,6 +277,17 @@ def test_an_operation_that_never_succeeds_is_a_warning_unless_its_error_shows_an
     assert finding.problem == f"gets no response although there is no fault: {error}"
 
 
+def test_a_mismatch_is_a_response(adapter: PreparedAdapter, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(IdleCluster, "nodes", ("n1", "n2", "n3"), raising=False)
+
+    def get_mismatch(_fixture: object, _collector: object) -> None:
+        raise NoResponseError("cas", "cas-mismatch")
+
+    (warning,) = run_on_idle_cluster(adapter, get_mismatch).warnings
+    assert "respon" not in warning.message
+    assert "--nodes 1" in warning.message
+
+
 def test_steps_after_an_aborted_step_run_in_the_next_round(adapter: PreparedAdapter) -> None:
     errors = [ClusterError("a client died")]
     steps_run = []
