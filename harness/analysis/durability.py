@@ -63,6 +63,7 @@ def make_untested_fault_finding(unsupported: UnsupportedFault) -> Finding:
 
 def describe_untested_durability(log: RunLog) -> Iterator[str]:
     """Yields the caveats of a pass."""
+    yield from _describe_unpromised_survival(log)
     tested_nodes = _find_tested_nodes(log)
     for role in log.plan.topology.roles:
         cuts = [(node, losses) for node, losses in _list_cuts_of_durable_nodes(log) if node in role.nodes]
@@ -82,6 +83,15 @@ def describe_untested_durability(log: RunLog) -> Iterator[str]:
         yield f"not tested: durability, since {NEEDS_IO_URING}"
     elif log.disks.io_uring_nodes and log.plan.system != Plan().system:  # The built-in store syncs without it.
         yield f"not tested: the use of io_uring; {_describe_io_uring_refusal(log)}"
+
+
+def _describe_unpromised_survival(log: RunLog) -> Iterator[str]:
+    cuts = _list_cuts_of_durable_nodes(log)
+    if log.survives_power_cuts or not cuts:
+        return
+    yield "no loss was excused: despite survives_power_cuts = False, a lost update would have been a violation"
+    if not any(losses.damaged_file_count or losses.reverted_name_count for _, losses in cuts):
+        yield f"not tested: the loss of unsynced data, since no power cut met any; {ADVICE_LONGER_RUN}"
 
 
 def make_notes_about_disk_model(log: RunLog) -> list[Finding]:

@@ -139,6 +139,7 @@ class RunLog(msgspec.Struct):
     # `findings` holds only what was found while the run was in progress. The later analysis does not add to it.
     findings: list[Finding] = []
     caveats: list[str] = []  # those that were noticed during the run; see `caveats.py`
+    survives_power_cuts: bool = True  # as the adapter declares
     recovery: Recovery = msgspec.field(default_factory=Recovery)
     interrupted: bool = False
     stopped_at_violation: bool = False

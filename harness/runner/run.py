@@ -147,6 +147,7 @@ def run_scenario(
     adapter = adapter.with_settings(workloads=list(plan.workloads), disabled_requests=disabled_requests)
     log = create_empty_run_log(plan, scenario.faults, scenario.periods)
     log.recovery.declared_timeout_seconds = adapter.capabilities.recovery_timeout_seconds
+    log.survives_power_cuts = adapter.capabilities.survives_power_cuts
     log.caveats += adapter.capabilities.notes
     metadata = collect_run_metadata(scenario, adapter, argv, command or format_run_command(plan))
     metadata["trial"] = check_adapter(adapter, log, progress)

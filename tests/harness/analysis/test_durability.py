@@ -159,3 +159,15 @@ def test_cut_of_the_only_node_counts_only_if_it_had_time_to_sync(uptime_ns: int,
         evidence = {"lost": {"n1": msgspec.to_builtins(losses)}}
         log.fault_steps.append(FaultProgress(fault, phase, at_ns, evidence=evidence))
     assert (not evaluate_durability_criteria(log)) == is_tested
+
+
+def test_pass_without_a_promise_of_durability_says_what_the_cuts_met() -> None:
+    log = create_empty_run_log(Plan(nodes=1, faults=("power",)), ())
+    log.survives_power_cuts = False
+    assert not list_caveats(log, {})
+    log.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 7, 0, [], has_recent_syncs=True)))
+    unexcused, untested = list_caveats(log, {})
+    assert unexcused.startswith("no loss was excused")
+    assert untested.startswith("not tested: the loss of unsynced data")
+    log.disks.power_cuts.append(("n1", PowerCutLosses(1, 1, 7, 0, ["log"], has_recent_syncs=True)))
+    assert list_caveats(log, {}) == [unexcused]
