@@ -42,8 +42,11 @@ PROGRESS_UPDATES_PER_SECOND = 4
 OPS_PER_PROGRESS_UPDATE = 1_000
 
 
-def run_load(loop: LoopState, until_ns: int) -> None:
-    """Invokes operations and injects faults as they become due, until `until_ns` after the start of the run."""
+def run_load(loop: LoopState, until_ns: int, note: str = "") -> None:
+    """Invokes operations and injects faults as they become due, until `until_ns` after the start of the run.
+
+    The progress line shows `note`.
+    """
     load, idle_workers = loop.load, loop.idle_workers
     while (now_ns := loop.elapsed_ns()) < until_ns and not loop.should_stop_load():
         if loop.has_found_violation():
@@ -53,7 +56,7 @@ def run_load(loop: LoopState, until_ns: int) -> None:
         run_due_fault_actions(loop, now_ns)
         while invocation := load.next_invocation(now_ns, idle_workers):
             invoke_operation(loop, invocation)
-        update_progress_line(loop, now_ns)
+        update_progress_line(loop, now_ns, note)
         wake_at_ns = min(until_ns, load.next_due_ns(idle_workers), loop.fault_scheduler.next_due_ns)
         await_and_handle_cluster_events(loop, loop.start_ns + wake_at_ns)
 
@@ -69,7 +72,7 @@ def run_fault_free_baseline(loop: LoopState) -> None:
         return
     run_load(loop, log.baseline_end_ns)
     if not log.fault_steps and (unmet := check_enough_ops_succeeded_before_faults(log)):
-        _announce_extension(loop, unmet)
+        log.extended_for += [criterion.name for criterion in unmet]
     while (
         check_enough_ops_succeeded_before_faults(log)
         and not log.fault_steps  # A triggered fault can start early, and a new scheduler would start it again.
@@ -81,7 +84,7 @@ def run_fault_free_baseline(loop: LoopState) -> None:
         log.extend_baseline(delay_ns)
         loop.fault_scheduler = FaultScheduler(log.schedule, log.faults_end_ns)
         log.extended_ns = loop.end_ns - loop.plan.end_ns
-        run_load(loop, log.baseline_end_ns)
+        run_load(loop, log.baseline_end_ns, "extended until enough of each kind succeed")
 
 
 def run_load_until_fault_finishes(loop: LoopState) -> None:
@@ -96,7 +99,7 @@ def run_load_until_fault_finishes(loop: LoopState) -> None:
         and loop.elapsed_ns() < deadline_ns
         and not loop.should_stop_load()
     ):
-        run_load(loop, loop.elapsed_ns() + RETRY_INTERVAL_NS)
+        run_load(loop, loop.elapsed_ns() + RETRY_INTERVAL_NS, "extended until the fault is over")
         loop.log.extended_ns = max(0, loop.elapsed_ns() - loop.plan.end_ns)
 
 
@@ -174,7 +177,7 @@ def _describe_unhealed_faults(loop: LoopState) -> list[str]:
     return descriptions
 
 
-def update_progress_line(loop: LoopState, now_ns: int) -> None:
+def update_progress_line(loop: LoopState, now_ns: int, note: str = "") -> None:
     """Updates the progress line four times per second of cluster time, and after every 1,000 operations.
 
     Counting operations keeps the line from freezing in the simulator, where one simulated second can take minutes of
@@ -186,6 +189,8 @@ def update_progress_line(loop: LoopState, now_ns: int) -> None:
         return
     loop.last_progress_tick = tick
     parts = [format_count(operation_count, "operation")]
+    if note:
+        parts.append(note)
     if roles := loop.plan.topology.roles_with_leader:
         leaders = [loop.log.leader_before(NEVER_NS, role)[1] or "?" for role in roles]
         parts.append(f"{'leader' if len(leaders) == 1 else 'leaders'} {' '.join(leaders)}")

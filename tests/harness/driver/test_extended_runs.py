@@ -28,6 +28,10 @@ pytestmark = pytest.mark.slow
 class RecordingProgress(SilentProgress):
     def __init__(self) -> None:
         self.messages: list[str] = []
+        self.statuses: list[str] = []
+
+    def update_progress(self, elapsed_seconds: float, total_seconds: float, status: str) -> None:
+        self.statuses.append(status)
 
     def print_message(self, message: str) -> None:
         self.messages.append(message)
@@ -129,13 +133,15 @@ def test_extra_fault_is_shortened_to_fit_into_the_run(
 
 
 def test_baseline_is_extended_until_every_kind_of_operation_has_succeeded(
-    make_run: Callable[..., RunResult],
+    make_run: Callable[..., RunResult], progress: RecordingProgress
 ) -> None:
     """Successful cas operations are rare, so at a low rate the baseline takes longer and all faults start later."""
     cluster = FakeCluster()
     result = make_run(cluster, rate=12.0)
     assert result.outcome == "pass", result.reasons
     assert "register cas operations answered before the faults" in result.extended_for
+    assert not any("still missing" in message for message in progress.messages)
+    assert any("extended until enough" in status for status in progress.statuses)
     planned = json.loads((Path(result.run) / "schedule.json").read_text())
     delay_ns = round(result.extended_seconds * SECOND)
     assert [at for at, _ in cluster.injected] == [entry["at"] + delay_ns for entry in planned]
