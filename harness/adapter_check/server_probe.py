@@ -25,7 +25,6 @@ from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.request_kinds import select_request_kinds
 
 PROBE_TIMEOUT_SECONDS = 180.0
-MAX_EVIDENCE_LENGTH = 200
 UNSUPPORTED = "left out by the probe"
 
 _evidence_by_server: dict[str, dict[str, str]] = {}
@@ -84,7 +83,7 @@ def _list_kinds(adapter: PreparedAdapter) -> list[str]:
 def _describe_missing_features(evidence: Mapping[str, str]) -> list[str]:
     names_by_reason = defaultdict(list)
     for name, reason in evidence.items():
-        names_by_reason[" ".join(reason.split())[:MAX_EVIDENCE_LENGTH]].append(name)
+        names_by_reason[reason].append(name)
     return [f"the probe left out {join_with_and(names)}: {reason}" for reason, names in names_by_reason.items()]
 
 

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from splitbrain.checker import Verdict
+from splitbrain.harness.adapters.protocol_clients.base import NOT_IN_CLIENT
 from splitbrain.harness.analysis.durability import describe_untested_durability
 from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
 from splitbrain.harness.analysis.run_log import RunLog
@@ -37,6 +38,8 @@ def _describe_disabled_requests(log: RunLog) -> Iterator[str]:
             continue
         if kind not in sent:  # Another workload may need an operation of the same name.
             kinds_by_reason.setdefault(reason, []).append(kind)
+    if kinds_by_reason.pop(NOT_IN_CLIENT, None):
+        yield f"not tested: the kinds of request {NOT_IN_CLIENT}; see `list requests --system ADAPTER`"
     for reason, kinds in kinds_by_reason.items():
         yield f"kinds of request not tested ({reason}): {join_with_and(kinds)}"
 

@@ -12,6 +12,7 @@ from rich.table import Column, Table
 from splitbrain.checker import MODELS
 from splitbrain.harness.adapters.builtin.builds import list_planted_bugs
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_and_set_up_adapter
+from splitbrain.harness.adapters.protocol_clients.base import NOT_IN_CLIENT
 from splitbrain.harness.campaigns.bug_detection_stats import (
     COLUMN_HEADINGS,
     format_bug_detection_row,
@@ -79,8 +80,12 @@ def print_available_choices(
     if json:
         print_json({category: entries})
         return
+    unsent = [str(entry["name"]) for entry in entries if entry.get("off") == NOT_IN_CLIENT]
     for entry in entries:
-        _print_list_entry(entry)
+        if entry["name"] not in unsent:
+            _print_list_entry(entry)
+    if unsent:
+        make_stdout_console().print(f"\n{NOT_IN_CLIENT}: {', '.join(unsent)}")
     if category == "faults":
         make_stdout_console().print(f"\n{AIMED_FAULTS_NOTE}")
 

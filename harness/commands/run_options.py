@@ -7,11 +7,12 @@ from typing import Annotated
 import typer
 
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.plan import FIELDS_DRAWN_BY_CHAOS, Plan
+from splitbrain.harness.config.plan import FIELDS_DRAWN_BY_CHAOS, MIN_RUN_SECONDS, Plan
 
 DEFAULT_PLAN = Plan()
 DEFAULT_WORKLOADS = ",".join(DEFAULT_PLAN.workloads)
 DEFAULT_FAULTS = ",".join(DEFAULT_PLAN.faults)
+LOWER_DEFAULT_NOTE = "The default is lower with roles or a protocol client."
 
 # `rich_help_panel` starts a new section in `--help`. The options that follow are listed in the same section.
 SystemOption = Annotated[
@@ -81,8 +82,10 @@ ConsistencyOption = Annotated[
         " 'snapshot isolation', ... (see docs/reference/consistency.md).",
     ),
 ]
-RateOption = Annotated[float, typer.Option(help="Operations per second. 0 means as many as the store can handle.")]
-ConcurrencyOption = Annotated[int, typer.Option(help="Number of clients.")]
+RateOption = Annotated[
+    float, typer.Option(help=f"Operations per second. 0 means as many as the store can handle. {LOWER_DEFAULT_NOTE}")
+]
+ConcurrencyOption = Annotated[int, typer.Option(help=f"Number of clients. {LOWER_DEFAULT_NOTE}")]
 SkipRequestsOption = Annotated[
     str, typer.Option(metavar="KIND,...", help="Never send these kinds of request, which `list requests` shows.")
 ]
@@ -94,7 +97,9 @@ VaryLoadOption = Annotated[
         " Default: whatever no other option sets.",
     ),
 ]
-TimeOption = Annotated[float, typer.Option("--time", help="Length of one run in seconds.")]
+TimeOption = Annotated[
+    float, typer.Option("--time", help=f"Length of one run in seconds, at least {MIN_RUN_SECONDS:g}.")
+]
 SeedOption = Annotated[
     int | None,
     typer.Option(

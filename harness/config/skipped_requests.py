@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities
+from splitbrain.harness.adapters.protocol_clients.base import NOT_IN_CLIENT
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import join_with_and
@@ -51,9 +52,18 @@ def fit_requests_to_adapter(plan: Plan, capabilities: AdapterCapabilities) -> Pl
     for name in plan.workloads:
         workload = WORKLOADS[name]
         for f in sorted(workload.optional_operations):
-            if workload.asked(f).replace("-", "_") not in capabilities.methods:
-                reasons[f] = "the adapter lacks the method"
+            method = workload.asked(f).replace("-", "_")
+            if method not in capabilities.methods:
+                reasons[f] = _explain_missing_method(method, capabilities)
     reasons |= capabilities.skip_requests
     return replace(
         plan, adapter_requests=tuple(capabilities.request_kinds), unsupported_requests=tuple(reasons.items())
     )
+
+
+def _explain_missing_method(method: str, capabilities: AdapterCapabilities) -> str:
+    if capabilities.protocol is None:
+        return "the adapter lacks the method"
+    if method in capabilities.protocol.client_methods:
+        return "left out by the probe or the adapter"
+    return NOT_IN_CLIENT

@@ -19,7 +19,7 @@ from typing import Any
 
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.declarations.custom_faults import CustomFault, CustomFaultDeclaration, CustomFaultStep
-from splitbrain.harness.adapters.protocol_clients.base import is_external_cluster
+from splitbrain.harness.adapters.protocol_clients.base import NOT_IN_CLIENT, ProtocolClient, is_external_cluster
 from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 from splitbrain.harness.adapters.source_lines import locate_method_definition
 from splitbrain.workloads.ordered.kinds import OPT_IN_KINDS, REQUEST_KINDS
@@ -209,6 +209,10 @@ def _list_undeclared_ordered_requests(adapter: System) -> dict[str, str]:
         if str(kind) not in REQUEST_KINDS:
             raise DeclarationError(f"ordered_requests has {kind!r}; it can have {', '.join(OPT_IN_KINDS)}")
     reasons = dict.fromkeys(OPT_IN_KINDS, "not in the adapter's ordered_requests")
+    if isinstance(adapter, ProtocolClient):
+        inherited = [getattr(base, "ordered_requests", ()) for base in type(adapter).__mro__]
+        offered = {kind for kinds in inherited if isinstance(kinds, Sequence) for kind in kinds}
+        reasons |= dict.fromkeys(reasons.keys() - offered, NOT_IN_CLIENT)
     if not any(kind.endswith(":if-version") for kind in declared):
         reasons["key:missing"] = reasons["put:if-version"]
     if adapter.settings.get("cluster") not in {"local", "docker", "sim"} and hasattr(adapter, "ordered_compact"):

@@ -23,6 +23,8 @@ class ProtocolDeclaration(msgspec.Struct, frozen=True):
     """By the attribute that changes each."""
     inherited_methods: tuple[str, ...]
     """The client's methods. It is empty if the adapter overrides one, since they depend on each other."""
+    client_methods: tuple[str, ...] = ()
+    """The client's methods, whatever the adapter does with them."""
 
 
 def list_client_members(adapter: System) -> dict[str, object]:
@@ -48,4 +50,5 @@ def read_protocol_declaration(adapter: System) -> ProtocolDeclaration | None:
     return ProtocolDeclaration(
         adapter.describe_assumptions(),
         () if is_changed or find_client_program(adapter) else tuple(methods),
+        tuple(methods),
     )

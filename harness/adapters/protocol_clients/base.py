@@ -6,6 +6,7 @@ never whether the feature works correctly: that is for the run to find out.
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -18,6 +19,8 @@ from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 PROBE_ATTEMPTS = 3
 PROBE_RETRY_SECONDS = 0.3
 SETUP_REQUEST_SECONDS = 5.0
+MAX_EVIDENCE_LENGTH = 200
+NOT_IN_CLIENT = "not sent by the protocol's client"
 ORDERED_ASSUMPTIONS = {
     "has_revisions": "one revision counter orders all changes",
     "scans_are_fresh": "listings are up to date",
@@ -38,10 +41,7 @@ class Ignored(Unsupported):
     """Raised by a probe if the server accepts a condition and never honours it, which may also be a bug."""
 
     def __init__(self, condition: str) -> None:
-        super().__init__(
-            f"the server accepts {condition} but ignores it, so clients that rely on it are unsafe;"
-            " to count that as a violation, put what was left out into the adapter's skip_probes"
-        )
+        super().__init__(f"the server accepts {condition} but ignores it, so clients that rely on it are unsafe")
 
 
 def is_external_cluster(settings: Mapping[str, Any]) -> bool:
@@ -88,6 +88,7 @@ class ProtocolClient(System):
         """Returns the evidence for each feature that the server lacks. A feature stays on if its probe fails."""
         deadline = time.monotonic() + node.seconds / 2
         unsupported = {}
+        ignored = []
         for index, (name, probe) in enumerate(self.list_probes().items()):
             if name in (*self.skip_probes, *self.settings.get("disabled_requests", ())):
                 continue
@@ -98,12 +99,17 @@ class ProtocolClient(System):
                     with self._connect_for_setup(node, nodes) as client:
                         probe(client, f"{self.run_prefix}probe{index}x{attempt}")
                 except Unsupported as error:
-                    unsupported[name] = str(error)
+                    unsupported[name] = " ".join(str(error).split())[:MAX_EVIDENCE_LENGTH]
+                    if isinstance(error, Ignored):
+                        ignored.append(name)
                 except Exception as error:  # noqa: BLE001 - Any other error may be a bug of the store.
                     print(f"the probe for {name} failed: {error!r}", flush=True)
                     time.sleep(PROBE_RETRY_SECONDS)
                     continue
                 break
+        declaration = f"skip_probes = {json.dumps([*self.skip_probes, *ignored])}"
+        for name in ignored:
+            unsupported[name] += f"; to count that as a violation, put this into the adapter: {declaration}"
         return unsupported
 
     @contextmanager

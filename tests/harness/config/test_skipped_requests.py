@@ -8,6 +8,9 @@ from msgspec.structs import replace
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.loader import read_capabilities
+from splitbrain.harness.adapters.protocol_clients.base import ProtocolClient
+from splitbrain.harness.analysis.caveats import list_caveats
+from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.config.load_variation import list_flexible_workloads, list_optional_requests
@@ -85,3 +88,17 @@ def test_the_kinds_are_listed_with_their_workloads(capsys):
     entries = {entry["name"]: entry for entry in json.loads(capsys.readouterr().out)["requests"]}
     assert "register" in entries["cas:missing-key"]["optional_in"]
     assert "register" in entries["write"]["needed_by"]
+
+
+def test_an_adapter_is_not_blamed_for_what_its_protocol_client_lacks():
+    class Client(ProtocolClient):
+        ordered_requests = ("put:if-absent",)
+        ordered_get = ordered_put = ordered_delete = ordered_scan = lambda *_: None
+
+    class Narrowed(Client):
+        ordered_requests = ()
+
+    plan = fit_plan_to_adapter(Plan(system="store.py"), read_capabilities(Narrowed()))
+    of_client, of_adapter = list_caveats(create_empty_run_log(plan, ()), {})
+    assert "kinds of request not sent by the protocol's client" in of_client
+    assert of_adapter.endswith("(not in the adapter's ordered_requests): put:if-absent")

@@ -208,7 +208,9 @@ def test_the_probe_does_not_take_a_bug_for_a_missing_feature(store, server, node
     evidence = store.probe_server(node, [node])
     assert list(evidence) == ["put:if-absent"] * is_left_out
     note = "".join(_describe_missing_features(evidence))
-    assert ("If-None-Match but ignores it" in note and "skip_probes" in note) == (pattern == "i")
+    assert ("If-None-Match but ignores it" in note and note.endswith('skip_probes = ["put:if-absent"]')) == (
+        pattern == "i"
+    )
     store.skip_probes = ["put:if-absent"]
     assert not store.probe_server(node, [node])
 
