@@ -25,6 +25,7 @@ ALGORITHM = "rounds"
 
 CONDITION_IGNORED = "condition-ignored"
 MISSING_KEY_MATCHED = "missing-key-matched"
+IGNORED_CONDITIONS = frozenset({CONDITION_IGNORED, MISSING_KEY_MATCHED})
 KEY_OMITTED = "key-omitted"
 WRONG_ENTRY = "wrong-entry"
 WRONG_VERSION = "wrong-version"

@@ -17,6 +17,7 @@ from splitbrain.checker.fate.record import Anomaly
 from splitbrain.checker.fate.verdicts import RULE_BY_ANOMALY, classify_invalid_keys
 from splitbrain.checker.leases import anomalies as lease_anomalies
 from splitbrain.checker.ordered.anomalies import ALGORITHM as ORDERED_ALGORITHM
+from splitbrain.checker.ordered.anomalies import IGNORED_CONDITIONS
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
 from splitbrain.harness.analysis.consistency import (
     LEVELS_WITH_LINEARIZABLE_UPDATES,
@@ -141,6 +142,7 @@ def _ordered_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
                 key=example["key"],
                 headline=example["headline"],
                 proof=_make_proof(example["proof"]),
+                occurs_without_loss=rule in IGNORED_CONDITIONS and not example["loss_windows"],
             )
             finding = _add_role(finding, example["invoke_time"], example["return_index"], roles)
             yield rename_if_due_to_crashes(finding, example["loss_windows"], roles)
@@ -226,6 +228,7 @@ def _convert_verdict(base: Finding, verdict: Verdict, roles: NodeRoles) -> Findi
         key="" if key is None else str(key),
         headline=fate.headline if fate else "",
         proof=_make_proof(op.get("invoke_index") for op in (*verdict.core, wrong)),
+        is_update_unknown=fate is not None and fate.update is None,
     )
     if rule == rules.TWICE and WORKLOADS[base.subject].model in PILE_MODELS:
         headline = f"An element came out of {key} twice: its removal was lost, or its insertion took effect twice"
@@ -286,4 +289,4 @@ def _sample_missed_updates(base: Finding, classifier: Classifier, roles: NodeRol
                 f" an earlier update. {case.reason}"
             )
             proof = _make_proof(each.invoke_index for each in (case.miss.update, op) if each)
-            yield replace(finding, evidence=evidence, proof=proof)
+            yield replace(finding, evidence=evidence, proof=proof, is_update_unknown=case.miss.update is None)

@@ -8,6 +8,7 @@ A symptom is a violation that another one explains. *Damage* is a lost update or
 | a value that was replaced twice, or responses without an order | an ignored condition |
 | an element that came out of a queue twice | any damage |
 | a stale read | damage at the same node and time, or that node's earlier divergence |
+| an ignored condition that no lost update accounts for | damage to the same key |
 | other anomalies, such as a wrong refusal or a gap in a watch | worse damage at the same time |
 | a revision that goes back, or a wrong watch, around a restart of all nodes | a loss at any time |
 | an undecided old value, or a stale read | a stale read in a related role (`stale_read_roles.py`) |
@@ -30,7 +31,7 @@ from msgspec.structs import replace
 from splitbrain.checker import rules
 from splitbrain.checker.ordered.anomalies import (
     CONDITION_IGNORED,
-    MISSING_KEY_MATCHED,
+    IGNORED_CONDITIONS,
     OF_ONE_RESPONSE,
     REVISION_REUSED,
     REVISION_WENT_BACK,
@@ -57,7 +58,7 @@ RULES_WITHOUT_CAUSE = frozenset({rules.STALE_OR_LOST, rules.REPLACED_TWICE, rule
 def separate_symptoms(log: RunLog, findings: Sequence[Finding]) -> tuple[list[Finding], list[Finding]]:
     """Returns the findings that remain, and one symptom for each rule and workload.
 
-    Among anomalies with the same signature, the first one remains.
+    Among anomalies with the same signature, the first one remains, unless only a later one identifies the update.
     """
     findings = name_divergence(findings)
     anomalies = [finding for finding in findings if finding.check == Check.HISTORY]
@@ -66,7 +67,10 @@ def separate_symptoms(log: RunLog, findings: Sequence[Finding]) -> tuple[list[Fi
     unexplained = [finding for finding in anomalies if not damage.explains_anomaly(finding)]
     by_signature: dict[str, Finding] = {}
     for finding in _merge_stale_reads(unexplained, final_reads_ns):
-        by_signature.setdefault(compute_finding_signature(finding), finding)
+        signature = compute_finding_signature(finding)
+        example = by_signature.setdefault(signature, finding)
+        if example.is_update_unknown and finding.headline and not finding.is_update_unknown:
+            by_signature[signature] = finding
     remaining = list(by_signature.values())
     listed = {(finding.rule, finding.subject) for finding in remaining}
     symptoms = []
@@ -122,7 +126,7 @@ class _Damage:
             )
         if rules.LOST in self._rules and self._is_sign_of_rollback(finding):
             return True
-        if rule in {CONDITION_IGNORED, MISSING_KEY_MATCHED} and rules.LOST not in self._rules:
+        if rule in IGNORED_CONDITIONS and (finding.occurs_without_loss or rules.LOST not in self._rules):
             return any(cause.key and cause.key == finding.key for cause in causes)
         if rule in INDEPENDENT_RULES and self._rules.isdisjoint({rules.LOST, rules.VANISHED}):
             return False

@@ -94,6 +94,10 @@ class RunFiles(msgspec.Struct):
         return load_stored_findings(self.metadata)
 
     @property
+    def symptoms(self) -> list[Finding]:
+        return msgspec.convert(self.metadata.get("symptoms") or [], list[Finding])
+
+    @property
     def stored_plan(self) -> dict[str, Any]:
         """Returns the run's settings as run.json stores them."""
         return self.metadata.get("plan") or {}

@@ -79,7 +79,7 @@ def find_incident(run: RunFiles) -> Incident | None:
 
 def find_onset(run: RunFiles, incident: Incident) -> Incident | None:
     """Returns the earlier moment at which the revisions of diverged replicas first disagreed, if there is one."""
-    symptoms = msgspec.convert(run.metadata.get("symptoms") or [], list[Finding])
+    symptoms = run.symptoms
     finding = incident.finding
     differing_keys = {symptom.key for symptom in symptoms if symptom.check == Check.REPLICAS}
     if finding is None:

@@ -8,7 +8,11 @@ from itertools import takewhile
 import msgspec
 
 from splitbrain.checker.fate.record import Fate
-from splitbrain.harness.analysis.failure_signature import REMOVED_TWICE, compute_finding_signature
+from splitbrain.harness.analysis.failure_signature import (
+    REMOVED_TWICE,
+    common_name_for_related_violations,
+    compute_finding_signature,
+)
 from splitbrain.harness.analysis.findings import Finding, find_primary_violation, sort_root_causes_first
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.experiment import read_experiment
@@ -30,11 +34,13 @@ from splitbrain.harness.reports.text.rules import RuleDescription, find_violated
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.program_name import PROGRAM
+from splitbrain.harness.util.text import join_with_and
 
 MAX_LINE_LENGTH = 300
 MAX_PROOF_LINES = 3
 MAX_CYCLE_LINES = 4
 MAX_OTHER_VIOLATIONS = 3
+MAX_SYMPTOMS = 4
 REPLAY_BUDGET = "2m"
 
 
@@ -77,7 +83,7 @@ def build_overview(run: RunFiles) -> Overview | None:
         statements=list_sent_statements(run) if primary.check == Check.HISTORY else [],
         picture=draw_picture(run, story) if story else None,
         cause=experiment.lines if experiment else [],
-        other_violations=_list_other_violations(run, primary),
+        other_violations=[*_list_other_violations(run, primary), *_summarize_symptoms(run)],
         cautions=_list_cautions(run),
         commands=_suggest_commands(run),
     )
@@ -134,6 +140,20 @@ def _list_other_violations(run: RunFiles, primary: Finding) -> list[str]:
     if len(names) > MAX_OTHER_VIOLATIONS:
         names[MAX_OTHER_VIOLATIONS - 1 :] = [f"{len(names) - MAX_OTHER_VIOLATIONS + 1} more, in run.json"]
     return names
+
+
+def _summarize_symptoms(run: RunFiles) -> list[str]:
+    """Returns at most one line, with the kinds of violation that only the symptoms have."""
+    reported = {_name_kind(finding) for finding in run.findings if finding.is_store_failure}
+    kinds = dict.fromkeys(map(_name_kind, sort_root_causes_first(run.symptoms)))
+    names = [kind for kind in kinds if kind not in reported]
+    if len(names) > MAX_SYMPTOMS:
+        names[MAX_SYMPTOMS - 1 :] = [f"{len(names) - MAX_SYMPTOMS + 1} more"]
+    return [f"presumed symptoms (see run.json): {join_with_and(names)}"] if names else []
+
+
+def _name_kind(finding: Finding) -> str:
+    return common_name_for_related_violations(finding.rule) if finding.check == Check.HISTORY else finding.check
 
 
 def _list_cautions(run: RunFiles) -> list[str]:

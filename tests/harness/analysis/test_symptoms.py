@@ -110,3 +110,18 @@ def test_failed_update_explains_damage_only_if_the_replicas_differ_in_its_key(ke
 )
 def test_groups_across_runs(signature: str, other: str, *, joins: bool) -> None:
     assert find_group_signature(signature, {signature, other}) == (other if joins else signature)
+
+
+@pytest.mark.parametrize("occurs_without_loss", [True, False])
+def test_loss_explains_an_ignored_condition_only_if_the_checker_allows_it(*, occurs_without_loss: bool) -> None:
+    ignored = replace(parse_finding("missing-key-matched n1 5"), occurs_without_loss=occurs_without_loss)
+    remaining, _ = separate_symptoms(create_empty_run_log(Plan(), ()), [parse_finding("lost-update n1 6"), ignored])
+    assert (ignored in remaining) == occurs_without_loss
+
+
+def test_example_is_the_first_with_an_identified_update() -> None:
+    loss = replace(parse_finding("lost-update n1 5"), headline="Lost update")
+    counter = replace(loss, subject="counter", is_update_unknown=True)
+    register, append = replace(loss, subject="register"), replace(loss, subject="append")
+    log = create_empty_run_log(Plan(), ())
+    assert separate_symptoms(log, [counter, register, append]) == ([register], [counter, append])

@@ -1,8 +1,11 @@
 """Tests the headline and the details of anomalies without a traced update."""
 
+import json
+
 from splitbrain.harness.reports.overview.responses import describe_response
 from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.run_report import render_report
 from splitbrain.harness.reports.text.findings import describe_failure_signature, split_explanation_into_short_lines
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
@@ -82,3 +85,18 @@ def test_details_of_a_cycle_are_its_dependencies(tmp_path):
     assert first.startswith("T1 did not observe")
     assert second.startswith("T2 did not observe")
     assert conclusion.startswith("These transactions have no order")
+
+
+def test_symptoms_are_named_and_their_checks_are_explained(tmp_path):
+    run = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1))
+    common = {"outcome": "violation", "check": "history"}
+    run.metadata["findings"] = [{**common, "rule": "lost-update", "subject": "mine"}]
+    run.metadata["symptoms"] = [{**common, "rule": rule} for rule in ("lost-write", "wrong-entry", "wrong-entry")]
+    verdict = {"workload": "ordered", "verdict": "invalid", "reason": "It listed b.", "per_key": []}
+    (run.folder / "checks" / "ordered.json").write_text(json.dumps(verdict))
+    assert build_overview(run).other_violations == ["presumed symptoms (see run.json): wrong-entry"]
+    explained, _, other = render_report(run.folder).partition("<b>ordered</b>")
+    row = other.partition("</tr>")[0]
+    assert "as explained above" in explained
+    assert "It listed b." in row
+    assert ">0<" not in row
