@@ -65,7 +65,7 @@ class Divergence:
         if finding.at_ns is None or finding.at_ns < self._onset_ns - self._same_time_ns:
             return False
         rule = common_name_for_related_violations(finding.rule)
-        if rule in {rules.LOST, rules.DIVERGED}:
+        if rule == rules.DIVERGED:
             return self._has_origin and finding.at_ns >= self._onset_ns
         # Only its revision ties the event of a delete to a request.
         if rule == rules.STALE or (rule == rules.INVENTED and finding.promise == WATCH_GUARANTEES):

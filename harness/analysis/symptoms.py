@@ -5,7 +5,7 @@ A symptom is a violation that another one explains. *Damage* is a lost update or
 | symptom | explained by |
 |---|---|
 | an anomaly that reveals no cause, such as an undecided old value | any damage, or a failed or duplicated update |
-| a value that was replaced twice, or responses without an order | an ignored condition |
+| a value that was replaced twice, or responses without an order | an ignored condition like that of a cas |
 | an element that came out of a queue twice | any damage |
 | a stale read | damage at the same node and time, or that node's earlier divergence |
 | an ignored condition that no lost update accounts for | damage to the same key |
@@ -14,12 +14,12 @@ A symptom is a violation that another one explains. *Damage* is a lost update or
 | an undecided old value, or a stale read | a stale read in a related role (`stale_read_roles.py`) |
 | an anomaly | the same one in another key or workload |
 | responses that contradict each other | an earlier divergence (`divergence.py`) |
-| a divergence, and the losses after its onset | a failed update of the key in which the replicas differ |
+| a divergence | a failed update of the key in which the replicas differ |
 | replicas that differ | a divergence, or a loss at that node or key |
 | a cluster that does not serve | nodes that have exited for good, if no majority is left |
 
-Nothing else explains a loss, a value that should not exist, a user's broken invariant, or a response that is wrong in
-any state, such as an unsorted listing.
+A loss is never a symptom. Nothing else explains a value that should not exist, a user's broken invariant, or a response
+that is wrong in any state, such as an unsorted listing.
 """
 
 from __future__ import annotations
@@ -52,6 +52,7 @@ from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 SAME_TIME_NS = 3 * SECOND
 DAMAGE = (rules.LOST, rules.DIVERGED, rules.VANISHED)  # worst first
+CAS_REQUESTS = frozenset({"put:if-value", "put:if-version", "transaction:if-value", "transaction:if-version"})
 RULES_WITHOUT_CAUSE = frozenset({rules.STALE_OR_LOST, rules.REPLACED_TWICE, rules.VANISHED, rules.NO_ORDER})
 
 
@@ -96,6 +97,9 @@ class _Damage:
         self._same_time_ns = round(SAME_TIME_NS * log.time_scale)
         self._divergence = Divergence(findings, self._same_time_ns, final_reads_ns)
         self._rules = set(map(_name_rule, anomalies))
+        self._ignores_cas_conditions = any(
+            finding.rule == CONDITION_IGNORED and finding.part in CAS_REQUESTS for finding in anomalies
+        )
         self._proved = [finding for finding in anomalies if _name_rule(finding) in DAMAGE]
         # Overwrites hide most losses of a register. Once one is proved, the undecided values mark further ones.
         self._presumed = [finding for finding in anomalies if self._proved and finding.rule in RULES_WITHOUT_CAUSE]
@@ -104,10 +108,10 @@ class _Damage:
         rule = _name_rule(finding)
         if self._divergence.explains(finding):
             return True
-        if rule in SIGNS_OF_IGNORED_CONDITION and CONDITION_IGNORED in self._rules:
+        if rule in SIGNS_OF_IGNORED_CONDITION and self._ignores_cas_conditions:
             return True
         if finding.part == REMOVED_TWICE:
-            return bool(self._proved)
+            return not self._rules.isdisjoint({rules.LOST, rules.DIVERGED})
         if finding.is_broken_user_invariant or rules.severity(rule) <= rules.severity(rules.INVENTED):
             return False
         if rule in OF_ONE_RESPONSE:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import combinations
+
 import pytest
 from msgspec.structs import replace
 
@@ -42,7 +44,10 @@ def list_signatures(findings: str, unresponsive: tuple[str, ...] = ()) -> str:
         ("update-happened-twice/or-lost-removal n1 5, lost-update n2 30", "lost-update"),
         ("watch-diverged n2 5, wrong-version n2 9, updates-diverged n1 20, replicas n3 0", "updates-diverged"),
         ("revision-reused n2 5, watch-resume-gap n1 50, replicas n3 0", "updates-diverged"),
-        ("value-replaced-twice n1 5, no-order n1 9, condition-ignored n1 30", "condition-ignored"),
+        (
+            "value-replaced-twice n1 5, no-order n1 9, condition-ignored/put:if-value n1 30",
+            "condition-ignored/put:if-value",
+        ),
         ("updates-diverged n1 5, stale-read/leader n1 20", "updates-diverged"),
         ("stale-read/restarted n1 5, stale-read/follower n2 9, stale-or-lost/follower n3 20", "stale-read/follower"),
         ("stale-read/deposed-leader n1 5, stale-or-lost/follower n1 6", "stale-read/deposed-leader"),
@@ -69,6 +74,10 @@ def test_one_bug_has_one_signature(findings: str, signature: str) -> None:
             "condition-ignored n1 5, unacknowledged-update-vanished n1 5",
             "condition-ignored unacknowledged-update-vanished",
         ),
+        (
+            "value-replaced-twice n1 5, condition-ignored/delete:if-value n1 30",
+            "condition-ignored/delete:if-value value-replaced-twice",
+        ),
         ("lost-update n1 5, keys-unsorted n1 5", "lost-update keys-unsorted"),
         ("lost-update n1 5, broken-invariant n1 5", "lost-update broken-invariant"),
         ("lost-update n1 5, watch-missing-event n1 20", "lost-update watch-missing-event"),
@@ -91,12 +100,24 @@ def test_exits_explain_an_outage_only_if_they_leave_no_majority() -> None:
 
 
 @pytest.mark.parametrize("key, is_origin", [("a", True), ("b", False)])
-def test_failed_update_explains_damage_only_if_the_replicas_differ_in_its_key(key: str, *, is_origin: bool) -> None:
+def test_failed_update_explains_a_divergence_in_its_key_but_no_loss(key: str, *, is_origin: bool) -> None:
     failed = replace(parse_finding("refused-update-happened n1 5"), key=key)
     replicas = replace(parse_finding("replicas n2 0"), key="a")
-    findings = [failed, replicas, parse_finding("revision-reused n2 5"), parse_finding("lost-update n2 20")]
-    remaining, _ = separate_symptoms(create_empty_run_log(Plan(nodes=3, faults=()), ()), findings)
-    assert (remaining == [failed]) == is_origin
+    findings = [failed, replicas, parse_finding("revision-reused n2 5"), parse_finding("updates-diverged n2 20")]
+    log = create_empty_run_log(Plan(nodes=3, faults=()), ())
+    assert (separate_symptoms(log, findings)[0] == [failed]) == is_origin
+    loss = parse_finding("lost-update n3 50")
+    assert loss in separate_symptoms(log, [*findings, loss])[0]
+
+
+def test_violations_never_explain_each_other_away() -> None:
+    signatures = (
+        *("lost-update", "updates-diverged", "unacknowledged-update-vanished", "stale-or-lost", "stale-read"),
+        *("update-happened-twice/or-lost-removal", "refused-update-happened/put:if-value", "revision-reused"),
+        *("condition-ignored/put:if-value", "value-replaced-twice", "no-order", "replicas"),
+    )
+    for chosen in (*combinations(signatures, 2), *combinations(signatures, 3)):
+        assert list_signatures(",".join(f"{signature} n1 5" for signature in chosen)), chosen
 
 
 @pytest.mark.parametrize(
