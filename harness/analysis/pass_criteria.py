@@ -235,6 +235,10 @@ def _explain_skipped_fault(log: RunLog, fault: Fault) -> str | None:
     return skipped.evidence.get("reason") if skipped else None
 
 
+def has_missing_aimed_fault(log: RunLog) -> bool:
+    return not all(criterion.met for criterion in _aimed_fault_criteria(log).values())
+
+
 def _aimed_fault_criteria(log: RunLog) -> dict[str, PassCriterion]:
     """Checks that each fault for which the user named a target, as in `--faults kill:cache`, has taken effect."""
     topology, phases = log.plan.topology, phases_reached_by_each_fault(log)

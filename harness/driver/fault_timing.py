@@ -16,6 +16,7 @@ from collections.abc import Set as AbstractSet
 
 from splitbrain.harness.analysis.failover import find_leader_isolation_period
 from splitbrain.harness.analysis.fault_history import find_removed_nodes
+from splitbrain.harness.analysis.pass_criteria import has_missing_aimed_fault
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import REAL_TIME, ClusterTiming, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -63,7 +64,8 @@ class FaultTiming:
             return True
         if any(self.would_exceed_outage_limit(fault, unrecovered) for fault in scheduler.timed_faults_due_by(now_ns)):
             return True
-        if self._paces_chaos() and self._chaos_pacer.needs_recovery(now_ns):
+        # Chaos gets no extra time, so an aimed fault that is put off too long makes the run inconclusive.
+        if self._paces_chaos() and self._chaos_pacer.needs_recovery(now_ns) and not has_missing_aimed_fault(log):
             return True
         # The checks below give the cluster time to recover between faults. Skip them if the run is being extended with
         # extra faults (`planned_faults_end_ns` is set). The code that adds an extra fault waits for recovery itself.

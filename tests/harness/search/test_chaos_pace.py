@@ -26,3 +26,10 @@ def test_next_episode_waits_for_uptime(serving_seconds, is_replay, is_held):
         for tenth in range(1, 11):
             timing.record_update(second * SECOND + tenth * SECOND // 10)
     assert timing.must_hold(FaultScheduler((), log.faults_end_ns), set(), 20 * SECOND) == is_held
+
+
+def test_nothing_waits_while_a_pass_still_needs_an_aimed_fault():
+    log = create_empty_run_log(Plan(nodes=3, faults=("chaos", "kill:n1")), ())
+    timing = FaultTiming(log, log.plan.end_ns, is_replay=False)
+    timing.record_update(SECOND)
+    assert not timing.must_hold(FaultScheduler((), log.faults_end_ns), set(), 20 * SECOND)
