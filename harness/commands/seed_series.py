@@ -82,7 +82,7 @@ def _needs_experiment(results: Sequence[RunResult]) -> bool:
     signature = _find_primary_signature(latest)
     if latest.is_interrupted or signature not in group_runs_by_violation_type(results):
         return False
-    return signature not in group_runs_by_violation_type(earlier)
+    return signature not in map(_find_primary_signature, earlier)
 
 
 def _find_primary_signature(result: RunResult) -> str | None:

@@ -131,16 +131,18 @@ def _run_real_power_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
             raise ClusterError("its nodes were restarted before their unsynced writes could be removed")
         return dict(msgspec.to_builtins(PowerCutEvidence(loss_by_node)))
 
-    if not _await_update_to_lose(lifecycle, ctx, targets):
+    if reason := _prepare_cut(lifecycle, ctx, targets):
         map_in_threads(ctx.disks.cancel_power_cut, targets.nodes)
-        reason = "no update was acknowledged in time, so there was nothing to lose"
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
         return
     kill_and_restart_nodes(lifecycle, ctx, targets, POWER_CUT_MECHANISM, drop_unsynced_writes_of_all)
 
 
-def _await_update_to_lose(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> bool:
-    """Prepares the cut. Starts over if other faults take all targets down: it would hit them as they start."""
+def _prepare_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> str | None:
+    """Waits for an update to lose. Returns the reason if there can be no cut.
+
+    Starts over if other faults take all targets down: the cut would hit them as they start.
+    """
     nodes = [ctx.nodes[name] for name in targets.nodes]
 
     def has_more_updates(count: int) -> bool:
@@ -152,12 +154,12 @@ def _await_update_to_lose(lifecycle: FaultLifecycle, ctx: FaultContext, targets:
         map_in_threads(ctx.disks.prepare_power_cut, targets.nodes)
         lifecycle.sleep_ns(PREPARATION_NS)
         if not lifecycle.poll_until(partial(has_more_updates, updates_before)):
-            return False
+            return "no update was acknowledged in time, so there was nothing to lose"
         if any(not node.is_down and node.start_count == start_counts[node.name] for node in nodes):
-            return True
+            return None
         if not lifecycle.poll_until(lambda: any(not node.is_down for node in nodes)):
-            return True  # The kill reports that its targets stay down.
-    return False
+            return None  # The kill reports that its targets stay down.
+    return "its nodes kept restarting"
 
 
 def _sample_power_cut_variant(variant: str, rng: Random, _number: int) -> SampledFault:

@@ -8,6 +8,7 @@ import pytest
 from splitbrain.harness.adapters.cluster_admin_actions import Membership
 from splitbrain.harness.analysis.failover import LeaderAbsence
 from splitbrain.harness.cluster import ClusterError, FaultProgress
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver import fault_timing
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.reconfiguration import (
@@ -83,7 +84,7 @@ def test_no_healthy_node_is_wiped_beside_a_damaged_one(cluster):
 def test_no_failover_is_awaited_while_members_are_missing(monkeypatch):
     monkeypatch.setattr(fault_timing, "find_leader_isolation_period", lambda *_: LeaderAbsence(0, None))
     steps = [FaultProgress("members-1", FaultPhase.STEP, 0, {LEAVING: ["n2"]})]
-    log = Mock(plan=Mock(scheduled_faults=()), baseline_end_ns=1, fault_steps=steps)
+    log = Mock(plan=Plan(), baseline_end_ns=1, fault_steps=steps)
     log.fault_by_id.return_value.family = "kill"
     timing = fault_timing.FaultTiming(log, 100, is_replay=False)
     assert not timing.fault_to_prolong("kill-1", 2)

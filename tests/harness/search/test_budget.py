@@ -167,11 +167,12 @@ def test_violation_that_an_experiment_meets_has_one_group(experiments, monkeypat
     assert re.findall(r"^ {4}(\w.*?): ", summary, re.MULTILINE) == [origin, "runs 1 and 2"]
 
 
-def test_run_that_only_repeats_a_group_gets_no_experiment():
+def test_group_gets_its_experiment_in_the_first_run_that_it_leads():
     findings = [Finding(Outcome.VIOLATION, "history", rule) for rule in (rules.LOST, rules.STALE)]
     result = make_run_result(Plan(), Outcome.VIOLATION, [])
     results = [msgspec.structs.replace(result, findings=found) for found in (findings, findings[1:])]
-    assert not seed_series._needs_experiment(results)
+    assert seed_series._needs_experiment(results)
+    assert not seed_series._needs_experiment([*results, results[-1]])
 
 
 def test_ctrl_c_in_an_experiment_ends_the_search_with_its_violation(experiments, monkeypatch):

@@ -82,7 +82,7 @@ def test_buggy_build_fails_the_comparison_and_the_results_are_written(plan: Plan
     heading = f"# current against {BUGGY_BUILD}: {BUGGY_BUILD} may be worse: only {BUGGY_BUILD} had violations"
     assert f"{heading}, in 2 of 2 runs" in (folder / "compare.md").read_text()
     stored = json.loads((folder / "compare.json").read_text())
-    assert stored == msgspec.to_builtins(comparison)
+    assert stored == json.loads(msgspec.json.encode(comparison))
     assert {"outcome", "sentence", "a", "b", "seeds", "rows", "runs", "folder"} <= stored.keys()
     assert (folder.parent / "index.html").is_file()
 

@@ -184,6 +184,19 @@ def test_cut_is_prepared_again_if_its_node_restarts_meanwhile(fake_nodes: FaultF
     assert [action for action, *_ in disks.calls] == ["prepare", "prepare", "cut"]
 
 
+@pytest.mark.usefixtures("disks")
+def test_cut_that_is_given_up_for_restarts_says_so(fake_nodes: FaultFixture) -> None:
+    update_counts = itertools.count()
+
+    def count_updates() -> int:
+        with fake_nodes.context.nodes["n1"].kill_then_restart():
+            return next(update_counts)
+
+    fake_nodes.context = msgspec.structs.replace(fake_nodes.context, acknowledged_updates=count_updates)
+    fake_nodes.run_fault("power", ["n1"])
+    assert fake_nodes.progress == [(FaultPhase.NOT_REACHED, {"reason": "its nodes kept restarting"})]
+
+
 def scheduled_kinds(*faults):
     schedule = generate_schedule(1, faults, Plan(nodes=3).topology, 0, 100 * SECOND)
     return {fault.kind for fault in schedule}
