@@ -121,6 +121,20 @@ def test_nodes_that_all_lag_alike_have_lost_nothing(until_seconds: float, rule: 
     assert {finding.rule for finding in analyze_run(log).findings if finding.is_violation} == {rule}
 
 
+@pytest.mark.parametrize("workload", ["register", "append"])
+@pytest.mark.parametrize("from_seconds", [3.75, 3.85])
+def test_nodes_that_all_lag_by_a_few_updates_are_awaited(workload: str, from_seconds: float) -> None:
+    old_state: dict[str, Any] = {}
+
+    def respond(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
+        if seconds < from_seconds:
+            old_state.update(state)
+        return correct_response(request, old_state if request.f in {"read", "elements"} and seconds < 8 else state)
+
+    log = run_store(respond, stops=False, plan=replace(PLAN, workloads=(workload,)))
+    assert {finding.rule for finding in analyze_run(log).findings if finding.is_violation} == {"stale-read"}
+
+
 def serve_queues(request: OperationRequest, state: dict[str, Any], _seconds: float) -> OperationAttempt:
     node, queue = request.preferred_node or "n1", state.setdefault(request.key, [])
     if request.f == "enqueue":
