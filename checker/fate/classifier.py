@@ -62,6 +62,7 @@ class Case(NamedTuple):
     reason: str = ""
     is_proved: bool = False  # by final reads or by a gap, which holds even if reads may be stale
     is_overtaken: bool = False  # repeatedly, so that stale reads elsewhere do not explain it
+    may_be_skipped: bool = False  # see `Fate`
 
     def decide(self, anomaly: Anomaly, reason: str, *, is_proved: bool = False) -> Case:
         if anomaly is Anomaly.LOST and not self.miss.is_acknowledged:
@@ -126,7 +127,7 @@ class Classifier:
         }
         cases = [case if case.reason else self._classify_unseen(case) for case in cases]
         cases = self._compare_with_other_keys(sorted(self._doubt_frozen_reads(cases), key=_rank))
-        self.cases = sorted(self._doubt_overtaken_misses(cases), key=_rank)
+        self.cases = _mark_possible_skips(sorted(self._doubt_overtaken_misses(cases), key=_rank))
 
     def is_final(self, response: Response) -> bool:
         return self._is_final_op(response.op)
@@ -266,23 +267,17 @@ class Classifier:
         undecided = (case.wrong[-1] for case in cases if case.reason and case.anomaly is Anomaly.UNDECIDED)
         stuck_nodes = _collect_nodes(filter(self.is_final, undecided))
         doubtful: set[Miss] = set()
-        unconfirmed: set[Miss] = set()
         for node, own in by_node.items():
             stale = [case for case in own if case.anomaly is Anomaly.STALE]
             if node is None or not stale or any(map(_has_caught_up, stale)):
                 continue
             if node in stuck_nodes or any(map(self._is_overtaken, own)):
                 doubtful.update(case.miss for case in stale)
-            else:
-                unconfirmed.update(case.miss for case in stale if _find_next_response(case) is not None)
         revised = []
         for case in cases:
             if case.anomaly is Anomaly.STALE and case.miss in doubtful:
                 reason = "Other nodes kept it. This node was never seen to catch up, and may have skipped it."
                 revised.append(case.decide(Anomaly.UNDECIDED, reason))
-            elif case.anomaly is Anomaly.STALE and case.miss in unconfirmed:
-                reason = f"{case.reason} Nothing shows whether {case.wrong[0].op.node} applied it later or skipped it."
-                revised.append(case._replace(reason=reason))
             else:
                 revised.append(case)
         return revised
@@ -460,6 +455,22 @@ def has_enough_readers(readers: Collection[int | str], all_readers: Iterable[int
 
 def is_delete(update: Op | None) -> bool:
     return update is not None and update.f in {*DELETES, "remove"}
+
+
+def _mark_possible_skips(cases: list[Case]) -> list[Case]:
+    """Marks the stale reads if one node served them all, missed few updates, and showed none of them later."""
+    stale = [case for case in cases if case.anomaly is Anomaly.STALE]
+    nodes = _collect_nodes(wrong for case in stale for wrong in case.wrong)
+    if len(nodes) != 1 or None in nodes or any(map(_has_caught_up, stale)):
+        return cases
+    missed = {update.invoked for case in stale for update in _list_unseen_updates(case)}
+    if len(missed) >= _MIN_FINAL_LAG or not any(map(_find_next_response, stale)):
+        return cases
+    doubt = f"Nothing shows whether {nodes.pop()} applied it later or skipped it."
+    return [
+        case._replace(reason=f"{case.reason} {doubt}", may_be_skipped=True) if case.anomaly is Anomaly.STALE else case
+        for case in cases
+    ]
 
 
 def _has_caught_up(case: Case) -> bool:

@@ -50,6 +50,7 @@ def describe_case(case: Case, classifier: Classifier, noun: str = "update") -> F
         anomaly=case.anomaly,
         headline=_write_headline(case.anomaly, miss.update, wrong.op, noun),
         reason=case.reason,
+        may_be_skipped=case.may_be_skipped,
         key=wrong.op.key,
         value=_get_written_value(miss.update),
         update=_describe_update(miss.update) if miss.update else None,

@@ -37,7 +37,7 @@ from splitbrain.harness.analysis.final_state import LATE_UPDATE, drop_reads_befo
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.stale_read_roles import UP_TO_DATE, NodeRoles
+from splitbrain.harness.analysis.stale_read_roles import DEPOSED_LEADER, NEW_LEADER, UP_TO_DATE, NodeRoles
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -233,7 +233,16 @@ def _convert_verdict(base: Finding, verdict: Verdict, roles: NodeRoles) -> Findi
     if rule == rules.TWICE and WORKLOADS[base.subject].model in PILE_MODELS:
         headline = f"An element came out of {key} twice: its removal was lost, or its insertion took effect twice"
         return replace(finding, part=REMOVED_TWICE, headline=headline)
-    return _add_role(finding, wrong.get("invoke_time"), wrong.get("return_index"), roles)
+    finding = _add_role(finding, wrong.get("invoke_time"), wrong.get("return_index"), roles)
+    return _allow_for_skip(finding) if fate and fate.may_be_skipped else finding
+
+
+def _allow_for_skip(finding: Finding) -> Finding:
+    """Keeps a known stale read from covering a skipped update, unless a change of leader explains the lag."""
+    if common_name_for_related_violations(finding.rule) != rules.STALE or finding.part in {DEPOSED_LEADER, NEW_LEADER}:
+        return finding
+    headline = finding.headline.replace("Stale read:", "Stale read or skipped update:", 1)
+    return replace(finding, rule=rules.STALE_OR_LOST, headline=headline)
 
 
 def _make_proof(indexes: Iterable[int | None]) -> tuple[int, ...]:
@@ -280,7 +289,9 @@ def _sample_missed_updates(base: Finding, classifier: Classifier, roles: NodeRol
             finding = _add_role(finding, op.invoke_time, op.return_index, roles)
             if case.is_overtaken:
                 finding = replace(finding, part=UP_TO_DATE)
-            seconds = sampled_seconds.setdefault((rule, finding.node, finding.part), set())
+            if case.may_be_skipped:
+                finding = _allow_for_skip(finding)
+            seconds = sampled_seconds.setdefault((finding.rule, finding.node, finding.part), set())
             if op.return_time // SECOND in seconds or len(seconds) >= MAX_SAMPLES:
                 continue
             seconds.add(op.return_time // SECOND)

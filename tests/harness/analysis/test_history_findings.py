@@ -56,6 +56,8 @@ def make_history(text: str, workload: str = "register") -> list[dict[str, Any]]:
             {"stale-read/follower", "stale-or-lost"},
             id="a follower lags, and later skips a write",
         ),
+        pytest.param("register", "w1@1 w2@1 r1@2 r2@1 w3@1 R3@2", {"stale-or-lost"}, id="an overwrite hides a skip"),
+        pytest.param("register", "w1@1 w2@1 r1@2 r2@2 w3@1 R3@2", {"stale-read/follower"}, id="it caught up"),
         pytest.param(
             "register", "w2@1 w3@1 r2@2 w4@1/b r4@2/b r2@2 r3@2", {"stale-read/follower"}, id="keys lag independently"
         ),
