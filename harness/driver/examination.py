@@ -37,6 +37,7 @@ def _read_all_keys(loop: LoopState) -> None:
     reads = _list_examinable_reads(loop)
     for workload in loop.plan.workloads:
         newest_first = [op for op in reversed(reads) if op.workload == workload]
+        newest_first.sort(key=loop.frozen_reads.has_newest_key, reverse=True)  # That key shows a common lag.
         recent += newest_first[:RECENT_READS]
         older += newest_first[RECENT_READS:]
     if not recent:

@@ -129,7 +129,7 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     loop.log.completions.append((at_ns, completed.workload, completed.f, completed.type))
     if completed.type == "ok":
         _track_successful_operation(loop, invoked, completed, details["node"], at_ns)
-        loop.frozen_reads.observe_success(workload, completed, loop.invoked_ns[worker.number], at_ns)
+    loop.frozen_reads.observe(workload, completed, loop.invoked_ns[worker.number], at_ns)
     if loop.introspection is None:  # Otherwise `check_recovery` probes the nodes.
         invoked_ns = loop.invoked_ns[worker.number]
         track_recovery(loop.log.recovery, invoked, completion, invoked_ns, is_ok=completed.type == "ok")

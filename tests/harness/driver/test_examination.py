@@ -135,6 +135,32 @@ def test_nodes_that_all_lag_by_a_few_updates_are_awaited(workload: str, from_sec
     assert {finding.rule for finding in analyze_run(log).findings if finding.is_violation} == {"stale-read"}
 
 
+def serve_deletes(request: OperationRequest, state: dict[str, Any], _seconds: float) -> OperationAttempt:
+    if request.f == "delete":
+        state.pop(request.key, None)
+    return correct_response(request, state)
+
+
+def test_correct_store_is_not_awaited_after_a_delete() -> None:
+    for seed in range(20):
+        plan = replace(PLAN, workloads=("strings",), seconds=0.5, seed=seed)
+        assert measure_seconds(run_store(serve_deletes, stops=False, plan=plan)) < 2
+
+
+def test_stopped_run_with_many_keys_awaits_a_common_lag_in_all_of_them() -> None:
+    old_state: dict[str, Any] = {}
+
+    def respond(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
+        if seconds < 2.8:
+            old_state.clear()
+            old_state.update(state)
+        return serve_deletes(request, old_state if request.f == "read" and seconds < 8 else state, seconds)
+
+    for seed in range(4):
+        log = run_store(respond, plan=replace(PLAN, workloads=("kv",), seed=seed))
+        assert "lost-update" not in {finding.rule for finding in analyze_run(log).findings}
+
+
 def serve_queues(request: OperationRequest, state: dict[str, Any], _seconds: float) -> OperationAttempt:
     node, queue = request.preferred_node or "n1", state.setdefault(request.key, [])
     if request.f == "enqueue":
