@@ -18,6 +18,7 @@ SIGNS_OF_LOSS = (
     f"{rules.LOST}/{AFTER_CRASH}",
 )
 SIGNS_OF_IGNORED_CONDITION = (rules.REPLACED_TWICE, rules.NO_ORDER)
+CAS_REQUESTS = ("put:if-value", "put:if-version", "transaction:if-value", "transaction:if-version")
 READ_OPTION = re.compile(r"(/(?:get|scan)):[a-z-]+$")
 
 
@@ -51,6 +52,6 @@ def _find_loss(store: str, all_signatures: Collection[str]) -> str | None:
 
 
 def _find_ignored_condition(store: str, all_signatures: Collection[str]) -> str | None:
-    """Returns the group of a put that compares like a cas."""
-    puts = (f"{store}{CONDITION_IGNORED}/put:{condition}" for condition in ("if-value", "if-version"))
-    return next((put for put in puts if put in all_signatures), None)
+    """Returns the group of a request that compares like a cas."""
+    groups = (f"{store}{CONDITION_IGNORED}/{request}" for request in CAS_REQUESTS)
+    return next((group for group in groups if group in all_signatures), None)

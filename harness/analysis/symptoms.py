@@ -44,7 +44,7 @@ from splitbrain.harness.analysis.failure_signature import (
 )
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.signature_groups import SIGNS_OF_IGNORED_CONDITION
+from splitbrain.harness.analysis.signature_groups import CAS_REQUESTS, SIGNS_OF_IGNORED_CONDITION
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles, merge_node_roles_with_same_likely_bug
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.units import NEVER_NS, SECOND
@@ -52,7 +52,6 @@ from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 SAME_TIME_NS = 3 * SECOND
 DAMAGE = (rules.LOST, rules.DIVERGED, rules.VANISHED)  # worst first
-CAS_REQUESTS = frozenset({"put:if-value", "put:if-version", "transaction:if-value", "transaction:if-version"})
 RULES_WITHOUT_CAUSE = frozenset({rules.STALE_OR_LOST, rules.REPLACED_TWICE, rules.VANISHED, rules.NO_ORDER})
 
 

@@ -126,6 +126,7 @@ def test_violations_never_explain_each_other_away() -> None:
         ("s: key-omitted/scan:paged", "s: key-omitted/scan", True),
         ("s: key-omitted/scan:paged", "s: key-omitted/scan:prefix", False),
         ("s: no-order", "s: condition-ignored/put:if-version", True),
+        ("s: no-order", "s: condition-ignored/transaction:if-value", True),
         ("s: value-replaced-twice", "t: condition-ignored/put:if-version", False),
     ],
 )
