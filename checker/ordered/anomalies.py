@@ -152,6 +152,7 @@ class Anomalies:
                 "return_index": wrong.return_index,
                 "proof": [op.invoke_index for op in (*core, wrong)],
                 "loss_windows": self._list_loss_windows(anomaly.rule, kind),
+                "may_be_skipped": anomaly.fate is not None and anomaly.fate.may_be_skipped,
             }
             if verdict.verdict != INVALID:
                 verdict.verdict, verdict.key, verdict.fate = INVALID, wrong.key, anomaly.fate

@@ -145,6 +145,8 @@ def _ordered_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
                 occurs_without_loss=rule in IGNORED_CONDITIONS and not example["loss_windows"],
             )
             finding = _add_role(finding, example["invoke_time"], example["return_index"], roles)
+            if example["may_be_skipped"]:
+                finding = _allow_for_skip(finding)
             yield rename_if_due_to_crashes(finding, example["loss_windows"], roles)
 
 

@@ -92,8 +92,8 @@ def build_overview(run: RunFiles) -> Overview | None:
 def _describe_violation(run: RunFiles, finding: Finding, fate: Fate | None) -> list[str]:
     if finding.check != Check.HISTORY or finding.is_broken_user_invariant:
         return format_finding_for_terminal(finding)
-    if fate and finding.headline in {"", fate.headline}:
-        return [fate.headline, *filter(None, [fate.reason])]
+    if fate and (fate.may_be_skipped or finding.headline in {"", fate.headline}):
+        return [finding.headline or fate.headline, *filter(None, [fate.reason])]
     headline = finding.headline or _name_violation(finding)
     if cycle := find_dependency_cycle(run):
         return [headline, *_explain_cycle(run, [reason for _, reason in cycle])]

@@ -84,6 +84,20 @@ def test_stale_read_near_an_election_is_attributed_to_a_new_leader(elected_at_se
     assert compute_violation_signatures(analyze_run(log).findings) == (f"stale-read/{role}",)
 
 
+@pytest.mark.parametrize("node, rule", [("n1", "stale-or-lost"), ("n2", "stale-read")])
+def test_overwrite_of_an_ordered_key_hides_a_skip(node: str, rule: str) -> None:
+    events = make_history(f"w1@1 w2@1 r1@2 r2@{node[1]} w3@1 R3@2")
+    for event in events:
+        if event["f"] == "write":
+            f, request, response = "put", {"key": "k", "value": event["value"]}, {}
+        else:
+            f, request, response = "get", {"key": "k"}, {"entries": [["k", event["value"], None]]}
+        event.update(workload="ordered", f=f, value=request if event["type"] == "invoke" else response)
+    log = create_empty_run_log(Plan(workloads=("ordered",), system="my_store.py", nodes=3, faults=()), ())
+    log.history = events
+    assert compute_violation_signatures(analyze_run(log).findings) == (rule,)
+
+
 def test_leader_is_new_until_an_update_has_succeeded() -> None:
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     log.history = make_history("w1@1 w2@1 r2@1 r2@1 r1@2 R2@1 R2@2")

@@ -46,6 +46,16 @@ def test_details_do_not_repeat_the_headline(tmp_path):
     assert build_overview(run).details == ["It is b."]
 
 
+def test_details_say_why_an_update_may_have_been_skipped(tmp_path):
+    overwrite = [(4, 4.1, "write", 3, 3, "n2"), (5, 5.1, "read", None, 3, "n1")]
+    run = read_run(write_black_box_run(tmp_path, [*STALE_READ_AT_N1, *overwrite]))
+    headline = "Stale read or skipped update"
+    run.metadata["findings"] = [{"outcome": "violation", "check": "history", "subject": "mine", "headline": headline}]
+    overview = build_overview(run)
+    assert overview.headline == headline
+    assert overview.details[0].endswith("Nothing shows whether n1 applied it later or skipped it.")
+
+
 def test_watch_is_described_in_words(tmp_path):
     operation = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1)).operations[-1]
     operation.invocation.f = "watch"
