@@ -72,6 +72,11 @@ def test_linked_source_file_becomes_a_page(tmp_path: Path) -> None:
     assert (ROOT / ".ci/run").read_text() in (tmp_path / "source/ci/run.md").read_text()
 
 
+def test_source_distribution_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(SiteError, match="git clone"):
+        write_sources(tmp_path, {}, tmp_path)
+
+
 def test_navigation_must_have_exactly_the_pages() -> None:
     with pytest.raises(SiteError, match=r"lacks new.md\n.*names old.md"):
         check_navigation([{"Guides": ["old.md", {"Title": "kept.md"}]}], ["kept.md", "new.md"])

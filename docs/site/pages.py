@@ -23,7 +23,7 @@ NOT_SEARCHED = "---\nsearch:\n  exclude: true\n---\n"
 
 
 class SiteError(Exception):
-    """A link or the navigation is wrong."""
+    """The site cannot be built, for example because a link is broken."""
 
 
 def read_pages(root: Path) -> dict[str, str]:
@@ -35,6 +35,8 @@ def read_pages(root: Path) -> dict[str, str]:
 
 
 def _list_files(root: Path) -> list[str]:
+    if not (root / ".git").exists():
+        raise SiteError(f"the site is built from a git clone, and {root} is not one")
     command = ["git", "-C", str(root), "ls-files", "--cached", "--others", "--exclude-standard"]
     listing = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     return [path for path in sorted(set(listing.splitlines())) if (root / path).is_file()]
