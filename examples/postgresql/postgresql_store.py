@@ -18,7 +18,9 @@ if [ ! -e db ]; then
   sync .
 fi
 rm -f db/postmaster.pid  # Another process may have the id by now.
+# A killed server would leave POSIX shared memory in /dev/shm. That of System V ends with the run.
 exec postgres -D db -h "$1" -p "$2" -k '' -c max_connections=200 -c shared_buffers=16MB -c autovacuum_naptime=5 \\
+  -c dynamic_shared_memory_type=sysv \\
   -c recovery_init_sync_method=syncfs  # Syncing each of a thousand files would take most of a run.
 """
 

@@ -122,7 +122,8 @@ class Patroni(OptionalVariedSql):
                 "pgpass": str(node.data / "pgpass"),
                 "pg_hba": ["host all all all trust", "host replication all all trust"],
                 "authentication": {"superuser": user, "replication": user},
-                "parameters": {"unix_socket_directories": ".."},
+                # A killed server would leave POSIX shared memory in /dev/shm.
+                "parameters": {"unix_socket_directories": "..", "dynamic_shared_memory_type": "sysv"},
             },
         }
         (node.data / "patroni.yml").write_text(json.dumps(settings))  # JSON is valid YAML.

@@ -1,7 +1,7 @@
-"""Moves this process into new user, network, mount and PID namespaces. On most machines, that does not need root.
+"""Moves this process into new user, network, mount, IPC and PID namespaces. On most machines, that needs no root.
 
 When PID 1 of a PID namespace exits, the kernel kills all other processes in it. So not even a daemon can outlive this
-process.
+process. The IPC namespace does the same for the System V shared memory that a killed node leaves behind.
 
 The user keeps the same uid and gid inside the namespace, instead of becoming root. A program that appeared to be root,
 but lacked root's privileges, would behave differently than it does outside.
@@ -20,6 +20,7 @@ from splitbrain.harness.util.errors import HostError
 
 # The following flags are from linux/sched.h and linux/mount.h.
 CLONE_NEWNS = 0x00020000
+CLONE_NEWIPC = 0x08000000
 CLONE_NEWUSER = 0x10000000
 CLONE_NEWPID = 0x20000000
 MS_NOSUID = 2
@@ -50,6 +51,7 @@ def enter_new_namespaces() -> None:
         _enter_user_namespace()
     with _translate_namespace_error("a user namespace is allowed here, but no network namespace within it"):
         check_libc_result(_libc.unshare(CLONE_NEWNET | CLONE_NEWNS | CLONE_NEWPID))
+    _libc.unshare(CLONE_NEWIPC)  # A kernel may lack these namespaces, and nodes also work without one.
     if child_pid := os.fork():
         _, wait_status = os.waitpid(child_pid, 0)
         os._exit(os.waitstatus_to_exitcode(wait_status) & 0xFF)

@@ -470,6 +470,14 @@ def test_daemonized_process_ends_when_the_network_is_closed(netns: NamespaceFixt
     assert find_processes_with_argument(marker) == []
 
 
+def test_shared_memory_of_a_node_does_not_stay_on_the_machine(netns: NamespaceFixture) -> None:
+    key = 0x5B000000 + os.getpid()
+    create = f"import ctypes; assert ctypes.CDLL(None).shmget({key}, 56, 0o1600) >= 0"
+    netns.run_and_read_output(netns.nodes[0], *python_command(create))
+    netns.namespaces.close()
+    assert str(key) not in Path("/proc/sysvipc/shm").read_text().split()
+
+
 def test_closed_network_starts_no_programs(netns: NamespaceFixture) -> None:
     netns.namespaces.close()
     netns.namespaces.close()
