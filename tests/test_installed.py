@@ -182,6 +182,18 @@ assert raftnode.client.Client is splitbrain.raftnode.client.Client
     assert "--follow" in run_installed_package(installed_python, tmp_path, "-m", "checker", "--help").stdout
 
 
+@pytest.mark.slow
+def test_source_for_workers_is_a_whole_package(installed_python: Path, tmp_path: Path) -> None:
+    """Without its top-level modules, a worker would ignore it, and run its own release."""
+    script = """
+import io, zipfile
+from splitbrain.harness.campaigns.executors.dask import zip_source_tree
+print(*zipfile.ZipFile(io.BytesIO(zip_source_tree())).namelist())
+"""
+    names = run_installed_package(installed_python, tmp_path, "-c", script).stdout.split()
+    assert {"splitbrain/__init__.py", "splitbrain/systems.py", "splitbrain/harness/cluster.py"} <= set(names)
+
+
 TYPED_ADAPTERS = """
 from collections.abc import AsyncIterator, Sequence
 from typing import Any

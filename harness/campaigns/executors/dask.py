@@ -22,6 +22,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+import splitbrain
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
 from splitbrain.harness.adapters.preparation.dependencies import LogMessage, install_libraries
 from splitbrain.harness.campaigns.executors import dask_task
@@ -193,7 +194,7 @@ def _unpack_run_folder(folder_zip: bytes, campaign_folder: Path) -> Path:
 
 def zip_source_tree() -> bytes:
     """Zips Splitbrain's source code for sending to workers. The same code always produces the same bytes."""
-    names_by_path = {path: path.name for path in sorted((PROJECT_ROOT / "packaging" / "splitbrain").glob("*.py"))}
+    names_by_path = {path: path.name for path in sorted(Path(splitbrain.__file__).parent.glob("*.py"))}
     for folder in SHIPPED_FOLDERS:
         for path in sorted((PROJECT_ROOT / folder).rglob("*")):
             if path.is_file() and "__pycache__" not in path.parts:
