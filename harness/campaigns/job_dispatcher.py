@@ -226,7 +226,8 @@ class JobDispatcher:
         self._journal.append_result(result)
         if job.keeps_folder:
             run = f"{format_campaign_configuration_label(job.plan)}, seed {job.plan.seed}"
-            self._progress.print_message(f"  {result.record.outcome}: {run}: {result.record.reasons[0]}")
+            headline = result.record.reasons[0].partition("\n")[0]
+            self._progress.print_message(f"  {result.record.outcome}: {run}: {headline}")
 
     def _count_job_result(self, result: JobResult) -> None:
         self._scheduler.record_job_result(result)

@@ -19,6 +19,8 @@ from splitbrain.harness.util.text import escape_for_terminal
 LINE_INTERVAL_SECONDS = 5.0
 # The longest wall-clock interval between progress lines. It matters when a simulation runs much slower than real time.
 MAX_SILENCE_SECONDS = 10.0
+# How often a log repeats a status that has not changed, if the work takes many times as long, as a campaign does.
+REPEAT_INTERVAL_SECONDS = 60.0
 SECONDS_BAR_FORMAT = "{task.completed:4.1f} of {task.total:g} s {task.description}"
 
 
@@ -68,6 +70,7 @@ class LineProgress(ProgressReporter):
         self._console = console
         self._next_line_seconds = LINE_INTERVAL_SECONDS
         self._last_printed_at = time.monotonic()
+        self._last_status: str | None = None
 
     def print_message(self, message: str) -> None:
         if "waiting for the first leader" in message:
@@ -76,8 +79,12 @@ class LineProgress(ProgressReporter):
         self._print_line(message)
 
     def update_progress(self, elapsed_seconds: float, total_seconds: float, status: str) -> None:
-        was_silent_too_long = time.monotonic() >= self._last_printed_at + MAX_SILENCE_SECONDS
-        if elapsed_seconds >= self._next_line_seconds or was_silent_too_long:
+        silent_seconds = time.monotonic() - self._last_printed_at
+        is_long_work = total_seconds > 20 * REPEAT_INTERVAL_SECONDS
+        if is_long_work and status == self._last_status and silent_seconds < REPEAT_INTERVAL_SECONDS:
+            return
+        if elapsed_seconds >= self._next_line_seconds or silent_seconds >= MAX_SILENCE_SECONDS:
+            self._last_status = status
             self._next_line_seconds = (elapsed_seconds // LINE_INTERVAL_SECONDS + 1) * LINE_INTERVAL_SECONDS
             self._print_line(f"{elapsed_seconds:5.1f} of {round(total_seconds, 1):g} s: {status}")
 

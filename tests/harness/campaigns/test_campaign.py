@@ -21,7 +21,7 @@ from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
 from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner import real_cluster_session
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError
@@ -47,6 +47,15 @@ def test_every_cell_runs_each_seed_once_in_the_order_of_the_seeds(tmp_path: Path
     assert runner.runs == [("current", 1), ("bug:no-dedup", 1), ("current", 2), ("bug:no-dedup", 2)]
     assert (report.ended, report.outcome) == (True, Outcome.PASS)
     assert (tmp_path / "small").resolve() == report.folder
+
+
+def test_log_has_one_line_for_the_result_of_a_run(tmp_path: Path) -> None:
+    runner = FakeRunner(lambda _: Finding(Outcome.VIOLATION, Check.EXIT, node="n1", evidence="panic\nat line 5"))
+    progress, messages = SilentProgress(), []
+    progress.print_message = messages.append
+    pool = InlinePool(partial(run_job, runner=runner))
+    run_campaign(SMALL_CAMPAIGN, tmp_path / "small.toml", tmp_path, progress, pool=pool, with_experiments=False)
+    assert [message.count("\n") for message in messages if message.startswith("  violation")] == [0] * 4
 
 
 def test_passing_blocks_of_simulated_seeds_leave_no_folders(tmp_path: Path) -> None:

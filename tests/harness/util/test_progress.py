@@ -41,6 +41,15 @@ def test_status_line_is_printed_after_a_long_silence_even_if_run_time_barely_adv
     assert file.getvalue().splitlines() == ["  0.2 of 30 s: step 1", "  0.8 of 30 s: step 3"]
 
 
+def test_log_of_a_night_repeats_an_unchanged_status_once_a_minute(clock: list[float]) -> None:
+    file = io.StringIO()
+    progress = LineProgress(EscapingConsole(file=file))
+    for second in range(100):
+        clock[0] += 1
+        progress.update_progress(second, 20_000, f"{second // 80} runs")
+    assert [line.split()[0] for line in file.getvalue().splitlines()] == ["5.0", "65.0", "80.0"]
+
+
 def test_console_escapes_github_actions_commands() -> None:
     file = io.StringIO()
     text = "fatal\n::error::one\n  ::stop-commands::two ##[error]three\n::1 and std::vector stay"
