@@ -23,6 +23,7 @@ from splitbrain.workloads.workload import FinalPhase
 RECENT_READS = 6  # for each workload
 SILENT_NODE_TIMEOUT_NS = 3 * SECOND
 MAX_PAUSE_NS = SECOND
+MIN_OLDER_READS_NS = SECOND  # The older keys get this time even if the recent ones never settle.
 
 
 def examine_stopped_run(loop: LoopState) -> None:
@@ -31,7 +32,7 @@ def examine_stopped_run(loop: LoopState) -> None:
 
 
 def _read_all_keys(loop: LoopState) -> None:
-    """Reads every key at every node, the newest keys first, for at most the recovery timeout."""
+    """Reads every key at every node, the newest keys first, for about the recovery timeout."""
     recent: list[Op] = []
     older: list[Op] = []
     reads = _list_examinable_reads(loop)
@@ -47,7 +48,7 @@ def _read_all_keys(loop: LoopState) -> None:
     # After a restart of all nodes, they may agree only because they all lag.
     _read_until_settled(loop, recent, deadline_ns, stable_for_ns=CONVERGED_AFTER_NS)
     if loop.served_final_reads:
-        _read_until_settled(loop, older, deadline_ns)
+        _read_until_settled(loop, older, max(deadline_ns, loop.cluster.now() + MIN_OLDER_READS_NS))
 
 
 def _empty_queues(loop: LoopState) -> None:

@@ -80,6 +80,11 @@ def test_examination_ends_at_the_recovery_timeout() -> None:
     assert measure_seconds(log) == pytest.approx(STOP_SECONDS + PLAN.recovery_seconds, abs=1.5)
 
 
+def test_older_keys_are_read_even_if_the_recent_ones_never_settle() -> None:
+    history = run_store(lag_at_n1(until_seconds=math.inf), plan=replace(PLAN, workloads=("kv",))).history
+    assert {event["key"] for event in history if event.get("final")} == {event["key"] for event in history}
+
+
 def test_node_that_is_down_is_neither_awaited_for_long_nor_accused() -> None:
     log = run_store(lag_at_n1(until_seconds=2.8, silent_nodes=("n3",)))
     assert measure_seconds(log) < STOP_SECONDS + 5
