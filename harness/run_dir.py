@@ -175,6 +175,14 @@ def create_unique_folder(path: Path) -> Path:
             return folder
 
 
+def is_disk_nearly_full(folder: Path) -> bool:
+    """Checks whether nodes may have run out of space. etcd and ZooKeeper, for example, allocate 64 MB at a time."""
+    try:
+        return shutil.disk_usage(folder).free < MIN_FREE_BYTES // 2
+    except OSError:
+        return False
+
+
 def require_writable_results_dir(results_dir: Path) -> None:
     """Creates the results folder, and raises `ResultsWriteError` if it is not writable or has too little space."""
     absolute_path = str(results_dir.absolute())

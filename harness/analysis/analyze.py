@@ -251,7 +251,20 @@ def _collect_findings(
         findings += _unmet_criteria_findings(criteria, with_advice=not findings)
     if not findings:
         return [_pass_finding(log)]
+    if log.was_disk_full and not log.capabilities.is_deterministic:
+        findings = list(map(_blame_full_disk, findings))
     return [finding for outcome in Outcome for finding in findings if finding.outcome == outcome]
+
+
+def _blame_full_disk(finding: Finding) -> Finding:
+    """Without space, a correct node may exit, stall or fall behind. It still may not return wrong results."""
+    if not finding.is_violation or finding.check in {Check.HISTORY, Check.INVARIANT}:
+        return finding
+    evidence = (
+        "the disk with the results is nearly full: free some space or choose another place with --out."
+        f" That may explain this, at {finding.node or 'the cluster'}: {finding.evidence or finding.rule}"
+    )
+    return Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)
 
 
 def _history_findings_by_time(log: RunLog, verdicts: dict[str, Verdict]) -> list[Finding]:

@@ -154,6 +154,7 @@ class RunLog(msgspec.Struct):
 
     # The following fields are filled in after the run has ended, for the analysis to use.
     history: list[dict[str, Any]] = []
+    was_disk_full: bool = False  # the machine's own disk, or nearly so, when the run ended
     # The history may name the wrong node for an operation, because a client library can reroute requests. This dict
     # maps the id of each such operation to the node that really responded, or to "" if that node is unknown.
     responders: dict[str, str] = {}

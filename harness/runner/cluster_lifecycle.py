@@ -28,7 +28,7 @@ from splitbrain.harness.driver.recorder import FolderRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
-from splitbrain.harness.run_dir import RunFolder
+from splitbrain.harness.run_dir import RunFolder, is_disk_nearly_full
 from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
 from splitbrain.harness.runner.control_start import judge_failed_first_start
 from splitbrain.harness.runner.real_cluster_session import (
@@ -142,6 +142,7 @@ def run_scenario_on_cluster(
         else:
             _record_run_error(log, error)
     finally:
+        log.was_disk_full = is_disk_nearly_full(folder.path)  # Closing the cluster frees space.
         if streaming_checks is not None:
             for workload in streaming_checks.close():
                 progress.print_message(f"{workload} was not checked during the run, since the live check ended early")

@@ -49,7 +49,7 @@ TIMED_PHASES = ("triggered", "installed", "healed")
 def lose_all_updates(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
     """Responds like a store that acknowledges updates, but returns no value for any read."""
     if request.f in READS:
-        return OperationAttempt("n1", 200, body={"value": None})
+        return OperationAttempt(request.preferred_node or "n1", 200, body={"value": None})
     return correct_response(request, state)
 
 
@@ -637,6 +637,21 @@ def test_full_disk_is_an_infrastructure_error(make_run: MakeRun, monkeypatch: py
     result = make_run(DiskFillingCluster())
     assert result.outcome == "infrastructure"
     assert "No space left on device" in result.reasons[0]
+
+
+@pytest.mark.parametrize("loses_updates, outcome", [(False, "infrastructure"), (True, "violation")])
+def test_nearly_full_disk_excuses_a_crash_but_no_wrong_result(
+    make_run: MakeRun, monkeypatch: pytest.MonkeyPatch, outcome: str, *, loses_updates: bool
+) -> None:
+    cluster = FakeCluster()
+    cluster.node_exit_at_ns = SECOND
+    cluster.exit_fields = {"starts_again": True, "crashed": True}
+    cluster.respond = lose_all_updates if loses_updates else cluster.respond
+    usage = shutil.disk_usage(".")
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=2**25) if cluster.now() > SECOND else usage)
+    result = make_run(cluster, rate=10.0)
+    assert result.outcome == outcome
+    assert any("nearly full" in reason for reason in result.reasons)
 
 
 def test_cluster_that_does_not_start_is_an_infrastructure_error(
