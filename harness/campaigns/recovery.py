@@ -118,15 +118,13 @@ def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
     """Returns the campaign job that produced a stored run, or None if no job matches.
 
     A job matches if it has the same settings as the run, or the same command line. The command line is needed because
-    `--faults chaos` replaces some of a run's settings with random values.
+    `--faults chaos` replaces some of a run's settings with random values. It also appends the load that it has chosen.
     """
     seed = stored.plan.seed
+    command = stored.command if stored.plan.vary_load else stored.command.rsplit(" --vary-load ", 1)[0]
     for cell_index, cell in enumerate(cells):
         plan = cell.make_plan_for_seed(seed)
-        if (
-            plan.as_requested() != stored.plan.as_requested()
-            and format_rerun_command_outside_campaign(plan) != stored.command
-        ):
+        if plan.as_requested() != stored.plan.as_requested() and format_rerun_command_outside_campaign(plan) != command:
             continue
         if cell.in_memory:
             return make_job_to_rerun_failing_seed(cell_index, cell, seed, "", "")

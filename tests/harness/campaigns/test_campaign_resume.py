@@ -163,6 +163,24 @@ def test_finished_chaos_run_is_recognized_by_its_command_and_not_rerun(tmp_path:
     assert runner.runs == [("current", 2)]
 
 
+def test_violation_of_a_killed_search_is_recovered_although_its_load_was_varied(tmp_path: Path) -> None:
+    campaign = Campaign("small", (Matrix(seeds="1..2", faults=("chaos",)),))
+    run_fake_campaign(tmp_path, FakeRunner(lambda _: INTERRUPTION), campaign)
+    folder = tmp_path / "small" / "20261124T000001.000Z-local-current-1"
+    folder.mkdir()
+    run_json = {
+        "plan": replace(expand_to_cells(campaign)[0].plan, nodes=3, omitted_requests=("cas",)),
+        "outcome": "violation",
+        "reasons": ["wrong"],
+        "findings": [GENERIC_VIOLATION],
+        "command": "./splitbrain run --faults chaos --seed 1 --vary-load keys,-cas",
+    }
+    (folder / "run.json").write_bytes(msgspec.json.encode(run_json))
+    runner = FakeRunner()
+    assert run_fake_campaign(tmp_path, runner, campaign).outcome == Outcome.VIOLATION
+    assert runner.seeds == [2]
+
+
 def test_ended_campaign_starts_over_in_a_new_folder(tmp_path: Path) -> None:
     first = run_fake_campaign(tmp_path, FakeRunner())
     runner = FakeRunner()
