@@ -52,7 +52,7 @@ def install_and_import(module: str, log_message: LogMessage, requirements: Seque
 
     Raises `UsageError` if the installation fails.
     """
-    folder = install_libraries(list(requirements), "this", log_message)
+    folder = install_libraries(list(requirements), "this command", log_message)
     # Put the newly installed packages last on the import path, so that they cannot shadow Splitbrain's pinned packages.
     if folder not in sys.path:
         sys.path.append(folder)
@@ -170,10 +170,18 @@ class DaskPool(WorkerPool):
         return len(self._jobs_by_future)
 
     def interrupt_jobs(self) -> None:
-        self._interrupted = True
+        """Cancels the waiting jobs. Those in progress may have found a violation, so only a second call drops them."""
+        was_interrupted, self._interrupted = self._interrupted, True
+        unfinished = [future for future in self._jobs_by_future if not future.done()]
+        if not unfinished:
+            return
         # If the Dask scheduler has already shut down, there is nothing left to cancel, so the error is ignored.
         with contextlib.suppress(OSError, RuntimeError):
-            self._client.cancel(list(self._jobs_by_future))
+            stacks_by_worker = {} if was_interrupted else self._client.call_stack()
+            running = {key for stacks in stacks_by_worker.values() for key in stacks}
+            if any(future.key in running for future in unfinished):
+                self._log_message("waiting for the workers to finish their runs; another Ctrl-C drops those")
+            self._client.cancel([future for future in unfinished if future.key not in running and not future.done()])
 
     def close(self) -> None:
         self._client.close()

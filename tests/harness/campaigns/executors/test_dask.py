@@ -161,6 +161,31 @@ def test_campaigns_with_the_same_name_on_one_scheduler_get_their_own_results(
             assert all(result.rows[0].run == Path(result.record.run).name for result in results)
 
 
+def run_fake_job_once_released(source_zip: bytes, digest: str, job_json: bytes, timeout: float) -> tuple[bytes, bytes]:
+    folder = Path(msgspec.json.decode(job_json, type=Job).plan.out)
+    (folder / "started").touch()
+    while not (folder / "released").exists():
+        time.sleep(0.02)
+    return run_fake_job_on_worker(source_zip, digest, job_json, timeout)
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_interrupt_keeps_the_run_in_progress(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dask_task, "run_job_on_worker", run_fake_job_once_released)
+    with (
+        start_in_process_dask_cluster(1, {"sim": 1}) as cluster,
+        closing(DaskPool(cluster.scheduler_address, tmp_path, ignore_message)) as pool,
+    ):
+        for seed in (1, 2):
+            pool.submit_job(Job(0, seed, Plan(cluster="sim", seed=seed, out=str(tmp_path), name="nightly"), (seed,)))
+            while not (tmp_path / "started").exists():
+                time.sleep(0.02)
+        pool.interrupt_jobs()
+        (tmp_path / "released").touch()
+        assert [result.record.seed for result in wait_for_all_results(pool)] == [1]
+
+
 def test_zip_of_the_source_tree_is_reproducible() -> None:
     assert zip_source_tree() == zip_source_tree()
 
