@@ -74,7 +74,7 @@ class FrozenReadDetector:
 
     def _observe_update(self, workload: Workload, op: Op, invoked_ns: int, completed_ns: int) -> None:
         key = (op.workload, op.key)
-        state = self._keys[key] = self._keys.pop(key, None) or _KeyState()
+        state = self._keys[key] = self._keys.pop(key) if key in self._keys else _KeyState()
         if len(self._keys) > MAX_KEYS:
             del self._keys[next(iter(self._keys))]
         value = _get_written_value(op)
