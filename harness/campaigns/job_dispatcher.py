@@ -23,7 +23,7 @@ from splitbrain.harness.campaigns.scheduler import Scheduler, make_job_to_rerun_
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.run_dir import ResultsWriteError
+from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
@@ -97,6 +97,8 @@ class JobDispatcher:
             if not self.fatal_error:
                 self._pool.interrupt_jobs()
                 self.fatal_error = str(error)
+                if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
+                    self.fatal_error = f"cannot write to {self._folder}: {error.strerror}; free some space, and resume"
             self._is_stopping = True
         except KeyboardInterrupt:
             if not self._is_stopping:
@@ -117,9 +119,9 @@ class JobDispatcher:
                 return False
             # No worker supports the cluster type that the remaining jobs need. Wait, because one may still connect.
             time.sleep(POLL_TIMEOUT_SECONDS)
+        self._update_progress_bar()  # Its estimate needs a full pool.
         for result in self._pool.poll_results():
             self._record_or_retry_job(replace(result, elapsed_seconds=round(self._elapsed_seconds, 3)))
-        self._update_progress_bar()
         self._write_outputs_if_due()
         return True
 

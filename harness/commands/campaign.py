@@ -166,7 +166,8 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
     print_verdict(outcome, f"{report.results.progress_text} done")
     for group in groups:
         print_lines_with_label(group.status, f"{group.id}  {group.title}  ({format_count(group.runs, 'run')})")
-        print_lines_with_label("", *group.cause.splitlines())
+        if group.cause:
+            print_lines_with_label("", *f"cause: {group.cause}".splitlines())
     for comparison in report.comparisons:
         print_lines_with_label("compared", comparison.summary_line)
     coverage_maps = sum_fault_coverage_by_store(report.results)

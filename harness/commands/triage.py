@@ -221,8 +221,8 @@ def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary
         builds = ", ".join(f"{build} ({count})" for build, count in group.builds.items())
         frequency = f"{format_count(group.runs, 'run')}, {format_failure_rate(group.rate)}"
         print_plain(f"       {frequency}, of {builds}; there since {group.first_seen}")
-        for line in group.cause.splitlines():
-            print_plain(f"       cause: {line}")
+        for index, line in enumerate(group.cause.splitlines()):
+            print_plain(f"       {'' if index else 'cause: '}{line}")
         print_plain(f"       {group.command}")
         for entry in group.earlier_entries:
             print_plain(f'       the known "{entry}" does not cover it; an earlier release may have called it that')

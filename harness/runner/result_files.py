@@ -27,7 +27,7 @@ from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
-from splitbrain.harness.run_dir import LEFT_OUT_FILE, MIB, RunFolder
+from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, LEFT_OUT_FILE, MIB, RunFolder
 from splitbrain.harness.runner.run_metadata import RunMetadata
 from splitbrain.harness.runner.run_result import RunResult, make_run_result_from_analysis
 from splitbrain.harness.search.fault_coverage import SearchCoverage
@@ -218,8 +218,11 @@ def _log_and_ignore_errors(output_name: str, progress: ProgressReporter, user_me
     """Logs and suppresses any error while an optional file is written. Such an error does not change the outcome."""
     try:
         yield
-    except Exception:
-        logger.exception("%s could not be written", output_name)
+    except Exception as error:
+        if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
+            logger.warning("%s could not be written: the disk is full", output_name)
+        else:
+            logger.exception("%s could not be written", output_name)
         progress.print_message(user_message)
 
 
