@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import fcntl
 import functools
+import gc
 import os
 import shutil
 import signal
 import sys
+from collections.abc import Generator
 
 import docker
 import hypothesis
 import pytest
 from docker.errors import DockerException
+from xdist.remote import Producer
+from xdist.scheduler import LoadGroupScheduling
+from xdist.workermanage import WorkerController
 
 from tests.support.sampling import THOROUGH
 
@@ -24,6 +30,8 @@ BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stab
 # Tests start about a thousand processes. Without cached bytecode, each of them would compile all modules again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
+os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # Otherwise numpy starts idle threads that spin in each process.
+gc.set_threshold(20_000)  # A full collection scans all modules and all collected tests, so it should be rare.
 
 # By default, Hypothesis fails a test whose examples take long, which only shows that the machine is busy.
 hypothesis.settings.register_profile("untimed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
@@ -87,6 +95,37 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
         return 0
     workers_per_core = 1 if config.getoption("quick") else 2
     return min(workers_per_core * cores, MAX_WORKERS)
+
+
+class GroupScheduler(LoadGroupScheduling):
+    """Forgets finished groups. After each test, xdist scans all groups of the worker, which takes quadratic time."""
+
+    def mark_test_complete(self, node: WorkerController, item_index: int, duration: float = 0) -> None:
+        super().mark_test_complete(node, item_index, duration)
+        groups = self.assigned_work[node]
+        self.assigned_work[node] = {name: is_done for name, is_done in groups.items() if not all(is_done.values())}
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> GroupScheduler | None:
+    return GroupScheduler(config, log) if config.getoption("dist") == "loadgroup" else None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Lets one worker at a time import a test module, so that the others find its bytecode in the cache."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
+
+
+def pytest_sessionfinish() -> None:
+    """Collects garbage once, which reports unclosed files. pytest and Python would scan the rest many more times."""
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
