@@ -6,6 +6,7 @@ and 4 for an infrastructure error. A bug in Splitbrain exits with 4 and never wi
 
 from __future__ import annotations
 
+import gc
 import importlib
 import logging
 import os
@@ -120,6 +121,7 @@ def main() -> NoReturn:
     except BrokenPipeError:
         # A reader such as `head` has closed the pipe, which is not a failure of the command.
         signals.redirect_to_devnull(1)
+    gc.freeze()  # Otherwise Python searches all loaded libraries for garbage several times before it exits.
     sys.exit(status)
 
 
