@@ -552,10 +552,11 @@ def _list_source_files(adapter_file: Path) -> list[str]:
     """Returns the adapter's file, and the user's modules that it has imported from the same folder."""
     files = {str(adapter_file)}
     for name, module in list(sys.modules.items()):
-        file = Path(getattr(module, "__file__", None) or "/")
-        is_library = "site-packages" in file.parts or name.partition(".")[0] == "splitbrain"
-        if adapter_file.parent in file.parents and not is_library:
-            files.add(str(file))
+        file = str(getattr(module, "__file__", None) or "/")
+        # Thousands of modules are loaded, and comparing strings is much faster than comparing paths.
+        is_library = "/site-packages/" in file or name.partition(".")[0] == "splitbrain"
+        if not is_library and adapter_file.parent.name in file and adapter_file.parent in Path(file).parents:
+            files.add(str(Path(file)))
     return sorted(files)
 
 
