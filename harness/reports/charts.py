@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 from importlib.metadata import version
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 import altair as alt
 import vl_convert
@@ -36,6 +36,14 @@ MIN_RATE_BUCKET_SECONDS = 0.25
 MAX_RATE_BUCKETS = 240
 
 ChartRows = list[dict[str, Any]]
+
+
+class _Layer(NamedTuple):
+    """A chart and the named data set that it draws. Given the rows, Altair would copy each of them several times."""
+
+    chart: alt.Chart
+    name: str
+    rows: ChartRows
 
 
 def load_vega_bundle() -> str:
@@ -72,21 +80,25 @@ def build_charts(run: RunFiles) -> dict[str, Any]:
     }
 
 
-def _combine_layers(*layers: alt.Chart) -> dict[str, Any]:
+def _combine_layers(*layers: _Layer) -> dict[str, Any]:
     autosize = alt.AutoSizeParams(type="fit-x", contains="padding")
-    chart = alt.layer(*layers).properties(width="container", height=CHART_HEIGHT_PX, autosize=autosize)
+    charts = [layer.chart for layer in layers]
+    chart = alt.layer(*charts).properties(width="container", height=CHART_HEIGHT_PX, autosize=autosize)
     specification: dict[str, Any] = chart.resolve_scale(color="independent").to_dict(validate=False)
+    specification["datasets"] = {layer.name: layer.rows for layer in layers}
     return specification
 
 
-def _build_time_series_layer(mark: alt.MarkDef, rows: ChartRows, run_seconds: float, **encoding: Any) -> alt.Chart:
-    """Returns a layer with inline data, whose x-axis is the field `t` in seconds."""
+def _build_time_series_layer(
+    name: str, mark: alt.MarkDef, rows: ChartRows, run_seconds: float, **encoding: Any
+) -> _Layer:
+    """Returns a layer whose x-axis is the field `t` in seconds."""
     x = alt.X("t:Q").title("seconds from the start").scale(domain=[0, run_seconds], nice=False).axis(grid=False)
-    chart: alt.Chart = alt.Chart(alt.InlineData(values=rows), mark=mark).encode(x=x, **encoding)
-    return chart
+    chart: alt.Chart = alt.Chart(alt.NamedData(name=name), mark=mark).encode(x=x, **encoding)
+    return _Layer(chart, name, rows)
 
 
-def _build_fault_layer(run: RunFiles, run_seconds: float) -> alt.Chart:
+def _build_fault_layer(run: RunFiles, run_seconds: float) -> _Layer:
     """Draws one rectangle per fault, which spans the time during which the fault was active."""
     rows = [
         {
@@ -102,16 +114,23 @@ def _build_fault_layer(run: RunFiles, run_seconds: float) -> alt.Chart:
     families += sorted(used_families - FAULT_COLOURS.keys())
     colours = [fault_type_colour(family) for family in families]
     colour = alt.Color("family:N").scale(domain=families, range=colours).legend(title="faults", orient="top")
-    tooltip = ["fault:N", alt.Tooltip("t:Q", format=".2f"), alt.Tooltip("until:Q", format=".2f")]
+    tooltip = [alt.Tooltip("fault:N"), alt.Tooltip("t:Q", format=".2f"), alt.Tooltip("until:Q", format=".2f")]
     mark = alt.MarkDef("rect", opacity=0.3)
-    return _build_time_series_layer(mark, rows, run_seconds, x2="until:Q", color=colour, tooltip=tooltip)
+    return _build_time_series_layer(
+        "faults", mark, rows, run_seconds, x2=alt.X2("until:Q"), color=colour, tooltip=tooltip
+    )
 
 
-def _build_violation_layer(impossible: RecordedOperation, run_seconds: float) -> alt.Chart:
+def _build_violation_layer(impossible: RecordedOperation, run_seconds: float) -> _Layer:
     """Draws a vertical line at the start of the first operation that the checker could not linearize."""
     rows = [{"t": round(impossible.start_ns / SECOND, 3), "what": "the first impossible operation"}]
     mark = alt.MarkDef("rule", color=VIOLATION_COLOUR, strokeWidth=2)
-    return _build_time_series_layer(mark, rows, run_seconds, tooltip=["what:N", "t:Q"])
+    return _build_time_series_layer("violation", mark, rows, run_seconds, tooltip=_encode_tooltip("what:N", "t:Q"))
+
+
+def _encode_tooltip(*fields: str) -> list[alt.Tooltip]:
+    """Altair also accepts plain strings, but searches its whole schema for each of them."""
+    return [alt.Tooltip(field) for field in fields]
 
 
 def _encode_completion_colour() -> alt.Color:
@@ -119,7 +138,7 @@ def _encode_completion_colour() -> alt.Color:
     return colour.legend(title="operations", orient="top")
 
 
-def _build_rate_layer(completed: list[RecordedOperation], run_seconds: float) -> alt.Chart:
+def _build_rate_layer(completed: list[RecordedOperation], run_seconds: float) -> _Layer:
     """Draws the operations completed per second, with one line for each outcome (ok, fail, info) that occurred."""
     bucket_seconds = max(MIN_RATE_BUCKET_SECONDS, round(run_seconds / MAX_RATE_BUCKETS, 2))
     bucket_count = int(run_seconds / bucket_seconds) + 1
@@ -140,11 +159,13 @@ def _build_rate_layer(completed: list[RecordedOperation], run_seconds: float) ->
     ]
     mark = alt.MarkDef("line", interpolate="step", strokeWidth=2)
     y = alt.Y("rate:Q").title("operations per second").axis(minExtent=Y_AXIS_WIDTH_PX, maxExtent=Y_AXIS_WIDTH_PX)
-    tooltip = ["type:N", "t:Q", "rate:Q"]
-    return _build_time_series_layer(mark, rows, run_seconds, y=y, color=_encode_completion_colour(), tooltip=tooltip)
+    tooltip = _encode_tooltip("type:N", "t:Q", "rate:Q")
+    return _build_time_series_layer(
+        "rate", mark, rows, run_seconds, y=y, color=_encode_completion_colour(), tooltip=tooltip
+    )
 
 
-def _build_latency_layer(completed: list[RecordedOperation], run_seconds: float) -> alt.Chart:
+def _build_latency_layer(completed: list[RecordedOperation], run_seconds: float) -> _Layer:
     """Draws one point per operation, on a logarithmic scale."""
     rows = [
         {
@@ -158,8 +179,10 @@ def _build_latency_layer(completed: list[RecordedOperation], run_seconds: float)
     mark = alt.MarkDef("circle", size=14, opacity=0.7)
     y = alt.Y("ms:Q").title("latency, ms").scale(type="log")
     y = y.axis(minExtent=Y_AXIS_WIDTH_PX, maxExtent=Y_AXIS_WIDTH_PX, values=LATENCY_TICKS_MS, format="~g")
-    tooltip = ["f:N", "type:N", "t:Q", "ms:Q"]
-    return _build_time_series_layer(mark, rows, run_seconds, y=y, color=_encode_completion_colour(), tooltip=tooltip)
+    tooltip = _encode_tooltip("f:N", "type:N", "t:Q", "ms:Q")
+    return _build_time_series_layer(
+        "latency", mark, rows, run_seconds, y=y, color=_encode_completion_colour(), tooltip=tooltip
+    )
 
 
 def _plottable_latency_ms(operation: RecordedOperation) -> float:

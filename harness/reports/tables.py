@@ -20,11 +20,13 @@ from __future__ import annotations
 
 import itertools
 import math
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
+import numpy as np
 import pandas as pd
 
 from splitbrain.harness.reports.leader_history import find_latest_election
@@ -150,26 +152,18 @@ def build_latency_table(operations: pd.DataFrame, run: RunFiles) -> pd.DataFrame
 
     The phases are before, during and after the faults. Rows with the value `all` combine all phases, or all types.
     """
-    is_ok = operations["type"] == "ok"
-    successful = operations[is_ok].assign(
-        phase=_label_fault_phases(operations["start"], run.faults)[is_ok],
-        latency_ms=lambda rows: rows["latency"].astype("float64") / MILLISECOND,
-    )
+    successful = operations[operations["type"] == "ok"]
+    # These are numpy arrays, because pandas takes milliseconds for each selection.
+    phases = _label_fault_phases(successful["start"], run.faults).to_numpy(dtype=str)
+    functions = successful["f"].to_numpy(dtype=str)
+    latencies_ms = successful["latency"].astype("float64").to_numpy() / MILLISECOND
     rows = []
-    for phase in ("all", "before", "during", "after"):
-        in_phase = _select_rows_unless_all(successful, "phase", phase)
-        for f in ("all", *sorted(successful["f"].unique())):
-            latencies_ms = _select_rows_unless_all(in_phase, "f", f)["latency_ms"]
-            if len(latencies_ms):
-                quantiles_ms = latencies_ms.quantile(list(LATENCY_QUANTILES.values()))
-                rows.append((phase, f, len(latencies_ms), *(round(float(value), 3) for value in quantiles_ms)))
+    for phase, f in itertools.product(("all", "before", "during", "after"), ("all", *sorted(successful["f"].unique()))):
+        is_selected = ((phases == phase) | (phase == "all")) & ((functions == f) | (f == "all"))
+        if count := int(is_selected.sum()):
+            quantiles_ms = np.quantile(latencies_ms[is_selected], list(LATENCY_QUANTILES.values())).tolist()
+            rows.append((phase, f, count, *(round(value, 3) for value in quantiles_ms)))
     return pd.DataFrame(rows, columns=["phase", "f", "count", *LATENCY_QUANTILES])
-
-
-def _select_rows_unless_all(table: pd.DataFrame, column: str, value: str) -> pd.DataFrame:
-    if value == "all":
-        return table
-    return table[table[column] == value]
 
 
 def _label_fault_phases(times_ns: pd.Series[int], faults: list[RecordedFault]) -> pd.Series[str]:
@@ -195,18 +189,19 @@ def _build_availability_table(operations: pd.DataFrame) -> pd.DataFrame:
     completed = operations[operations["end"].notna()]
     if completed.empty:
         return pd.DataFrame(columns=columns)
-    completed = completed.assign(second=(completed["end"] // SECOND).astype("int64"))
-    seconds = range(int(completed["second"].min()), int(completed["second"].max()) + 1)
-    counts_per_function = []
-    for f in ("all", *sorted(completed["f"].unique())):
-        rows = _select_rows_unless_all(completed, "f", f)
-        counts = pd.crosstab(rows["second"], rows["type"])
-        counts = counts.reindex(index=seconds, columns=COMPLETION_TYPES, fill_value=0)
-        counts_per_function.append(counts.rename_axis(columns=None).rename_axis("second").reset_index().assign(f=f))
-    table = pd.concat(counts_per_function, ignore_index=True)
+    seconds = (completed["end"] // SECOND).astype("int64").tolist()
+    functions, types = completed["f"].tolist(), completed["type"].tolist()
+    counts = Counter(zip(seconds, functions, types, strict=True))
+    counts |= Counter(zip(seconds, itertools.repeat("all"), types))
+    rows = [
+        (second, f, *(counts[second, f, name] for name in COMPLETION_TYPES))
+        for f in ("all", *sorted(set(functions)))
+        for second in range(min(seconds), max(seconds) + 1)
+    ]
+    table = pd.DataFrame(rows, columns=columns[:-1])
     totals = table[list(COMPLETION_TYPES)].sum(axis=1)
     table["share_ok"] = (table["ok"] / totals.where(totals > 0)).round(4)
-    return table[columns]
+    return table
 
 
 def build_unavailability_table(run: RunFiles) -> pd.DataFrame:

@@ -19,6 +19,7 @@ def test_charts_conform_to_the_vega_lite_schema() -> None:
     assert set(charts) == {"rate", "latency"}
     for specification in charts.values():
         assert len(specification["layer"]) == 3, "the faults, the impossible operation and the measurements"
+        assert all(specification["datasets"][layer["data"]["name"]] for layer in specification["layer"])
         alt.LayerChart.from_dict(specification)
         with pytest.raises(ValidationError):
             alt.LayerChart.from_dict({**specification, "layer": [{"mark": "no such mark"}]})
