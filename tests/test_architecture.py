@@ -6,6 +6,7 @@ ARCHITECTURE.md gives the reasons for these rules.
 from __future__ import annotations
 
 import ast
+import functools
 import re
 import sys
 import tomllib
@@ -333,7 +334,7 @@ def test_there_are_no_swallowed_exceptions_todo_comments_or_vague_module_names()
                 if silent and kind in {"Exception", "BaseException"}:
                     problems.append(f"{module.relative_path}:{node.lineno} swallows {kind}")
         for number, line in enumerate(module.text.splitlines(), 1):
-            if re.search(r"#.*\b(TODO|FIXME|XXX|HACK)\b", line) and "re.search" not in line:
+            if "#" in line and re.search(r"#.*\b(TODO|FIXME|XXX|HACK)\b", line) and "re.search" not in line:
                 problems.append(f"{module.relative_path}:{number} {line.strip()}")
         if module.path.stem in {"utils", "helpers", "misc", "common"}:
             problems.append(f"{module.relative_path}: the name does not say what the module does")
@@ -381,10 +382,11 @@ def test_every_data_file_is_referenced() -> None:
         if path.suffix in {".py", ".md", ".in"} or "/" not in relative_path or relative_path.startswith("results/"):
             continue
         folder = path.parent.name
-        named = [re.escape(path.name)]
-        if relative_path.startswith(("tests/", "harness/published/", "docs/findings/")):
-            named.append(rf"\b{re.escape(folder)}\b")
-        if not any(re.search("|".join(named), text) for other, text in texts.items() if other != relative_path):
+        others = [text for other, text in texts.items() if other != relative_path]
+        is_folder_named = relative_path.startswith(("tests/", "harness/published/", "docs/findings/")) and any(
+            folder in text and re.search(rf"\b{re.escape(folder)}\b", text) for text in others
+        )
+        if not is_folder_named and not any(path.name in text for text in others):
             problems.append(relative_path)
     assert problems == []
 
@@ -396,11 +398,16 @@ def read_searchable_text(relative_path: str) -> str:
     return path.read_text(encoding="utf-8", errors="replace")
 
 
+@functools.cache
+def list_top_folders() -> set[str]:
+    return {relative_path.split("/")[0] for relative_path in repository_files() if "/" in relative_path}
+
+
 def find_paths_in_text(text: str, *, markdown: bool) -> Iterator[str]:
     """Yields the words that look like paths in the repository. In Markdown, only code spans and links count."""
-    top_folders = {relative_path.split("/")[0] for relative_path in repository_files() if "/" in relative_path}
-    spans = re.findall(r"`([^`\n]+)`|\]\(([^)\s]+)\)", text) if markdown else re.findall(r"(\S+)()", text)
-    for word in (part for span in spans for words in span for part in words.split()):
+    top_folders = list_top_folders()
+    spans = re.findall(r"`([^`\n]+)`|\]\(([^)\s]+)\)", text) if markdown else [(text,)]
+    for word in (part for span in spans for words in span for part in words.split() if "/" in part):
         path = word.strip("`'\".,;:()[]").removeprefix("./").split("#")[0].split("::")[0]
         is_path = re.fullmatch(r"[\w.-]+(/[\w.*{},-]+)+/?", path) and path.split("/")[0] in top_folders
         if is_path and (markdown or re.search(r"\.(py|md|txt|toml|yaml|lock|html|js|css|jsonl)$", path)):
