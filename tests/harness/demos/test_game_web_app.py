@@ -33,7 +33,11 @@ def advance_time_by_button(page: Page, milliseconds: int) -> None:
 @pytest.mark.browser
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "build, verdict", [("bug:read-without-quorum", "Not linearizable. Read by"), ("current", "Linearizable: ")]
+    "build, verdict",
+    [
+        ("bug:read-without-quorum", "Not linearizable. Read by"),
+        pytest.param("current", "Linearizable: ", marks=pytest.mark.thorough),
+    ],
 )
 def test_player_can_cause_stale_read_in_browser_only_with_the_bug(browser: Browser, build: str, verdict: str) -> None:
     console_errors: list[str] = []

@@ -23,7 +23,6 @@ COUNT_CANVAS_COLOURS_JS = """canvas => {
   }
   return colours.size;
 }"""
-WIDTHS = (1400, 700)
 
 
 @pytest.fixture(scope="module")
@@ -52,8 +51,15 @@ def wait_for_url_update(opened: BrowserPage) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["light", pytest.param("dark", marks=pytest.mark.thorough)])
-@pytest.mark.parametrize("width", WIDTHS)
-@pytest.mark.parametrize("name_part, heading", [("bug", "Violation"), ("current", "Pass")])
+@pytest.mark.parametrize(
+    "name_part, heading, width",
+    [
+        ("bug", "Violation", 700),
+        ("current", "Pass", 1400),
+        pytest.param("bug", "Violation", 1400, marks=pytest.mark.thorough),
+        pytest.param("current", "Pass", 700, marks=pytest.mark.thorough),
+    ],
+)
 def test_report_draws_every_canvas_without_errors_or_requests(
     browser: Browser, results: Path, name_part: str, heading: str, width: int, scheme: str
 ) -> None:
@@ -74,8 +80,15 @@ def test_report_draws_every_canvas_without_errors_or_requests(
     assert [url for url in opened.requested_urls if not url.startswith(("file:", "data:", "blob:"))] == []
 
 
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-@pytest.mark.parametrize("width", [1280, 390])
+@pytest.mark.parametrize(
+    "width, scheme",
+    [
+        (390, "light"),
+        pytest.param(390, "dark", marks=pytest.mark.thorough),
+        pytest.param(1280, "light", marks=pytest.mark.thorough),
+        pytest.param(1280, "dark", marks=pytest.mark.thorough),
+    ],
+)
 def test_pages_have_no_accessibility_violations(browser: Browser, results: Path, width: int, scheme: str) -> None:
     pages = [
         find_run_folder(results, "bug") / "report.html",
@@ -185,6 +198,8 @@ def test_hovering_over_an_operation_shows_its_tooltip(browser: Browser, results:
         tip = opened.page.locator(".tip")
         if tip.is_visible():
             tips.add(tip.inner_text().split("\n")[0])
+        if "The first impossible operation" in tips:
+            break
     assert "The first impossible operation" in tips
     opened.save_screenshots("counterexample")
     assert opened.console_messages == []

@@ -1,12 +1,17 @@
-"""Opens an HTML file in headless Chromium without a network. Screenshots are saved in tests/artefacts/."""
+"""Opens an HTML file in headless Chromium without a network.
+
+The thorough suite saves screenshots in tests/artefacts/.
+"""
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page
 
+from tests.support.sampling import THOROUGH
 from tests.support.source_tree import ROOT
 
 SCREENSHOT_FOLDER = ROOT / "tests" / "artefacts"
@@ -46,6 +51,8 @@ class BrowserPage:
         self.page.evaluate("new Promise((resolve) => requestAnimationFrame(resolve))")
 
     def save_screenshots(self, name: str) -> None:
+        if THOROUGH not in os.environ:
+            return
         SCREENSHOT_FOLDER.mkdir(exist_ok=True)
         self.page.screenshot(path=SCREENSHOT_FOLDER / f"{name}.png")
         self.page.screenshot(path=SCREENSHOT_FOLDER / f"{name}-whole.png", full_page=True)

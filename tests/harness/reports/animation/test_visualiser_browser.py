@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from playwright.sync_api import Browser
 
-from splitbrain.harness.commands.lessons import PAGE_NAME, write_raft_lessons_page
+from splitbrain.harness.commands.lessons import LESSONS, PAGE_NAME, write_raft_lessons_page
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.reports.animation.page import write_run_animation_page
 from splitbrain.harness.reports.run_report import write_report
@@ -109,8 +109,12 @@ def test_playback_stops_at_the_end_of_a_chapter(browser: Browser, passing_run_pa
     opened.page.wait_for_function("document.querySelector('[data-do=play]').textContent === 'Play'")
 
 
-def test_lessons_start_automatically_and_continue_with_the_next_chapter(browser: Browser, lessons: Path) -> None:
-    opened = BrowserPage(browser, lessons)
+def test_lessons_start_automatically_and_continue_with_the_next_chapter(
+    browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("splitbrain.harness.commands.lessons.LESSONS", (LESSONS[0], LESSONS[-1]))
+    write_raft_lessons_page(str(tmp_path))
+    opened = BrowserPage(browser, tmp_path / PAGE_NAME)
     assert opened.page.inner_text("[data-do=play]") == "Pause"
     opened.page.select_option("#speed", "3")
     opened.page.locator("#diagram button").last.click()
@@ -129,7 +133,7 @@ def test_violation_opens_at_the_step_that_broke_the_rule(browser: Browser, tmp_p
     assert has_no_errors_or_network_requests(opened)
 
 
-@pytest.mark.parametrize("width", [1280, 390])
+@pytest.mark.parametrize("width", [pytest.param(1280, marks=pytest.mark.thorough), 390])
 def test_black_box_store_shows_leaders_partitions_and_log_lines(browser: Browser, tmp_path: Path, width: int) -> None:
     logs = {"n1": [(2.6, f"lost n2 {HOSTILE_HTML}")], "n2": [(3.15, "applied x = 2 " + "y" * 500)]}
     partition = ("partition", "isolate-leader", isolation_of("n1"), 2.0, 4.0)
