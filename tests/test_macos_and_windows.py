@@ -58,9 +58,9 @@ def test_run_on_windows_explains_the_container(way: str, tmp_path: Path) -> None
 @pytest.mark.parametrize(
     "way, command",
     [
-        ("launcher", "run"),
+        pytest.param("launcher", "run", marks=pytest.mark.thorough),
         ("installed", "run --system my_store.py"),
-        ("module", "run --system etcd --cluster docker"),
+        pytest.param("module", "run --system etcd --cluster docker", marks=pytest.mark.thorough),
         ("module", "try my_store.py"),
     ],
 )
@@ -78,7 +78,7 @@ def test_real_cluster_on_macos_explains_the_container(way: str, command: str, tm
     "arguments, status, output",
     [
         (["check", str(ROOT / "results" / "sample")], 1, "a stale read"),
-        (["run", "--cluster", "sim", "--seed", "1", "--rate", "50"], 0, "report.html"),
+        (["run", "--cluster", "sim", "--seed", "1", "--nodes", "3", "--time", "10", "--rate", "40"], 0, "report.html"),
         (["new", "system", "my_store"], 0, "my_store.py"),
     ],
     ids=["check", "simulator", "new"],

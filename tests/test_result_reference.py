@@ -26,7 +26,8 @@ def documented_names(page: str) -> dict[str, set[str]]:
 
 @pytest.mark.slow
 def test_keys_and_columns_are_those_of_a_new_run(tmp_path: Path) -> None:
-    run_command_line(["run", "--cluster", "sim", "--time", "10", "--seed", "1", "--out", str(tmp_path)])
+    options = ["--cluster", "sim", "--nodes", "3", "--time", "10", "--rate", "40", "--seed", "1"]
+    run_command_line(["run", *options, "--out", str(tmp_path)])
     result = run(tmp_path / "latest")
 
     keys = documented_names("docs/reference/run-json.md")

@@ -59,7 +59,7 @@ def write_run_folder(
     *,
     violation: bool = False,
     seconds: float = 14.0,
-    rate: float = 300.0,
+    rate: float = 60.0,
     concurrency: int = 20,
     seed: int = 7,
     outcome: str | None = None,
@@ -98,7 +98,7 @@ def write_broken_invariant_run(folder: Path, seconds: float = 14.123456789) -> P
 
     As in the simulator, each fault reports that it took effect only when it ends.
     """
-    write_run_folder(folder, outcome="violation", rate=60)
+    write_run_folder(folder, outcome="violation")
     run_json = json.loads((folder / "run.json").read_text())
     run_json |= {"cluster": "sim", "explanation": None, "reasons": [f"safety: {BROKEN_INVARIANT}"]}
     run_json["plan"] |= {"cluster": "sim", "seconds": seconds}
