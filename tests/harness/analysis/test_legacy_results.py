@@ -195,7 +195,10 @@ def test_every_current_cause_has_a_legacy_phrase() -> None:
     """Add a new cause to `NEWER_CAUSES`. Add a renamed cause to `OLD_SIGNATURE_BY_CURRENT` and its module."""
     causes, composed = set[str](), []
     for path in (PROJECT_ROOT / "harness").rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_bytes())):
+        source = path.read_bytes()
+        if b"Cause(" not in source and b"InvariantViolation(" not in source:
+            continue
+        for node in ast.walk(ast.parse(source)):
             match node:
                 case (
                     ast.Call(func=ast.Name(id="Cause"), args=[ast.Constant(value=str(name)), *_])

@@ -46,10 +46,15 @@ READS = {"read", "elements"}
 TIMED_PHASES = ("triggered", "installed", "healed")
 
 
+def respond_with(request: OperationRequest, value: object) -> OperationAttempt:
+    """Responds as the addressed node. Otherwise the final reads would be retried until the recovery timeout."""
+    return OperationAttempt(request.preferred_node or "n1", 200, body={"value": value})
+
+
 def lose_all_updates(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
     """Responds like a store that acknowledges updates, but returns no value for any read."""
     if request.f in READS:
-        return OperationAttempt(request.preferred_node or "n1", 200, body={"value": None})
+        return respond_with(request, None)
     return correct_response(request, state)
 
 
@@ -90,7 +95,7 @@ def test_node_data_is_kept_unless_the_run_passed(
 
 
 def test_run_is_listed_in_the_index(make_run: MakeRun, tmp_path: Path) -> None:
-    first, second = make_run(FakeCluster(), with_report=True), make_run(FakeCluster(), seed=2, with_report=True)
+    first, second = (make_run(FakeCluster(), seed=seed, rate=20.0, with_report=True) for seed in (1, 2))
     page = (tmp_path / "index.html").read_text()
     for result in (first, second):
         assert f'href="runs/{Path(result.run).name}/report.html"' in page
@@ -130,7 +135,9 @@ def test_load_is_open_loop_at_the_requested_rate(make_run: MakeRun) -> None:
 
 
 def test_same_seed_gives_the_same_history(make_run: MakeRun) -> None:
-    first, second, other = (read_run_file(make_run(FakeCluster(), seed=seed), "history.jsonl") for seed in (5, 5, 6))
+    first, second, other = (
+        read_run_file(make_run(FakeCluster(), seed=seed, rate=20.0), "history.jsonl") for seed in (5, 5, 6)
+    )
     assert first == second
     assert first != other
 
@@ -321,7 +328,7 @@ def test_failed_run_prunes_node_files_and_keeps_its_report(tmp_path: Path, monke
             (folder / "nodes" / "n1" / name).write_bytes(b"x" * (5000 if name == "data/large" else 300))
         cluster = FakeCluster()
         cluster.respond = lambda request, state: (
-            OperationAttempt("n1", 200, body={"value": 77}) if request.f == "read" else correct_response(request, state)
+            respond_with(request, 77) if request.f == "read" else correct_response(request, state)
         )
         return cluster
 
@@ -357,7 +364,7 @@ def test_malformed_read_result_is_a_violation_and_other_workloads_are_checked(
 
     def return_garbage_for_lists(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
         if request.f in READS and request.key.startswith("a"):
-            return OperationAttempt("n1", 200, body={"value": garbage})
+            return respond_with(request, garbage)
         return correct_response(request, state)
 
     cluster = FakeCluster()
@@ -376,7 +383,7 @@ def test_malformed_read_result_is_a_violation_and_other_workloads_are_checked(
 def test_any_garbage_read_result_is_a_violation(make_run: MakeRun, garbage: object) -> None:
     cluster = FakeCluster()
     cluster.respond = lambda request, state: (
-        OperationAttempt("n1", 200, body={"value": garbage}) if request.f in READS else correct_response(request, state)
+        respond_with(request, garbage) if request.f in READS else correct_response(request, state)
     )
     assert make_run(cluster).outcome == "violation"
 
@@ -660,10 +667,8 @@ def test_cluster_that_does_not_start_is_an_infrastructure_error(
     def fail_to_open(**_: Any) -> FakeCluster:
         raise ClusterError("no free port between 1 and 2")
 
-    cluster = FakeCluster()
-    make_run(cluster)
     monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "docker", fail_to_open)
-    result = make_run(cluster, cluster="docker")
+    result = make_run(FakeCluster(), cluster="docker")
     assert (result.outcome, result.reasons[0]) == ("infrastructure", "no free port between 1 and 2")
 
 
