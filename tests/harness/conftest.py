@@ -20,6 +20,12 @@ def splitbrain(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPat
     return make_cli_runner(capsys, monkeypatch)
 
 
+@pytest.fixture
+def without_reports(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes runs skip their tables and reports, which take longer than a short run itself."""
+    monkeypatch.setattr("splitbrain.harness.runner.result_files._write_tables_and_reports", lambda *_: None)
+
+
 @pytest.fixture(scope="session")
 def engine() -> Iterator[Any]:
     """Connects to this machine's Docker engine, or skips the test if there is none."""

@@ -137,7 +137,7 @@ def test_ctrl_c_kills_running_seeds_and_keeps_finished_ones(monkeypatch: pytest.
 def test_violation_found_in_memory_recurs_in_a_run_with_a_folder(tmp_path: Path) -> None:
     violation = search_with_two_processes(range(1, 100), build="bug:commits-older-term").violation
     plan = replace(CHAOS_PLAN, seed=violation.seed, build="bug:commits-older-term", out=str(tmp_path))
-    record = run_plan(plan, SilentProgress())
+    record = run_plan(plan, SilentProgress(), report=False)
     assert violation.failure == record.failure == Failure(Check.INVARIANT, "commit-on-quorum")
     stored_failure = json.loads((Path(record.run) / "run.json").read_text())["failure"]
     assert stored_failure == {"check": "invariant", "kind": "commit-on-quorum"}

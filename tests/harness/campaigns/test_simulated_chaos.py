@@ -34,7 +34,7 @@ def test_seed_has_the_same_trace_in_memory_with_a_folder_and_from_its_stored_sce
 ) -> None:
     plan = make_chaos_plan(seed, out=str(tmp_path))
     trace_hash = simulate(generate_scenario(plan)).log.trace_hash
-    record = run_plan(plan, SilentProgress())
+    record = run_plan(plan, SilentProgress(), report=False)
     assert record.trace_hash == trace_hash
     stored = msgspec.json.decode((Path(record.run) / "scenario.json").read_bytes(), type=Scenario)
     assert stored.operations

@@ -308,6 +308,7 @@ def test_new_writes_an_adapter_and_prints_valid_next_commands(tmp_path: Path, sp
 
 
 @pytest.mark.parametrize("options", [[], ["--nodes", "3", "--rate", "20"]])
+@pytest.mark.usefixtures("without_reports")
 def test_printed_command_repeats_a_short_simulated_chaos_run(options: list[str], splitbrain: RunCli) -> None:
     """Seed 1 draws a run time of less than seven seconds, which `--time` does not accept."""
     first = json.loads(

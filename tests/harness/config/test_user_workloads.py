@@ -54,7 +54,7 @@ def test_user_workload_runs_and_is_checked_by_its_model(ticket_step: int, outcom
     plan = validate_plan(copy_plan_with_workloads(plan, ["append", str(file)]))
     assert plan.workloads == ("append", name)
     assert f"--workload append,{file} " in format_run_command(plan)
-    result = run_plan(plan, SilentProgress())
+    result = run_plan(plan, SilentProgress(), report="unless-pass")
     assert result.outcome == outcome, result.reasons
     # Another process would not have the workload in its catalog, and must load it from the plan's files.
     WORKLOADS.pop(name)

@@ -94,6 +94,7 @@ def test_run_with_unmet_criterion_is_extended_until_it_is_met(
     assert [entry["id"] for entry in planned] == [entry.id for entry in stored.faults[:-1]]
 
 
+@pytest.mark.usefixtures("without_reports")
 def test_replay_of_extended_run_has_all_its_faults_and_operations(
     make_run: Callable[..., RunResult], progress: RecordingProgress, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -121,6 +122,7 @@ def test_run_is_extended_to_at_most_twice_its_length(make_run: Callable[..., Run
     assert 23 * SECOND < max(load_invocation_times(result)) < 24.5 * SECOND  # A few updates follow the last fault.
 
 
+@pytest.mark.usefixtures("without_reports")
 def test_extra_fault_is_shortened_to_fit_into_the_run(
     progress: RecordingProgress, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -184,6 +186,7 @@ def test_unavailability_under_planned_faults_cannot_be_made_up_by_an_extension(
     assert "operations answered under faults" in result.findings[0].subject
 
 
+@pytest.mark.usefixtures("without_reports")
 def test_replay_uses_the_extended_baseline_of_the_original_run(
     make_run: Callable[..., RunResult], progress: RecordingProgress, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -83,7 +83,7 @@ def test_real_run_with_a_planted_bug_stops_at_its_first_violation(tmp_path: Path
     plan = Plan(
         build="bug:read-without-quorum", seconds=120.0, seed=5, out=str(tmp_path), stop_at_violation=True, nodes=5
     )
-    result = run_plan(plan, SilentProgress())
+    result = run_plan(plan, SilentProgress(), report=False)
     assert result.outcome == "violation", result.reasons
     assert result.explanation
     assert "stopped before the end, at the first violation" in result.reasons

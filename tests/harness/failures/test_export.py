@@ -195,6 +195,7 @@ def test_invalid_export_command_prints_an_error_and_writes_no_file(
     assert list(tmp_path.iterdir()) == [file]
 
 
+@pytest.mark.usefixtures("without_reports")
 def test_exported_file_can_be_replayed_and_exported_again(
     second_election: tuple[int, str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

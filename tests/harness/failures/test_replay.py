@@ -120,6 +120,7 @@ def test_replay_command_reproduces_the_failure_and_the_trace(
     assert "splitbrain replay" in printed
 
 
+@pytest.mark.usefixtures("without_reports")
 def test_scenario_file_fails_with_its_own_build_but_not_with_the_correct_build(
     original_run: RunResult, tmp_path: Path
 ) -> None:
@@ -133,6 +134,7 @@ def test_scenario_file_fails_with_its_own_build_but_not_with_the_correct_build(
     assert correct_replay.outcome != Outcome.VIOLATION
 
 
+@pytest.mark.usefixtures("without_reports")
 def test_printed_replay_command_names_the_run_by_its_path(
     original_run: RunResult, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -165,6 +167,7 @@ def copy_run_with_metadata(run_folder: Path, tmp_path: Path, **metadata: object)
     return copy
 
 
+@pytest.mark.usefixtures("without_reports")
 def test_different_trace_is_expected_if_python_or_the_simulator_has_changed(
     original_run: RunResult, tmp_path: Path
 ) -> None:
@@ -184,6 +187,7 @@ def test_different_trace_is_expected_if_python_or_the_simulator_has_changed(
     assert replay.same_failure
 
 
+@pytest.mark.usefixtures("without_reports")
 def test_different_trace_with_the_same_versions_exits_with_status_4(
     original_run: RunResult, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -78,6 +78,7 @@ def test_correct_store_passes_and_leaves_a_complete_run_folder(make_run: MakeRun
 
 
 @pytest.mark.parametrize("loses_updates", [False, True], ids=["pass", "violation"])
+@pytest.mark.usefixtures("without_reports")
 def test_node_data_is_kept_unless_the_run_passed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, loses_updates: bool
 ) -> None:
@@ -247,7 +248,7 @@ def test_unreached_trigger_is_reported_and_an_extra_fault_replaces_it(
     figures = pd.read_csv(Path(result.run) / "tables" / "summary.csv").set_index("name")["value"]
     assert (figures["faults"], figures["faults_not_reached"]) == (1, 1)
     use_schedule(monkeypatch, unreached)
-    result = make_run(FakeCluster(), faults=("pause",), with_report=True)
+    result = make_run(FakeCluster(), faults=("pause",))
     assert (result.outcome, result.extended_for) == ("pass", ["pause faults that started"])
 
 

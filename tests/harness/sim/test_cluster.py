@@ -259,7 +259,8 @@ def test_violation_during_the_heal_of_a_fault_is_reported() -> None:
 
 
 def run_simulated_plan(out: Path, build: str = "current") -> RunResult:
-    return run_plan(Plan(cluster="sim", seconds=12, rate=200, seed=1, build=build, out=str(out)), SilentProgress())
+    plan = Plan(cluster="sim", seconds=12, rate=200, seed=1, build=build, out=str(out))
+    return run_plan(plan, SilentProgress(), report=False)
 
 
 def test_run_of_a_buggy_build_names_the_violated_invariant(tmp_path: Path) -> None:

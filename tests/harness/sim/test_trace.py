@@ -67,6 +67,7 @@ def test_compressed_trace_takes_at_most_forty_bytes_per_record() -> None:
     assert len(gzip.compress(lines)) <= 40 * len(records)
 
 
+@pytest.mark.usefixtures("without_reports")
 def test_failing_run_saves_its_trace(tmp_path: Path) -> None:
     result = run_plan(find_failing_plan(tmp_path), SilentProgress())
     lines = gzip.decompress((Path(result.run) / "trace.jsonl.gz").read_bytes()).splitlines()
