@@ -20,6 +20,7 @@ from splitbrain.harness.sim.invariants import shadow_state
 from splitbrain.harness.sim.run import simulate
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 from tests.support.harness.cli import RunCli
+from tests.support.harness.recorded_seeds import get_recorded_seed
 
 CAMPAIGN = """
 name = "words"
@@ -73,10 +74,16 @@ def identify_failures(findings: list[Finding]) -> tuple[Any, ...]:
     )
 
 
-@pytest.mark.parametrize("bug", ["quorum-half", "no-dedup", "read-without-quorum", "follower-read-no-wait"])
-def test_rewording_messages_does_not_change_signatures(bug: str, reverse_all_messages: Callable[[], None]) -> None:
+@pytest.mark.parametrize(
+    "bug", ["quorum-half", "no-dedup", "read-without-quorum", "follower-read-no-wait", "timeout-says-no"]
+)
+@pytest.mark.parametrize("further_seeds", [0, pytest.param(12, marks=pytest.mark.thorough)])
+def test_rewording_messages_does_not_change_signatures(
+    bug: str, further_seeds: int, reverse_all_messages: Callable[[], None]
+) -> None:
     plan = Plan(cluster="sim", faults=("chaos",), build=f"bug:{bug}")
-    plans = [msgspec.structs.replace(plan, seed=7_000_000 + number) for number in range(1, 13)]
+    seeds = [get_recorded_seed(bug), *range(7_000_001, 7_000_001 + further_seeds)]
+    plans = [msgspec.structs.replace(plan, seed=seed) for seed in seeds]
     before = [simulate(generate_scenario(seeded)).analysis for seeded in plans]
     assert any(analysis.outcome == "violation" for analysis in before)
     reverse_all_messages()

@@ -28,6 +28,7 @@ from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.fake_campaign import GENERIC_VIOLATION, INCONCLUSIVE_CHECK, make_result_with_findings
+from tests.support.harness.recorded_seeds import get_recorded_seed
 
 CHAOS_PLAN = Plan(cluster="sim", faults=("chaos",))
 
@@ -45,15 +46,17 @@ def test_correct_build_passes_thirty_seeds_of_chaos() -> None:
 
 def test_search_ends_at_the_smallest_failing_seed_and_ignores_the_coverage_of_later_seeds() -> None:
     plan = replace(CHAOS_PLAN, build="bug:ack-before-fsync")
+    recorded_seed = get_recorded_seed("ack-before-fsync")
+    searched = range(recorded_seed - 2, recorded_seed + 100)
     sequential_coverage = Coverage()
     first_failing_seed = next(
         seed
-        for seed in range(1, 100)
+        for seed in searched
         if simulate_seed(replace(plan, seed=seed), sequential_coverage).outcome == Outcome.VIOLATION
     )
-    search = search_with_two_processes(range(1, 100), build=plan.build)
+    search = search_with_two_processes(searched, build=plan.build)
     assert search.violation.seed == first_failing_seed
-    assert [record.seed for record in search.runs] == list(range(1, first_failing_seed + 1))
+    assert [record.seed for record in search.runs] == list(range(searched.start, first_failing_seed + 1))
     assert search.coverage.as_dict() == sequential_coverage.as_dict()
 
 
@@ -135,7 +138,8 @@ def test_ctrl_c_kills_running_seeds_and_keeps_finished_ones(monkeypatch: pytest.
 
 
 def test_violation_found_in_memory_recurs_in_a_run_with_a_folder(tmp_path: Path) -> None:
-    violation = search_with_two_processes(range(1, 100), build="bug:commits-older-term").violation
+    seed = get_recorded_seed("commits-older-term")
+    violation = search_with_two_processes(range(seed, seed + 1), build="bug:commits-older-term").violation
     plan = replace(CHAOS_PLAN, seed=violation.seed, build="bug:commits-older-term", out=str(tmp_path))
     record = run_plan(plan, SilentProgress(), report=False)
     assert violation.failure == record.failure == Failure(Check.INVARIANT, "commit-on-quorum")

@@ -31,6 +31,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.raftnode.messages import Limits
+from tests.support.harness.recorded_seeds import get_recorded_seed
 
 PLAN = Plan(
     cluster="sim",
@@ -162,13 +163,12 @@ def test_scenario_that_does_not_fail_is_refused() -> None:
 
 def test_black_box_run_misses_a_violation_that_only_the_simulator_can_see() -> None:
     """No node event reveals a violation of the invariant `match-is-true`."""
-    for seed in range(1, 100):
-        plan = Plan(cluster="sim", faults=("chaos",), seed=seed, build="bug:next-below-match")
-        generated = generate_scenario(plan)
-        if simulate(generated).failure == Failure(Check.INVARIANT, "match-is-true"):
-            assert simulate(replace_scenario_fields(generated, black_box=True)).failure is None
-            return
-    raise AssertionError("no seed shows the bug")
+    plan = Plan(
+        cluster="sim", faults=("chaos",), seed=get_recorded_seed("next-below-match"), build="bug:next-below-match"
+    )
+    generated = generate_scenario(plan)
+    assert simulate(generated).failure == Failure(Check.INVARIANT, "match-is-true")
+    assert simulate(replace_scenario_fields(generated, black_box=True)).failure is None
 
 
 def test_fault_that_waits_for_a_fault_outside_the_schedule_is_kept() -> None:

@@ -39,6 +39,7 @@ from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.raftnode.__main__ import parse_raft_settings_option
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.messages import Limits
+from tests.support.harness.recorded_seeds import get_recorded_seed
 from tests.support.sampling import scaled_count
 from tests.support.source_tree import ROOT
 
@@ -93,17 +94,16 @@ def test_stored_scenarios_of_failing_seeds_reproduce_their_failure_and_trace() -
 def original_run(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
     """Returns a failing simulated run that has a folder."""
     out = tmp_path_factory.mktemp("first")
-    return run_plan(
-        msgspec.structs.replace(plan_of_result(find_failing_seeds("commits-older-term", 1)[0]), out=str(out)),
-        SilentProgress(),
-    )
+    seed = get_recorded_seed("commits-older-term")
+    plan = msgspec.structs.replace(CHAOS_PLAN, seed=seed, build="bug:commits-older-term", out=str(out))
+    return run_plan(plan, SilentProgress())
 
 
 @pytest.mark.parametrize("bug", [pytest.param("commits-older-term", marks=pytest.mark.thorough), "timeout-says-no"])
 def test_replay_command_reproduces_the_failure_and_the_trace(
     bug: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    out, seed = str(tmp_path), find_failing_seeds(bug, 1)[0].seed
+    out, seed = str(tmp_path), get_recorded_seed(bug)
     options = ["--cluster", "sim", "--faults", "chaos", "--build", f"bug:{bug}", "--seed", str(seed), "--out", out]
     assert run_command_line(["run", *options]) == 1
     capsys.readouterr()

@@ -10,7 +10,6 @@ from typing import Any, NoReturn
 import msgspec
 import pytest
 
-from splitbrain.harness.campaigns.seed_search import search_for_failing_seed
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
@@ -20,6 +19,7 @@ from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.sim.trace import TraceRecorder
 from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.recorded_seeds import get_recorded_seed
 
 
 def make_chaos_scenario(seed: int) -> Scenario:
@@ -33,11 +33,9 @@ def record_trace(seed: int) -> tuple[list[dict[str, Any]], str]:
     return recorder.records, run.log.trace_hash
 
 
-def find_failing_plan(out: Path) -> Plan:
-    plan = Plan(cluster="sim", faults=("chaos",), build="bug:vote-twice", out=str(out))
-    violation = search_for_failing_seed(plan, range(1, 50), None, SilentProgress(), processes=2).violation
-    assert violation is not None
-    return msgspec.structs.replace(plan, seed=violation.seed)
+def make_failing_plan(out: Path) -> Plan:
+    seed = get_recorded_seed("vote-twice")
+    return Plan(cluster="sim", faults=("chaos",), build="bug:vote-twice", seed=seed, out=str(out))
 
 
 @pytest.mark.parametrize("seed", [3, 4, 5])
@@ -69,7 +67,7 @@ def test_compressed_trace_takes_at_most_forty_bytes_per_record() -> None:
 
 @pytest.mark.usefixtures("without_reports")
 def test_failing_run_saves_its_trace(tmp_path: Path) -> None:
-    result = run_plan(find_failing_plan(tmp_path), SilentProgress())
+    result = run_plan(make_failing_plan(tmp_path), SilentProgress())
     lines = gzip.decompress((Path(result.run) / "trace.jsonl.gz").read_bytes()).splitlines()
     assert len(lines) > 10
     assert json.loads(lines[0])["k"] == "up"
@@ -81,7 +79,7 @@ def test_ctrl_c_while_the_trace_is_recorded_does_not_hide_the_violation(
     def raise_keyboard_interrupt(*_: object, **__: object) -> NoReturn:
         raise KeyboardInterrupt
 
-    plan = find_failing_plan(tmp_path)
+    plan = make_failing_plan(tmp_path)
     monkeypatch.setattr(result_files, "simulate", raise_keyboard_interrupt)
     result = run_plan(plan, SilentProgress())
     assert result.outcome == Outcome.VIOLATION
