@@ -17,6 +17,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.stats import wilson_interval
+from tests.support.sampling import scaled_count, seeds
 
 COMMITS = [(f"{index:040}", f"Change {index}") for index in range(30)]
 GOOD_COMMIT_INDEX = -1
@@ -42,21 +43,21 @@ def bisect_with_random_failures(
 
 def test_bisection_finds_the_right_commit_in_at_least_39_of_40_searches() -> None:
     correct = 0
-    for seed in range(40):
+    for seed in seeds(40):
         first_bad = Random(seed).randrange(30)
         result = bisect_with_random_failures(first_bad, Random(seed + 1000))
         correct += result.suspects[0].commit == COMMITS[first_bad][0]
         assert result.certainty > 0.99
-    assert correct >= 39
+    assert correct >= scaled_count(39)
 
 
 def test_bisection_tolerates_a_later_commit_that_changes_the_failure_rate() -> None:
     correct = 0
-    for seed in range(10):
+    for seed in seeds(10):
         first_bad = Random(seed).randrange(25)
         result = bisect_with_random_failures(first_bad, Random(seed + 1000), rate=0.05, late_rate_factor=10)
         correct += result.suspects[0].commit == COMMITS[first_bad][0]
-    assert correct >= 9
+    assert correct >= scaled_count(9)
 
 
 def test_untestable_commits_are_skipped_and_remain_suspects_if_they_precede_the_first_failure() -> None:

@@ -29,6 +29,7 @@ from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.fake_campaign import GENERIC_VIOLATION, INCONCLUSIVE_CHECK, make_result_with_findings
 from tests.support.harness.recorded_seeds import get_recorded_seed
+from tests.support.sampling import scaled_count
 
 CHAOS_PLAN = Plan(cluster="sim", faults=("chaos",))
 
@@ -37,10 +38,11 @@ def search_with_two_processes(seeds: range, **plan_fields: object) -> SeedSearch
     return search_for_failing_seed(replace(CHAOS_PLAN, **plan_fields), seeds, None, SilentProgress(), processes=2)
 
 
-def test_correct_build_passes_thirty_seeds_of_chaos() -> None:
-    search = search_with_two_processes(range(1, 31))
+def test_correct_build_passes_chaos() -> None:
+    seed_count = scaled_count(30)
+    search = search_with_two_processes(range(1, seed_count + 1))
     assert search.violation is None, search.violation
-    assert len(search.runs) == 30
+    assert len(search.runs) == seed_count
     assert search.outcome == Outcome.PASS
 
 

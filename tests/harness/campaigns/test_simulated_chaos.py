@@ -28,7 +28,9 @@ def generate_chaos_scenarios(seeds: range, **plan_fields: object) -> list[Scenar
     return [generate_scenario(make_chaos_plan(seed, **plan_fields)) for seed in seeds]
 
 
-@pytest.mark.parametrize("seed", [2, 5, 11])
+@pytest.mark.parametrize(
+    "seed", [11, pytest.param(2, marks=pytest.mark.thorough), pytest.param(5, marks=pytest.mark.thorough)]
+)
 def test_seed_has_the_same_trace_in_memory_with_a_folder_and_from_its_stored_scenario(
     tmp_path: Path, seed: int
 ) -> None:

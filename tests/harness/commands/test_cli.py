@@ -26,20 +26,29 @@ from tests.support.source_tree import ROOT
 SCENARIO_PATH = ROOT / "tests" / "harness" / "failures" / "scenarios" / "no-dedup.json"
 
 
-def test_process_exits_with_the_status_of_the_command(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "arguments, status",
+    [
+        (["run", "--time", "1"], 2),
+        pytest.param(["list", "bugs", "--json"], 0, marks=pytest.mark.thorough),
+        pytest.param(["report", "no"], 2, marks=pytest.mark.thorough),
+    ],
+)
+def test_process_exits_with_the_status_of_the_command(tmp_path: Path, arguments: list[str], status: int) -> None:
     environment = {"PYTHONPATH": str(ROOT), "PATH": "/usr/bin:/bin"}
-    for arguments, status in ((["list", "bugs", "--json"], 0), (["run", "--time", "1"], 2), (["report", "no"], 2)):
-        result = subprocess.run(
-            [sys.executable, "-m", "splitbrain.harness", *arguments],
-            cwd=tmp_path,
-            env=environment,
-            capture_output=True,
-            check=False,
-        )
-        assert result.returncode == status
+    result = subprocess.run(
+        [sys.executable, "-m", "splitbrain.harness", *arguments],
+        cwd=tmp_path,
+        env=environment,
+        capture_output=True,
+        check=False,
+    )
+    assert result.returncode == status
 
 
-@pytest.mark.parametrize("arguments", [["list", "bugs"], ["list", "bugs", "--json"], ["--help"]])
+@pytest.mark.parametrize(
+    "arguments", [["list", "bugs"], ["--help"], pytest.param(["list", "bugs", "--json"], marks=pytest.mark.thorough)]
+)
 def test_closed_output_pipe_is_not_an_error(arguments: list[str]) -> None:
     """This happens in `splitbrain list bugs | head -1`. An exit status of 1 would blame the store."""
     with subprocess.Popen(
@@ -307,7 +316,7 @@ def test_new_writes_an_adapter_and_prints_valid_next_commands(tmp_path: Path, sp
     assert "already exists" in splitbrain("new", "system", "my_store", cwd=tmp_path).stderr
 
 
-@pytest.mark.parametrize("options", [[], ["--nodes", "3", "--rate", "20"]])
+@pytest.mark.parametrize("options", [["--nodes", "3", "--rate", "20"], pytest.param([], marks=pytest.mark.thorough)])
 @pytest.mark.usefixtures("without_reports")
 def test_printed_command_repeats_a_short_simulated_chaos_run(options: list[str], splitbrain: RunCli) -> None:
     """Seed 1 draws a run time of less than seven seconds, which `--time` does not accept."""

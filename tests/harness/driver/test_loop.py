@@ -42,6 +42,7 @@ from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import CURRENT
 from splitbrain.workloads.scripted_load import PlannedOp, extract_operations_to_replay
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
+from tests.support.sampling import seeds
 
 PLAN = Plan(nodes=5, seconds=12.0, rate=60.0, concurrency=7)
 AFTER_400_MS = Trigger(on="installed", after=400_000_000)
@@ -117,7 +118,7 @@ def test_memory_recording_subscribes_only_to_required_node_events(tmp_path: Path
     assert "appended" not in cluster.subscribed_kinds
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(3))
 def test_choice_of_recording_does_not_change_a_simulated_run(tmp_path: Path, seed: int) -> None:
     plan = make_plan(seed)
     first, second = make_simulated_cluster(plan), make_simulated_cluster(plan)

@@ -13,9 +13,9 @@ from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
+from splitbrain.harness.failures import export
 from splitbrain.harness.failures.export import (
     EXTRA_RUN_SECONDS,
-    MEASUREMENT_SALTS,
     NODE_START_NS,
     convert_scenario_for_real_cluster,
 )
@@ -32,6 +32,7 @@ from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.raftnode.messages import Limits
 from tests.support.harness.recorded_seeds import get_recorded_seed
+from tests.support.sampling import scaled_count
 
 PLAN = Plan(
     cluster="sim",
@@ -58,6 +59,12 @@ def make_leader_partition() -> Fault:
 def make_scenario(*faults: Fault, build: str = PLAN.build) -> Scenario:
     conditions = Conditions(limits=Limits(heartbeat=40 * MILLISECOND), network=NetworkConditions(stream=False))
     return Scenario(msgspec.structs.replace(PLAN, build=build), conditions, faults)
+
+
+@pytest.fixture(autouse=True)
+def _scale_measurement_salts(monkeypatch: pytest.MonkeyPatch) -> None:
+    salts = export.MEASUREMENT_SALTS
+    monkeypatch.setattr(export, "MEASUREMENT_SALTS", salts[: scaled_count(len(salts))])
 
 
 @pytest.fixture(scope="module")
@@ -119,7 +126,7 @@ def test_exported_scenario_fails_under_the_conditions_of_a_real_cluster(second_e
     assert simulate(decode_scenario(encode_scenario(exported))).failure == exported.failure
     assert "promise-kept" in exported.summary[-1]
     assert result.changed == ("cut-1: what the cut held back until its end is dropped",)
-    assert result.rate_with_triggers.tried == len(MEASUREMENT_SALTS)
+    assert result.rate_with_triggers.tried == len(export.MEASUREMENT_SALTS)
     assert result.rate_with_triggers.failed >= max(1, result.rate_with_fixed_times.failed)
 
 
@@ -208,7 +215,7 @@ def test_exported_file_can_be_replayed_and_exported_again(
     assert run_command_line(["export", "--docker", str(file), "--json"]) == 0
     output = json.loads(capsys.readouterr().out)
     assert output["scenario"] == str(tmp_path / "found-docker.json")
-    assert FailureRate(**output["chance"]).tried == len(MEASUREMENT_SALTS)
+    assert FailureRate(**output["chance"]).tried == len(export.MEASUREMENT_SALTS)
     assert run_command_line(["replay", output["scenario"], "--out", str(tmp_path), "--json"]) == 1
     replayed = json.loads(capsys.readouterr().out)
     assert replayed["same_failure"], "the replay analyzes the run as a black box, too"

@@ -357,7 +357,9 @@ def test_wall_clock_time_of_a_failure_is_derived_from_the_history_file(tmp_path:
 GARBAGE = ("garbage", 7, {"of": "another kind"}, True)
 
 
-@pytest.mark.parametrize("garbage", GARBAGE)
+@pytest.mark.parametrize(
+    "garbage", [GARBAGE[0], *(pytest.param(value, marks=pytest.mark.thorough) for value in GARBAGE[1:])]
+)
 def test_malformed_read_result_is_a_violation_and_other_workloads_are_checked(
     make_run: MakeRun, garbage: object
 ) -> None:
@@ -386,7 +388,7 @@ def test_any_garbage_read_result_is_a_violation(make_run: MakeRun, garbage: obje
     cluster.respond = lambda request, state: (
         respond_with(request, garbage) if request.f in READS else correct_response(request, state)
     )
-    assert make_run(cluster).outcome == "violation"
+    assert make_run(cluster, rate=30.0).outcome == "violation"
 
 
 def test_responses_without_values_do_not_end_the_run(make_run: MakeRun) -> None:

@@ -14,7 +14,6 @@ from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster
-from tests.support.sampling import seeds
 
 
 @pytest.fixture
@@ -29,7 +28,17 @@ def run_schedule(make_run, tmp_path):
     return run
 
 
-@pytest.mark.parametrize("at_seconds", [0, 0.5, 1.5, 2, 3, 50])
+@pytest.mark.parametrize(
+    "at_seconds",
+    [
+        0,
+        1.5,
+        50,
+        pytest.param(0.5, marks=pytest.mark.thorough),
+        pytest.param(2, marks=pytest.mark.thorough),
+        pytest.param(3, marks=pytest.mark.thorough),
+    ],
+)
 def test_fault_is_injected_once_whenever_it_starts(run_schedule, tmp_path, at_seconds):
     path = tmp_path / "faults.json"
     path.write_text(json.dumps([{"fault": "kill:all", "at_seconds": at_seconds, "duration_seconds": 1}]))
@@ -44,7 +53,9 @@ def test_fault_that_an_early_event_triggers_is_injected_once(run_schedule, tmp_p
     assert run_schedule(path)[1] == {"f": 1}
 
 
-@pytest.mark.parametrize("seed", seeds(25))
+@pytest.mark.parametrize(
+    "seed", [seed if seed in {0, 4} else pytest.param(seed, marks=pytest.mark.thorough) for seed in range(25)]
+)
 def test_schedule_of_a_chaos_run_is_repeated_without_other_options(make_run, run_schedule, seed):
     nodes = (1, 2, 3, 5, 7)[seed % 5]
     cluster = FakeCluster(generate_node_names(nodes))

@@ -282,7 +282,14 @@ def test_build_that_cannot_be_simulated_is_a_usage_error(build: str, tmp_path: P
         run_simulated_plan(tmp_path, build=build)
 
 
-@pytest.mark.parametrize("bug", ["quorum-half", "no-prev-check", "obeys-older-term"])
+@pytest.mark.parametrize(
+    "bug",
+    [
+        "quorum-half",
+        pytest.param("no-prev-check", marks=pytest.mark.thorough),
+        pytest.param("obeys-older-term", marks=pytest.mark.thorough),
+    ],
+)
 def test_bugs_that_show_on_real_clusters_also_show_in_the_simulator(bug: str) -> None:
     plan = Plan(cluster="sim", seconds=12, rate=200, seed=1, build=f"bug:{bug}")
     assert simulate(generate_scenario(plan)).outcome == Outcome.VIOLATION

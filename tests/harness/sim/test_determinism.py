@@ -61,8 +61,9 @@ def assert_processes_agree(seed_count: int, hash_seeds: tuple[str, ...]) -> None
         assert not differing_seeds, [(seed, first[seed], other[seed]) for seed in differing_seeds[:3]]
 
 
-def test_same_seeds_have_the_same_traces_in_two_processes() -> None:
-    assert_processes_agree(12, ("0", "271828"))
+@pytest.mark.parametrize("seed_count", [4, pytest.param(12, marks=pytest.mark.thorough)])
+def test_same_seeds_have_the_same_traces_in_two_processes(seed_count: int) -> None:
+    assert_processes_agree(seed_count, ("0", "271828"))
 
 
 @pytest.mark.slow

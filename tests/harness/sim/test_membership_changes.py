@@ -81,7 +81,10 @@ def test_membership_is_restored_after_a_paused_leader_handles_a_removal_late() -
 
 @pytest.mark.parametrize(
     "fault_type, probes",
-    [("members", {"fault-members", "in-joint"}), ("transfer", {"fault-transfer", "transfer-begun"})],
+    [
+        ("members", {"fault-members", "in-joint"}),
+        pytest.param("transfer", {"fault-transfer", "transfer-begun"}, marks=pytest.mark.thorough),
+    ],
 )
 def test_probes_of_an_excluded_fault_type_are_reported_as_never_hit(fault_type: str, probes: set[str]) -> None:
     plans = (plan for plan in CHAOS_PLANS if has_fault_type(generate_scenario(plan), fault_type))

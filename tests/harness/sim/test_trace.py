@@ -20,6 +20,7 @@ from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.sim.trace import TraceRecorder
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.recorded_seeds import get_recorded_seed
+from tests.support.sampling import seeds
 
 
 def make_chaos_scenario(seed: int) -> Scenario:
@@ -38,7 +39,7 @@ def make_failing_plan(out: Path) -> Plan:
     return Plan(cluster="sim", faults=("chaos",), build="bug:vote-twice", seed=seed, out=str(out))
 
 
-@pytest.mark.parametrize("seed", [3, 4, 5])
+@pytest.mark.parametrize("seed", seeds(3, 6))
 def test_traced_run_has_the_same_hash_and_its_causes_precede_their_effects(seed: int) -> None:
     records, trace_hash = record_trace(seed)
     assert trace_hash == simulate(make_chaos_scenario(seed)).log.trace_hash

@@ -23,6 +23,7 @@ from splitbrain.raftnode.storage import (
     WriteAheadLog,
     open_log,
 )
+from tests.support.sampling import scaled_count
 
 SECTOR = DEFAULT_SECTOR_BYTES
 LOG_PATH = f"data/{FIRST_SEGMENT_NAME}"
@@ -298,7 +299,7 @@ OPERATIONS = st.one_of(
 )
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=scaled_count(300), deadline=None)
 @given(st.lists(OPERATIONS, max_size=25))
 def test_random_operations_behave_as_the_reference_model_allows(
     operations: list[tuple[str, object]],

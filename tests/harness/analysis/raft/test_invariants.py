@@ -516,7 +516,7 @@ def test_event_logs_expose_bugs_in_runs_with_a_linearizable_history(bug: str, ru
         violated_rules |= {finding.rule for finding in result.findings}
         if result.findings and is_linearizable:
             invisible_to_clients_count += 1
-        if invisible_to_clients_count >= 3 and rule in violated_rules:
+        if invisible_to_clients_count >= scaled_count(3) and rule in violated_rules:
             break
     assert rule in violated_rules
-    assert invisible_to_clients_count >= 3
+    assert invisible_to_clients_count >= scaled_count(3)

@@ -371,7 +371,7 @@ def encode_coverage_of_faulty_run() -> str:
     return json.dumps([coverage.as_dict(), sorted(coverage.states), sorted(coverage.transitions)])
 
 
-@pytest.mark.parametrize("hash_seed", ["0", "12345"])
+@pytest.mark.parametrize("hash_seed", ["0", pytest.param("12345", marks=pytest.mark.thorough)])
 def test_same_seed_has_the_same_coverage_in_another_process(hash_seed: str) -> None:
     script = "import runpy, sys; print(runpy.run_path(sys.argv[1])['encode_coverage_of_faulty_run']())"
     process = subprocess.run(
