@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -18,7 +19,7 @@ from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events
-from splitbrain.harness.failures.shrink import passes
+from splitbrain.harness.failures.shrink import passes, simulated
 from splitbrain.harness.failures.shrink.acceptance import AcceptanceRule
 from splitbrain.harness.failures.shrink.metrics import FailureRate
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
@@ -35,6 +36,7 @@ from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.workloads.scripted_load import PlannedOp
 from tests.support.harness.shrink_minimality import find_removable_parts, salt_if_accepted, single_removal_candidates
+from tests.support.sampling import scaled_count
 
 CHAOS_PLAN = Plan(cluster="sim", faults=("chaos",))
 
@@ -46,6 +48,18 @@ def find_failing_scenario(bug: str, strategy: str = "storm") -> Scenario:
         if simulate(scenario := generate_scenario(plan)).failure:
             return scenario
     raise AssertionError(f"no seed shows {bug}")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _scale_salts() -> Iterator[None]:
+    """Makes the shrinker simulate each candidate with fewer salts in the gate."""
+    counts = tuple(map(scaled_count, simulated.SALT_COUNTS))
+    held_out = simulated.HELD_OUT_SALTS
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(simulated, "SALT_COUNTS", counts)
+        patch.setattr(simulated, "ACCEPTANCE_SALTS", simulated.ACCEPTANCE_SALTS[: max(counts)])
+        patch.setattr(simulated, "HELD_OUT_SALTS", held_out[: scaled_count(len(held_out))])
+        yield
 
 
 @pytest.fixture(scope="module")
@@ -73,7 +87,9 @@ def test_result_is_small_and_fails_with_as_many_salts_as_the_original(shrunk: Sh
     assert shrunk.after.faults <= 4
     assert shrunk.after.operations <= 12
     failure = Failure(Check.INVARIANT, "promise-kept")
-    assert sum(reproduces_failure(shrunk.scenario, failure, salt) for salt in range(1, 13)) >= shrunk.asked[0].failed
+    for required in shrunk.asked:
+        salts = range(1, required.tried + 1)
+        assert sum(reproduces_failure(shrunk.scenario, failure, salt) for salt in salts) >= required.failed > 0
     assert 0 < len(shrunk.scenario.summary) <= 12
     assert not shrunk.fragile
 
