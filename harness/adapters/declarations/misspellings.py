@@ -23,9 +23,10 @@ def describe_misspelled_attributes(adapter: System, source: str) -> list[str]:
     for name in dir(adapter):
         if name.startswith("_") or name in declarations or hasattr(System, name):
             continue
-        if not _is_unread_assignment(name, source) or callable(inspect.getattr_static(adapter, name, None)):
+        if callable(inspect.getattr_static(adapter, name, None)):
             continue
-        if meant := _find_similar_declaration(name.lower(), declarations):
+        meant = _find_similar_declaration(name.lower(), declarations)
+        if meant and _is_unread_assignment(name, source):
             warnings.append(f"{type(adapter).__name__}.{name} is ignored: did you mean {meant}?")
     return warnings
 

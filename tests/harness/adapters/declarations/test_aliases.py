@@ -142,7 +142,7 @@ def test_a_property_can_be_read_by_both_names():
 
 def test_a_subclass_can_remove_the_leader_method_by_either_name():
     for name in ("leads", "is_leader"):
-        assert not read_capabilities(type("Leaderless", (Etcd,), {name: None})()).has_leader
+        assert not read_capabilities(type("Leaderless", (Etcd,), {"__module__": __name__, name: None})()).has_leader
 
 
 class HelperInSameClass(System):
