@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from random import Random
 from typing import TypeVar
+
+import pytest
 
 T = TypeVar("T")
 
@@ -32,3 +34,10 @@ def sample_for_tier(items: Iterable[T]) -> Iterator[T]:
     """Yields all items in the thorough suite, and a fixed random sample of them in the gate."""
     rng = Random(1)
     return (item for item in items if THOROUGH in os.environ or rng.random() < GATE_SHARE)
+
+
+def tiered_params(values: Iterable[T], *, gate: Collection[T]) -> list[object]:
+    """Returns the values of one test parameter. Those that are not in `gate` run only in the thorough suite."""
+    values = list(values)
+    assert all(value in values for value in gate), gate
+    return [pytest.param(value, marks=() if value in gate else pytest.mark.thorough) for value in values]
