@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 import sys
 from collections.abc import Sequence
@@ -25,7 +26,8 @@ from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import scaled_count, seeds
 
-MODELS: list[Model] = [Register(), Register(0), AppendList(), KeyValueStrings(), Mutex()]
+REGISTER = Register()
+MODELS: list[Model] = [REGISTER, Register(0), AppendList(), KeyValueStrings(), Mutex()]
 FAILED_CAS_SEED = 165
 """With this seed, a register's explanation names a failed cas that is not among the explained operations."""
 
@@ -40,15 +42,17 @@ def invalid_cases(model: Model, seeds: Sequence[int]) -> list[tuple[list[Op], Ve
 
 def invalid_histories(model: Model, seeds: Sequence[int]) -> list[tuple[list[Op], Verdict]]:
     """Returns all operations and the verdict of each random history that is invalid."""
-    cases = []
-    for seed in seeds:
-        operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model)]
-        # With a time limit, an explanation would be cut short on a busy machine.
-        verdict = check(History(operations), model, Budget(seconds=None), require_success=False)
-        assert (verdict.verdict == "valid") == referee.is_linearizable(model, operations), seed
-        if verdict.verdict == "invalid":
-            cases.append((operations, verdict))
-    return cases
+    cases = [check_random_history(model, seed) for seed in seeds]
+    return [(operations, verdict) for operations, verdict in cases if verdict.verdict == "invalid"]
+
+
+@functools.cache
+def check_random_history(model: Model, seed: int) -> tuple[list[Op], Verdict]:
+    operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model)]
+    # With a time limit, an explanation would be cut short on a busy machine.
+    verdict = check(History(operations), model, Budget(seconds=None), require_success=False)
+    assert (verdict.verdict == "valid") == referee.is_linearizable(model, operations), seed
+    return operations, verdict
 
 
 def explained_operations(model: Model, operations: Sequence[Op], verdict: Verdict) -> list[Op]:
@@ -233,7 +237,7 @@ def test_operations_in_the_message_exist_and_are_described_correctly(model: Mode
 
 def test_claimed_overwrite_holds_in_every_linearization() -> None:
     """If the message says that one value overwrote another, every linearization of the prefix must agree."""
-    model = Register()
+    model = REGISTER
     claim_count = 0
     for operations, verdict in invalid_cases(model, seeds(2500)):
         claim = re.search(

@@ -607,16 +607,30 @@ def test_session_limit_is_capped_to_fit_in_a_log_entry() -> None:
     "changed,message",
     [
         ({"--client": "8000"}, "expected HOST:PORT, not '8000'"),
-        ({"--peer": "127.0.0.1:99999"}, "expected HOST:PORT, not '127.0.0.1:99999'"),
+        pytest.param(
+            {"--peer": "127.0.0.1:99999"}, "expected HOST:PORT, not '127.0.0.1:99999'", marks=pytest.mark.thorough
+        ),
         ({"--members": "n2,n3"}, "each id once, and 'n1' among them"),
-        ({"--peers": "n2=127.0.0.1:1"}, "expected an address for each of the other members"),
-        ({"--members": ""}, "expected either --members (starts a new cluster) or --join"),
+        pytest.param(
+            {"--peers": "n2=127.0.0.1:1"},
+            "expected an address for each of the other members",
+            marks=pytest.mark.thorough,
+        ),
+        pytest.param(
+            {"--members": ""}, "expected either --members (starts a new cluster) or --join", marks=pytest.mark.thorough
+        ),
         ({"--id": "größe", "--members": "größe,n2,n3"}, "'größe' can't be a node's id: at most 64 ASCII characters"),
-        ({"--limits": "apply_entries=0"}, "--limits: apply_entries must be above 0"),
+        pytest.param(
+            {"--limits": "apply_entries=0"}, "--limits: apply_entries must be above 0", marks=pytest.mark.thorough
+        ),
         ({"--build": "bug:read-without-quorun"}, "there is no build 'bug:read-without-quorun'"),
         ({"--limits": "heartbeet=1"}, "there is no limit 'heartbeet': did you mean heartbeat"),
-        ({"--limits": "heartbeat=soon"}, "--limits: "),
-        ({"--limits": "election_min=900000000"}, "election_min must be above 0 and not above election_max"),
+        pytest.param({"--limits": "heartbeat=soon"}, "--limits: ", marks=pytest.mark.thorough),
+        pytest.param(
+            {"--limits": "election_min=900000000"},
+            "election_min must be above 0 and not above election_max",
+            marks=pytest.mark.thorough,
+        ),
     ],
 )
 def test_invalid_argument_prints_one_line_and_exits_with_status_2(

@@ -58,11 +58,17 @@ class IdleCluster:
         """Does nothing, because there are no processes."""
 
 
+@pytest.fixture(scope="module")
+def loaded_adapter(tmp_path_factory: pytest.TempPathFactory) -> PreparedAdapter:
+    file = tmp_path_factory.mktemp("adapter") / "my_store.py"
+    file.write_text(ADAPTER)
+    return find_and_set_up_adapter(str(file), "", {"cluster": "local"}, print)
+
+
 @pytest.fixture
-def adapter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> PreparedAdapter:
+def adapter(loaded_adapter: PreparedAdapter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> PreparedAdapter:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    (tmp_path / "my_store.py").write_text(ADAPTER)
-    return find_and_set_up_adapter(str(tmp_path / "my_store.py"), "", {"cluster": "local"}, print)
+    return loaded_adapter
 
 
 def run_on_idle_cluster(

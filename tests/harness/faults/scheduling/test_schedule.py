@@ -81,8 +81,9 @@ def test_followers_are_killed_during_leaders_apart_and_restart_before_next_parti
 
 @pytest.mark.parametrize("seed", range(20))
 def test_faults_stay_within_fault_period_and_never_overlap_within_a_type(seed: int) -> None:
+    schedule = make_schedule(seed)
     for fault_type in SCHEDULABLE_TYPES:
-        faults = [fault for fault in make_schedule(seed) if fault.family == fault_type]
+        faults = [fault for fault in schedule if fault.family == fault_type]
         assert all(3 * SECOND <= fault.at < fault.until <= 28 * SECOND for fault in faults)
         assert all(earlier.until <= later.at for earlier, later in itertools.pairwise(faults))
 
