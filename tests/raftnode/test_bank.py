@@ -17,6 +17,7 @@ import pytest
 
 from splitbrain.raftnode.client import AsyncClient, Client, Condition, GetOp, KvError, PutOp
 from tests.support.raftnode.loopback_cluster import LoopbackCluster
+from tests.support.sampling import scaled_count
 
 ACCOUNTS = ("a", "b", "c")
 TOTAL = 300
@@ -56,8 +57,8 @@ async def withdraw_concurrently(cluster: LoopbackCluster, account: str, count: i
             follower.signal(signal.SIGSTOP)
         withdraw = (PutOp(account, 30),)
         withdrawals = [asyncio.create_task(kv.txn([Condition(account, "=", 100)], withdraw)) for _ in range(count)]
-        while (await kv.status(leader.name)).last < last_index_before + count:
-            pass  # each status request takes long enough to serve as the delay
+        while (await kv.status(leader.name)).last < last_index_before + count:  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
         for follower in followers:
             follower.signal(signal.SIGCONT)
         return sum(result.succeeded for result in await asyncio.gather(*withdrawals))
@@ -65,9 +66,11 @@ async def withdraw_concurrently(cluster: LoopbackCluster, account: str, count: i
 
 def test_only_one_of_several_concurrent_withdrawals_succeeds(cluster_without_check_quorum: LoopbackCluster) -> None:
     cluster_without_check_quorum.start()
+    rounds = scaled_count(3)
     assert [
-        asyncio.run(withdraw_concurrently(cluster_without_check_quorum, f"account/{number}", 20)) for number in range(3)
-    ] == [1] * 3
+        asyncio.run(withdraw_concurrently(cluster_without_check_quorum, f"account/{number}", 20))
+        for number in range(rounds)
+    ] == [1] * rounds
 
 
 def test_node_that_checks_the_balance_before_logging_pays_every_withdrawal(

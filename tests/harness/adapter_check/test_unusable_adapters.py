@@ -28,7 +28,9 @@ class Bad(Right):
 # The tests append a method to HEAD, which then starts at line 7.
 
 
-def run_with_method(tmp_path: Path, method: str, *, skip_adapter_check: bool = False) -> RunResult:
+def run_with_method(
+    tmp_path: Path, method: str, *, skip_adapter_check: bool = False, report: bool = False
+) -> RunResult:
     """Runs the correct adapter with one method replaced."""
     (tmp_path / "bad.py").write_text(HEAD + method)
     plan = Plan(
@@ -41,7 +43,7 @@ def run_with_method(tmp_path: Path, method: str, *, skip_adapter_check: bool = F
         out=str(tmp_path / "out"),
         skip_adapter_check=skip_adapter_check,
     )
-    return run_plan(plan, SilentProgress())
+    return run_plan(plan, SilentProgress(), report=report)
 
 
 def has_no_leftover_processes(tmp_path: Path) -> bool:
@@ -140,7 +142,7 @@ def test_an_invalid_return_value_ends_a_run_that_has_begun(tmp_path: Path) -> No
     """The value must never be taken for the store's response, because the store would be blamed for it."""
     read_elements = "    def elements(self, node, key):\n        found = super().elements(node, key)\n"
     method = f"{read_elements}        return found if len(found) < 3 else ','.join(found)\n"
-    result = run_with_method(tmp_path, method, skip_adapter_check=True)
+    result = run_with_method(tmp_path, method, skip_adapter_check=True, report=True)
     assert result.outcome == Outcome.INFRASTRUCTURE
     assert "the adapter is wrong: elements() (bad.py:7) returned '" in result.reasons[0]
     assert result.operations["ok"] > 0

@@ -127,7 +127,7 @@ def test_run_whose_faults_do_nothing_is_inconclusive(
         seed=1,
         out=str(tmp_path),
     )
-    result = run_plan(plan, SilentProgress())
+    result = run_plan(plan, SilentProgress(), report=False)
     assert result.outcome == Outcome.INCONCLUSIVE, result.reasons
     if fault_type == "crash":
         # A crash whose point never comes is reported as not reached, so a different pass criterion fails.

@@ -25,7 +25,8 @@ from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.run import simulate
 
 coverage = Coverage()
-simulate(generate_scenario(Plan(cluster="sim", faults=("evict",), nodes=3, seed=1, seconds=10)), coverage=coverage)
+plan = Plan(cluster="sim", faults=("evict",), nodes=3, seed=1, seconds=10, rate=20)
+simulate(generate_scenario(plan), coverage=coverage)
 print(coverage.runs_by_probe["fault-evict"])
 """
 
@@ -53,7 +54,8 @@ def run_python(source: Path, *arguments: str) -> str:
 
 
 def test_report_shows_the_downtime_of_a_new_fault_type(extended_source: Path, tmp_path: Path) -> None:
-    options = ["--cluster=sim", "--faults=evict", "--nodes=3", "--seed=1", "--time=10", f"--out={tmp_path}", "--json"]
+    options = ["--cluster=sim", "--faults=evict", "--nodes=3", "--seed=1", "--time=10", "--rate=60"]
+    options += [f"--out={tmp_path}", "--json"]
     run = Path(json.loads(run_python(extended_source, "-m", "splitbrain", "run", *options))["run"])
 
     steps = [json.loads(line) for line in (run / "faults.jsonl").read_text().splitlines()]

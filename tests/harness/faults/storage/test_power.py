@@ -361,5 +361,5 @@ def test_store_that_acknowledges_before_sync_loses_updates(sync_policy: str, out
         seed=1,
         out=str(tmp_path),
     )
-    result = run_plan(plan, SilentProgress())
+    result = run_plan(plan, SilentProgress(), report=False)
     assert result.outcome == outcome, result.reasons
