@@ -137,7 +137,10 @@ def test_disabling_a_reduction_changes_no_verdict(switch: str | None, seed_count
         assert find_disagreements(model, operations, reductions) == [], seed
 
 
-@pytest.mark.parametrize("pause,rows", [(1, 1), (2, 3), (7, 1)])
+@pytest.mark.parametrize(
+    "pause,rows",
+    [pytest.param(1, 1, marks=pytest.mark.thorough), (2, 3), pytest.param(7, 1, marks=pytest.mark.thorough)],
+)
 def test_interrupting_the_kernel_changes_no_verdict(monkeypatch: pytest.MonkeyPatch, pause: int, rows: int) -> None:
     """The kernel pauses every few steps, starts with almost no rows, and starts with an empty transition table."""
     monkeypatch.setattr(compiled_breadth_first, "_INITIAL_STEPS_PER_CALL", pause)

@@ -14,7 +14,7 @@ from splitbrain.checker.fate.description import list_fate_lines
 from splitbrain.checker.fate.record import Anomaly, Fate
 from splitbrain.checker.fate.verdicts import add_fate
 from tests.support.checker.faulty_replicas import UPDATES, FaultyReplicas
-from tests.support.sampling import seeds
+from tests.support.sampling import seeds, tiered_params
 
 BUDGET = Budget(steps=20_000, seconds=None)
 LOSSES = {Anomaly.LOST, Anomaly.RESURRECTED, Anomaly.VANISHED}
@@ -174,12 +174,13 @@ def test_lost_transaction_is_called_lost_before_adyas_term(monkeypatch, max_trac
 
 @pytest.mark.parametrize("model", UPDATES)
 @pytest.mark.parametrize("defect", ["lag", "lasting lag", "rollback", "drop", "skip"])
-def test_generated_history_never_gets_a_wrong_anomaly(model: str, defect: str) -> None:
+@pytest.mark.parametrize("part", tiered_params(range(4), gate=[0]))
+def test_generated_history_never_gets_a_wrong_anomaly(model: str, defect: str, part: int) -> None:
     true = {"rollback": LOSSES - {Anomaly.RESURRECTED}, "drop": LOSSES, "skip": {Anomaly.DIVERGED}}.get(
         defect, {Anomaly.STALE}
     )
     keeps_evidence = UPDATES[model] in {("append",), ("add",)} and model != "counter"
-    for seed in seeds(20):
+    for seed in seeds(20)[part::4]:
         for final_reads in (True, False):
             verdict = check(
                 FaultyReplicas(seed, model, defect).run(final_reads=final_reads), make_model(model), BUDGET, workers=1

@@ -14,6 +14,7 @@ from splitbrain.checker.history import History, HistoryBuilder, Op, freeze
 from splitbrain.checker.history_columns import NEVER, OK_CODE, UNKNOWN
 from splitbrain.checker.value_interning import ValueTable, thaw
 from tests.support.checker.random_histories import register_history
+from tests.support.sampling import scaled_count
 
 SCALARS = st.one_of(st.none(), st.booleans(), st.integers(-3, 3), st.sampled_from(["", "1", "nil", "map"]))
 VALUES: st.SearchStrategy[Any] = st.recursive(
@@ -48,7 +49,9 @@ OPERATIONS = st.builds(
 
 
 # The health check for slow data generation fails spuriously on a busy machine.
-SETTINGS = settings(deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
+SETTINGS = settings(
+    max_examples=scaled_count(100), deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
+)
 
 
 @pytest.mark.thorough

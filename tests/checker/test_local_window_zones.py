@@ -53,8 +53,8 @@ def to_columnar(history: History) -> History:
     return builder.finish()
 
 
-def generate_histories(seeds: range) -> Iterator[History]:
-    for seed in seeds:
+def generate_histories(seed_range: range) -> Iterator[History]:
+    for seed in seed_range:
         rng = Random(seed)
         history = history_with_one_wrong_read(rng, rng.randrange(50, 400))
         if history is None:
@@ -119,7 +119,7 @@ def test_small_window_gives_the_same_possible_states(
 ) -> None:
     """An indeterminate write that was read long ago cannot take effect again. Only old operations show that."""
     monkeypatch.setattr(long_registers, "_WINDOW_RETURNS", 30)
-    for history in generate_histories(range(500, 530)):
+    for history in generate_histories(seeds(500, 530)):
         actual = checker.check(history, arrays=True)
         expected = checker.check(history, arrays=False)
         assert actual.verdict == expected.verdict
@@ -130,7 +130,7 @@ def test_small_window_gives_the_same_possible_states(
 
 def test_reported_prefix_can_be_replayed(checker: SwitchableChecker) -> None:
     """Only the end of a long prefix is reported. It starts from the state that the earlier operations left."""
-    for history in generate_histories(range(400, 450)):
+    for history in generate_histories(seeds(400, 450)):
         verdict = checker.check(history, arrays=True)
         if verdict.verdict != "invalid":
             continue

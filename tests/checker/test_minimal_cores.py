@@ -100,7 +100,7 @@ def test_core_is_invalid_and_1_minimal(model: Model) -> None:
     assert invalid_count >= scaled_count(50)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=scaled_count(60), deadline=None)
 @given(st.randoms(use_true_random=False), st.sampled_from(MODELS))
 def test_cores_of_hypothesis_histories_are_minimal(rng: Random, model: Model) -> None:
     operations = [simulate.with_timestamps(op) for op in simulate.small_history(rng, model, most=8)]

@@ -129,7 +129,14 @@ def test_printed_commands_lead_to_verdicts(name: str, tmp_path: Path, capsys: py
     assert run_with_all_answers(["check", str(path), "--idle", "0.001", *options.split()], capsys) == expected
 
 
-@pytest.mark.parametrize("name", ["key or replica", "value in a record", "header"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "key or replica",
+        pytest.param("value in a record", marks=pytest.mark.thorough),
+        pytest.param("header", marks=pytest.mark.thorough),
+    ],
+)
 def test_a_report_changes_no_answer(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     text, options, expected = CASES[name]
     (tmp_path / "history").write_text(text)

@@ -22,6 +22,7 @@ from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import Invalid, Valid
 from tests.support.checker import compiled_path as forced
 from tests.support.checker.concurrent_clients import Event, record_history, sequential_events
+from tests.support.sampling import seeds
 
 Step = tuple[str, Any, Any]
 
@@ -293,7 +294,7 @@ def test_correct_simulated_stores_are_valid(name: str) -> None:
 @pytest.mark.parametrize("name", STORES)
 def test_the_algorithms_agree_with_brute_force_on_swapped_results(name: str) -> None:
     verdicts = set()
-    for seed in range(25):
+    for seed in seeds(40):
         rng = Random(seed)
         events = STORES[name](rng)
         responses = [event for event in events if event["type"] == "ok" and event["f"] != "read"]

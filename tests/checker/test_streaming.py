@@ -20,7 +20,7 @@ from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
 from tests.support.checker import model_operations as families
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import scaled_count, seeds
+from tests.support.sampling import scaled_count, seeds, tiered_params
 
 Event = dict[str, Any]
 
@@ -141,7 +141,7 @@ def test_read_of_the_value_of_an_open_cas_is_a_violation_only_once_the_cas_fails
     assert final.verdict == check(History.from_events(events), Register()).verdict == verdict
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", tiered_params(range(8), gate=range(3)))
 def test_long_history_with_many_clients_is_checked_online(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The limits are lowered so that the online sweep repeatedly forgets the operations that it no longer needs."""
     monkeypatch.setattr("splitbrain.checker.search.incremental_linearizability_search._RENUMBER_AFTER_OPS", 16)
@@ -187,7 +187,7 @@ def test_list_with_many_clients_is_checked_by_the_chain_of_its_reads(seed: int) 
 def test_every_per_object_model_can_be_streamed(name: str) -> None:
     model = make_model(name)
     early_count = 0
-    for seed in range(60):
+    for seed in seeds(60):
         rng = Random(seed)
         shapes: list[families.Shape] = []
         for number in range(rng.randint(1, 7)):

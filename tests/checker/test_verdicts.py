@@ -139,9 +139,8 @@ def test_time_budget_is_respected(monkeypatch: pytest.MonkeyPatch) -> None:
     assert 0.5 <= verdict.seconds < 0.55
 
 
-@pytest.mark.slow
-def test_memory_budget_is_respected() -> None:
-    budget_bytes = 8_000_000
+@pytest.mark.parametrize("budget_bytes", [2_000_000, pytest.param(8_000_000, marks=pytest.mark.thorough)])
+def test_memory_budget_is_respected(budget_bytes: int) -> None:
     history = hard_history()
     tracemalloc.start()
     try:
@@ -151,7 +150,7 @@ def test_memory_budget_is_respected() -> None:
     finally:
         tracemalloc.stop()
     assert verdict.verdict == "unknown"
-    assert "8,000,000" in verdict.reason
+    assert f"{budget_bytes:,}" in verdict.reason
     assert peak - before < budget_bytes
 
 

@@ -15,6 +15,7 @@ from splitbrain.checker.models.catalog import infer_model_name
 from splitbrain.checker.models.revisions.version_examples import pick_examples
 from splitbrain.checker.models.revisions.version_fields import VersionLayout
 from tests.support.checker.concurrent_clients import Event, record_history, sequential_events
+from tests.support.sampling import scaled_count
 
 Call = tuple[Event, Event]
 REFUSED = {"type": "fail", "error": "412 Precondition Failed"}
@@ -276,7 +277,7 @@ class SimulatedStore:
 
 @pytest.mark.parametrize("style", ["counter", "revision", "tag", "hash"])
 def test_correct_simulated_stores_are_valid(style: str) -> None:
-    for seed in range(40):
+    for seed in range(scaled_count(40)):
         rng = Random(seed)
         store = SimulatedStore(rng, style)
         history = History.from_events(record_history(rng, store.request, store.execute, 25))
@@ -382,7 +383,7 @@ def test_a_long_history_with_timeouts_needs_only_the_replay(field: str) -> None:
     assert (verdict.verdict, verdict.way) == ("valid", "replay")
 
 
-@pytest.mark.parametrize("seeds", [60, pytest.param(2000, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("seeds", [20, pytest.param(2000, marks=pytest.mark.thorough)])
 def test_the_replay_changes_no_verdict(seeds: int, monkeypatch: pytest.MonkeyPatch) -> None:
     def decide(history: History, init: Any, min_ops: int) -> tuple[Any, ...]:
         monkeypatch.setattr("splitbrain.checker.models.revisions.versioned._MIN_OPS_TO_REPLAY", min_ops)

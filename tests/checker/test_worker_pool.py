@@ -92,9 +92,9 @@ def write_and_read(key: str, position: int, read_result: int = 1) -> list[Op]:
     [
         (0, 4, 100_000, "valid"),
         (1, 0, 100_000, "invalid"),
-        (2, 4, 100_000, "valid"),
-        (3, 0, 100_000, "invalid"),
-        (4, 4, 100_000, "valid"),
+        pytest.param(2, 4, 100_000, "valid", marks=pytest.mark.thorough),
+        pytest.param(3, 0, 100_000, "invalid", marks=pytest.mark.thorough),
+        pytest.param(4, 4, 100_000, "valid", marks=pytest.mark.thorough),
         (5, 4, 60, "unknown"),
     ],
 )

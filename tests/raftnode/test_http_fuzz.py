@@ -16,6 +16,7 @@ from splitbrain.raftnode.http_api import Call, LocalRequest, read_call
 from splitbrain.raftnode.machine import KEY_VALUE, State, apply, execute_query
 from splitbrain.raftnode.messages import AppendEntries, Change, Entry, Read, Scan, Transfer
 from splitbrain.raftnode.routes import ROUTES
+from tests.support.sampling import scaled_count
 
 VALUES: Any = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**70), 2**70) | st.floats(allow_nan=False) | st.text(max_size=3),
@@ -85,7 +86,7 @@ def assert_servable(asked: Asked) -> None:
     msgspec.json.decode(response.body)
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=scaled_count(300), deadline=None)
 @given(METHODS, PATHS, QUERIES, BODIES)
 @example("PUT", "/kv/k", "", {"value": "\ud800"})
 @example("POST", "/batch", "", {"operations": [{"op": "put", "key": "\udfff", "value": 1}]})
@@ -100,7 +101,7 @@ def encode_json(body: Any) -> bytes:
     return json.dumps(body).encode()
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=scaled_count(300), deadline=None)
 @given(METHODS, st.binary(max_size=40), st.binary(max_size=40), st.none() | st.binary(max_size=10))
 def test_arbitrary_bytes_are_rejected_or_served(method: str, path: bytes, body: bytes, key: bytes | None) -> None:
     for target in (path, b"/kv/" + path, b"/kv?" + path, b"/log?from=" + path):

@@ -18,6 +18,7 @@ from splitbrain.checker.file_check import check_file
 from splitbrain.checker.formats.edn import to_edn
 from splitbrain.checker.formats.history_loader import load
 from splitbrain.checker.history import freeze
+from tests.support.sampling import scaled_count
 
 NONE, NUMBER, FLAG = st.none(), st.integers(0, 2), st.booleans()
 # For each model and function: a strategy for the argument and one for the result.
@@ -105,7 +106,7 @@ def load_and_check(path: Path, model: str | None) -> Hashable:
     return operations, verdict.verdict, verdict.model, ignored
 
 
-@settings(max_examples=40, deadline=None, derandomize=True, database=None)
+@settings(max_examples=scaled_count(40), deadline=None, derandomize=True, database=None)
 @given(history=histories(), guess_model=st.booleans())
 def test_tables_and_event_streams_with_the_same_content_get_the_same_verdict(
     tmp_path_factory: pytest.TempPathFactory, history: tuple[str, list[Call]], *, guess_model: bool

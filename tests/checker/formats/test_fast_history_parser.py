@@ -20,6 +20,7 @@ from splitbrain.checker.formats.history_loader import FORMATS, load, read_histor
 from splitbrain.checker.formats.source import Source
 from splitbrain.checker.formats.tabular.timestamps import scale_to_nanoseconds
 from splitbrain.checker.history import HistoryError, Op
+from tests.support.sampling import scaled_count
 
 STRINGS = st.sampled_from(["", "a", ":a", "nil", "##NaN", 'a"b', "x 1 y", "\\", ";", "{", "é", "\x07"])
 VALUES: st.SearchStrategy[Any] = st.recursive(
@@ -138,7 +139,9 @@ def compare_readers(text: str, name: str) -> bool:
     return True
 
 
-MANY_EXAMPLES = settings(max_examples=300, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
+MANY_EXAMPLES = settings(
+    max_examples=scaled_count(300), deadline=None, derandomize=True, suppress_health_check=list(HealthCheck)
+)
 
 
 def edn_line(event: dict[str, Any]) -> str:

@@ -12,8 +12,9 @@ from splitbrain.checker import History, ModelError, check, make_model
 from splitbrain.checker.history import INFO, OK, Op
 from splitbrain.checker.transactions import consistency_models, graph
 from tests.support.checker import transaction_histories as stores
+from tests.support.sampling import scaled_count
 
-HISTORY_COUNT = 60
+HISTORY_COUNT = scaled_count(60)
 
 
 def _simulate_histories(level: str, info_rate: float = 0.0) -> list[History]:
@@ -53,7 +54,7 @@ def test_store_satisfies_its_level_and_shows_the_anomalies_that_it_allows(
 
 def test_summary_of_models_agrees_with_the_verdict_for_each_model() -> None:
     for level in ("stale", "snapshot", "committed"):
-        for history in _simulate_histories(level)[:4]:
+        for history in _simulate_histories(level)[: scaled_count(4)]:
             summary = check(history, make_model("list-append")).consistency
             holds = {model for model in consistency_models.WEAKER_MODELS if model not in summary["all_not"]}
             assert set(summary["may_hold"]) <= holds
@@ -143,7 +144,7 @@ def _drop_unobserved_transactions(history: History) -> History:
 
 @pytest.mark.parametrize("level", ["strict", "stale", "snapshot", "committed"])
 def test_anomalies_do_not_depend_on_names_or_on_unobserved_transactions(level: str) -> None:
-    for history in _simulate_histories(level, info_rate=0.1)[:15]:
+    for history in _simulate_histories(level, info_rate=0.1)[: scaled_count(15)]:
         expected = _anomaly_kinds(history)
         assert _anomaly_kinds(History(map(_rename_everything, history))) == expected
         assert _anomaly_kinds(_drop_unobserved_transactions(history)) == expected

@@ -12,6 +12,7 @@ from splitbrain.checker.search.numba_helpers import jit_compile_with_callees
 from splitbrain.checker.transactions import numba_graph_loops
 from splitbrain.checker.transactions.jit import override_min_input_size_for_jit
 from tests.support.checker import transaction_histories as stores
+from tests.support.sampling import sample_for_tier
 
 LEVELS = ("strict", "stale", "snapshot", "committed")
 
@@ -36,7 +37,7 @@ def test_compiled_and_interpreted_kernels_agree() -> None:
 
 def test_columnar_and_object_histories_give_the_same_anomalies() -> None:
     """A history that is loaded from a file is columnar, while one that is built in code is a list of operations."""
-    for history in _simulate_histories():
+    for history in sample_for_tier(_simulate_histories()):
         loaded = History.of_columns(history.columns)
         assert check(loaded, make_model("list-append")).anomalies == check(history, make_model("list-append")).anomalies
         registers = stores.as_registers(history)

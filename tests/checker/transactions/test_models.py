@@ -20,7 +20,7 @@ from tests.support.checker.transaction_histories import (
     serial_history,
     serial_register_history,
 )
-from tests.support.sampling import seeds
+from tests.support.sampling import scaled_count, seeds
 
 
 def _verdict_of(history: History, name: str, init: Any = None, **options: Any) -> str:
@@ -32,7 +32,7 @@ def test_txn_search_and_dependency_graph_agree_on_lists(level: str) -> None:
     """The two algorithms share no code: one searches for a linearization, the other for dependency cycles."""
     rng = Random(level)
     verdicts = set()
-    for _ in range(20):
+    for _ in range(scaled_count(20)):
         history = stores.simulate_store(rng, level, transactions=10, clients=3, keys=2, info_rate=0.1)
         verdicts.add(_verdict_of(history, "list-append"))
         assert _verdict_of(history, "txn") == _verdict_of(history, "list-append")

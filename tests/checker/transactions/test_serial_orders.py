@@ -11,6 +11,7 @@ import pytest
 from splitbrain.checker import check, make_model
 from splitbrain.checker.history import FAIL, INFO, OK, History, Op
 from tests.support.checker import transaction_histories as stores
+from tests.support.sampling import scaled_count
 
 
 def is_legal_order(order: Iterable[Op]) -> bool:
@@ -94,7 +95,7 @@ def test_scrambled_history_is_valid_iff_it_has_a_serial_order(seed: int) -> None
     """Without anomalies, a topological order of the dependency graph is a serial execution. Otherwise none exists."""
     rng = Random(seed)
     disagreements = []
-    for _ in range(150):
+    for _ in range(scaled_count(150)):
         disagreements += find_disagreements(generate_scrambled_history(rng))
     assert disagreements == []
 
@@ -103,7 +104,7 @@ def test_scrambled_history_is_valid_iff_it_has_a_serial_order(seed: int) -> None
 def test_simulated_history_is_valid_iff_it_has_a_serial_order(level: str) -> None:
     rng = Random(level)
     disagreements = []
-    for _ in range(150):
+    for _ in range(scaled_count(150)):
         history = stores.simulate_store(rng, level, transactions=rng.randint(2, 6), clients=3, keys=2, info_rate=0.1)
         disagreements += find_disagreements(history)
     assert disagreements == []
