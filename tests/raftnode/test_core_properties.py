@@ -19,7 +19,7 @@ from splitbrain.raftnode.replica import LEADER, Core
 from tests.support.raftnode import memory_cluster
 from tests.support.raftnode.buggy_builds import replaced_functions
 from tests.support.raftnode.random_schedule import run_seed
-from tests.support.sampling import scaled_count, seeds
+from tests.support.sampling import scaled_count, seeds, tiered_params
 
 SEEDS = 400
 PARTS = 4
@@ -30,7 +30,7 @@ def run_seeds(**overrides: Any) -> None:
         run_seed(seed, **overrides)
 
 
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("part", tiered_params(range(PARTS), gate=[0, 1]))
 def test_every_property_holds_after_every_step(part: int) -> None:
     committed = elections_held = acknowledged = 0
     for seed in seeds(SEEDS)[part::PARTS]:
@@ -44,7 +44,7 @@ def test_every_property_holds_after_every_step(part: int) -> None:
     assert acknowledged > scaled_count(40)
 
 
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("part", tiered_params(range(PARTS), gate=[2]))
 def test_shortcuts_in_step_skip_no_pending_work(part: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """A step looks only at what it changed. Work that it overlooks would wait until the next heartbeat, or forever."""
 
@@ -100,7 +100,13 @@ NOT_FOUND_BY_SCHEDULES = {
     "lease-by-own-timeout",
     "sessions-by-own-limit",
 }
-NEEDS_MANY_SEEDS = {"step-down-says-no", "stale-persist-counts"}
+NEEDS_MANY_SEEDS = {
+    "step-down-says-no",
+    "stale-persist-counts",
+    "commit-past-match",
+    "ack-past-check",
+    "reply-by-index",
+}
 """These bugs take many seeds to find, so only the thorough suite searches for them. Each also has a scenario."""
 
 

@@ -12,6 +12,7 @@ from splitbrain.raftnode.replica import LEADER
 from tests.support.raftnode.invariant_monitor import InvariantMonitor
 from tests.support.raftnode.memory_cluster import MemoryCluster
 from tests.support.raftnode.random_schedule import run_until_stable, stop_removed_nodes
+from tests.support.sampling import tiered_params
 
 OLD, NEW = {"n1", "n2", "n3"}, {"n3", "n4", "n5"}
 CHANGE = Change((Member("n4"), Member("n5")), (), ("n1", "n2"))
@@ -62,7 +63,7 @@ def count_events_in_change() -> int:
     return count
 
 
-@pytest.mark.parametrize("victim", sorted(OLD | NEW))
+@pytest.mark.parametrize("victim", tiered_params(sorted(OLD | NEW), gate=["n1"]))
 def test_a_crash_at_every_point_of_a_change_leaves_the_old_or_the_new_members(victim: str) -> None:
     outcomes = []
     for point in range(count_events_in_change()):

@@ -26,7 +26,7 @@ BANK_OPERATIONS = 30  # explaining a violation in a longer history takes many se
 SEEDS_TO_FIND = range(20)  # a short history need not expose an anomaly to any client
 SEEDS_TO_PASS = range(2)
 # The gate checks one workload for each way of checking. The thorough suite checks them all.
-GATE_WORKLOADS = {"register", "strings", "append", "set", "counter", "long-fork", "queue", "watch", "unique-ids"}
+GATE_WORKLOADS = {"register", "append", "set", "counter", "queue", "watch", "unique-ids"}
 
 check_briefly = partial(check, budget=Budget(steps=30_000, seconds=None), workers=1, require_success=False)
 
@@ -49,7 +49,12 @@ def read_table() -> dict[tuple[str, str], dict[Anomaly, str]]:
 
 
 TABLE = read_table()
-ROWS = [pytest.param(*row, marks=() if row[0] in GATE_WORKLOADS else pytest.mark.thorough) for row in TABLE]
+GATE_ROWS = {
+    *(row for row in TABLE if row[0] in GATE_WORKLOADS),
+    *(("strings", model) for model in ("linearizable", "sessions")),
+    *(("long-fork", model) for model in ("linearizable", "sequential", "sessions", "snapshot isolation")),
+}
+ROWS = [pytest.param(*row, marks=() if row in GATE_ROWS else pytest.mark.thorough) for row in TABLE]
 
 
 def record_histories(workload: str, anomaly: Anomaly | None, seeds: range) -> Iterator[list[dict[str, Any]]]:

@@ -34,9 +34,12 @@ def find_files(system):
 @pytest.mark.parametrize(
     "argv",
     [
-        '["python3", Path(__file__).with_name("server.txt"), node.data / "shop.conf", nodes[2].address]',
+        pytest.param(
+            '["python3", Path(__file__).with_name("server.txt"), node.data / "shop.conf", nodes[2].address]',
+            marks=pytest.mark.thorough,
+        ),
         '["sh", "-c", f"exec {Path(__file__).parent}/server.txt --data={node.data}"]',
-        '["java", f"-cp={Path(__file__).parent}/server.txt:/nothing"]',
+        pytest.param('["java", f"-cp={Path(__file__).parent}/server.txt:/nothing"]', marks=pytest.mark.thorough),
     ],
 )
 def test_the_digest_changes_when_a_file_in_the_command_line_changes(argv: str, tmp_path: Path) -> None:

@@ -24,6 +24,7 @@ from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
+from tests.support.sampling import tiered_params
 
 SIMULATED_KINDS = [
     "followers-lose-power",
@@ -67,7 +68,7 @@ def test_correct_store_passes_each_simulated_compound_fault(kind):
     assert run.outcome == Outcome.PASS, run.analysis.findings
 
 
-@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("nodes", tiered_params([3, 5], gate=[3]))
 @pytest.mark.parametrize("kind", ["deposed-leader", "relapse"])
 def test_promoted_node_is_the_last_leader(kind, nodes):
     steps = read_script_steps(simulate_compound_fault(kind, nodes=nodes, seconds_per_fault=4.0))
