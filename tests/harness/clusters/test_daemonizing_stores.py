@@ -29,7 +29,11 @@ FIVE_NODES = tuple(DAEMON_STYLE_BY_NODE)
 
 @pytest.fixture(
     scope="module",
-    params=["namespaces", "proxy", pytest.param("docker", marks=[pytest.mark.docker, pytest.mark.slow])],
+    params=[
+        "namespaces",
+        pytest.param("proxy", marks=pytest.mark.thorough),
+        pytest.param("docker", marks=[pytest.mark.docker, pytest.mark.thorough]),
+    ],
 )
 def observer(request, cache, tmp_path_factory):
     """Observes five nodes, each of which daemonizes in a different way."""

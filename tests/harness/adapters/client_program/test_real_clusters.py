@@ -57,7 +57,7 @@ def forbid_namespaces(*_: Any) -> None:
     [
         "namespaces",
         pytest.param("proxy", marks=pytest.mark.thorough),
-        pytest.param("docker", marks=pytest.mark.docker),
+        pytest.param("docker", marks=[pytest.mark.docker, pytest.mark.thorough]),
     ],
 )
 def test_static_go_program_is_on_its_nodes_side_of_a_partition(
