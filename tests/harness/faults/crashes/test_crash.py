@@ -155,8 +155,10 @@ def test_node_that_cannot_restart_after_crash_in_first_start_is_a_violation(run_
     ids=["store", "adapter"],
 )
 def test_control_start_decides_who_is_to_blame_for_no_first_leader(
-    adapter, run_crash_fault, is_leader, outcome, signatures
+    adapter, run_crash_fault, is_leader, outcome, signatures, monkeypatch
 ):
+    if is_leader == "False":  # No leader will be reported, however long the run waits.
+        monkeypatch.setattr("splitbrain.harness.driver.first_leader.FIRST_LEADER_TIMEOUT_SECONDS", 1.0)
     source = adapter.read_text().replace('exists("id")', 'exists("vote")').replace('open("id"', 'open("vote"')
     adapter.write_text(
         f"{source}\n    recovery_timeout_seconds = 1\n    def is_leader(self, node): return {is_leader}\n"
