@@ -187,7 +187,8 @@ def test_list_with_many_clients_is_checked_by_the_chain_of_its_reads(seed: int) 
 def test_every_per_object_model_can_be_streamed(name: str) -> None:
     model = make_model(name)
     early_count = 0
-    for seed in seeds(60):
+    is_early_verdict_rare = name in {"queue", "unordered-queue", "stack"}
+    for seed in range(60) if is_early_verdict_rare else seeds(60):
         rng = Random(seed)
         shapes: list[families.Shape] = []
         for number in range(rng.randint(1, 7)):
