@@ -19,7 +19,7 @@ import msgspec
 import pytest
 
 from splitbrain.raftnode import wire
-from splitbrain.raftnode.__main__ import parse_raft_settings_option
+from splitbrain.raftnode.__main__ import main, parse_raft_settings_option
 from splitbrain.raftnode.bodies import BODY_LIMIT
 from splitbrain.raftnode.client import Attempt, Client, KvError
 from splitbrain.raftnode.http_api import HEADER_LIMIT
@@ -607,34 +607,20 @@ def test_session_limit_is_capped_to_fit_in_a_log_entry() -> None:
     "changed,message",
     [
         ({"--client": "8000"}, "expected HOST:PORT, not '8000'"),
-        pytest.param(
-            {"--peer": "127.0.0.1:99999"}, "expected HOST:PORT, not '127.0.0.1:99999'", marks=pytest.mark.thorough
-        ),
+        ({"--peer": "127.0.0.1:99999"}, "expected HOST:PORT, not '127.0.0.1:99999'"),
         ({"--members": "n2,n3"}, "each id once, and 'n1' among them"),
-        pytest.param(
-            {"--peers": "n2=127.0.0.1:1"},
-            "expected an address for each of the other members",
-            marks=pytest.mark.thorough,
-        ),
-        pytest.param(
-            {"--members": ""}, "expected either --members (starts a new cluster) or --join", marks=pytest.mark.thorough
-        ),
+        ({"--peers": "n2=127.0.0.1:1"}, "expected an address for each of the other members"),
+        ({"--members": ""}, "expected either --members (starts a new cluster) or --join"),
         ({"--id": "größe", "--members": "größe,n2,n3"}, "'größe' can't be a node's id: at most 64 ASCII characters"),
-        pytest.param(
-            {"--limits": "apply_entries=0"}, "--limits: apply_entries must be above 0", marks=pytest.mark.thorough
-        ),
+        ({"--limits": "apply_entries=0"}, "--limits: apply_entries must be above 0"),
         ({"--build": "bug:read-without-quorun"}, "there is no build 'bug:read-without-quorun'"),
         ({"--limits": "heartbeet=1"}, "there is no limit 'heartbeet': did you mean heartbeat"),
-        pytest.param({"--limits": "heartbeat=soon"}, "--limits: ", marks=pytest.mark.thorough),
-        pytest.param(
-            {"--limits": "election_min=900000000"},
-            "election_min must be above 0 and not above election_max",
-            marks=pytest.mark.thorough,
-        ),
+        ({"--limits": "heartbeat=soon"}, "--limits: "),
+        ({"--limits": "election_min=900000000"}, "election_min must be above 0 and not above election_max"),
     ],
 )
 def test_invalid_argument_prints_one_line_and_exits_with_status_2(
-    tmp_path: Path, changed: dict[str, str], message: str
+    tmp_path: Path, changed: dict[str, str], message: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     arguments = {
         "--id": "n1",
@@ -646,9 +632,9 @@ def test_invalid_argument_prints_one_line_and_exits_with_status_2(
         "--cluster": "test",
         **changed,
     }
-    result = run_node(*(part for pair in arguments.items() for part in pair))
-    assert result.returncode == 2
-    assert result.stdout == ""
-    assert message in result.stderr
-    assert len(result.stderr.splitlines()) == 1
+    assert main([part for pair in arguments.items() for part in pair]) == 2
+    output = capfd.readouterr()
+    assert output.out == ""
+    assert message in output.err
+    assert len(output.err.splitlines()) == 1
     assert not os.path.lexists(tmp_path / "data")
