@@ -2,12 +2,14 @@
 # Crashes ZooKeeper servers at chosen moments, without Splitbrain. zookeeper.md explains the scenarios.
 # Needs java, strace, and the ports 12181 to 12183, 12881 to 12883 and 13881 to 13883 of the loopback interface.
 # The scenarios first-snapshot and empty-log also need root, to mount a file system.
+# The scenarios follower and failed-sync attach strace to running servers, which may need root too.
 #
-# Usage: bash zookeeper_crashes.sh lost-updates|epoch|first-snapshot|empty-log CLASS_PATH
+# Usage: bash zookeeper_crashes.sh lost-updates|follower|failed-sync|epoch|first-snapshot|empty-log CLASS_PATH
 # For Apache's binary release, the class path is 'FOLDER/conf:FOLDER/lib/*'.
-# With KILL=no in the environment, the same steps run, but the crash comes only after the critical moment.
+# With KILL=no in the environment, the same steps run, but the crash comes only after the critical moment,
+# and no sync fails.
 set -eu
-scenario=${1:?name a scenario: lost-updates, epoch, first-snapshot or empty-log}
+scenario=${1:?name a scenario: lost-updates, follower, failed-sync, epoch, first-snapshot or empty-log}
 java=(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp "${2:?name the class path of ZooKeeper}")
 folder=$(mktemp -d)
 pids=()
@@ -85,7 +87,16 @@ run_client() {
     { cat; echo quit; } | "${java[@]}" org.apache.zookeeper.ZooKeeperMain -server "127.0.0.1:1218$1" 2>&1
 }
 
-lose_updates() {
+count_znodes() {
+    for id in 1 2 3; do
+        local children
+        children=$(printf 'sync /\nls /\n' | run_client $id | grep '^\[.*zookeeper\]$')
+        echo "server $id has $(grep -oE 'node[0-9]+' <<< "$children" | wc -l) of the znodes"
+    done
+}
+
+# Creates more znodes than a leader would send as a DIFF, and sets $snapshot to the file name for that state.
+create_znodes() {
     echo '--- Servers 2 and 3 accept updates.'
     start_server 2
     start_server 3
@@ -93,7 +104,11 @@ lose_updates() {
     echo "acknowledged: $(seq -f 'create /node%g' 600 | run_client 3 | grep -c '^Created') znodes"
     local zxid
     zxid=$(read_status 3 Zxid)
-    local snapshot=snapshot.${zxid#0x}
+    snapshot=snapshot.${zxid#0x}
+}
+
+lose_updates() {
+    create_znodes
 
     echo '--- Server 2 goes down. Server 1 starts, and gets a snapshot from server 3.'
     kill_servers 2
@@ -114,11 +129,70 @@ lose_updates() {
     await_servers 1 2
     start_server 3
     await_servers 3
-    for id in 1 2 3; do
-        local children
-        children=$(printf 'sync /\nls /\n' | run_client $id | grep '^\[.*zookeeper\]$')
-        echo "server $id has $(grep -oE 'node[0-9]+' <<< "$children" | wc -l) of the znodes"
+    count_znodes
+}
+
+lose_snapshot_of_follower() {
+    create_znodes
+
+    echo '--- Server 1 starts with snapCount=2, and gets a snapshot from server 3.'
+    JAVA_TOOL_OPTIONS=-Dzookeeper.snapCount=2 start_server_with_trap 1 write "$snapshot"
+    await_servers 1
+
+    echo '--- Server 1 logs two new sessions before the others sync them, and is killed as it rewrites the snapshot.'
+    strace -q -f -o /dev/null -e inject=fdatasync:delay_exit=600s -p "${pids[2]}" -p "${pids[3]}" &
+    local tracer=$!
+    sleep 1
+    for id in 2 3; do echo 'ls /' | run_client $id > /dev/null & done
+    for _ in {1..60}; do
+        if [ "$(grep -c "Snapshotting.*$snapshot" "$folder/1.log")" -ge 2 ]; then break; fi
+        sleep 1
     done
+    sleep 2
+    kill_servers 1
+    kill $tracer  # This ends the delay.
+    wait
+    echo "$snapshot of server 1 has $(stat -c %s "$folder/disk/1/version-2/$snapshot") bytes"
+
+    echo '--- Server 1 returns.'
+    start_server 1
+    await_servers 1 2 3
+    count_znodes
+}
+
+fail_sync() {
+    start_server 1
+    start_server 2
+    await_servers 1 2
+    start_server 3
+    await_servers 3
+
+    echo '--- One sync of the log of server 2 hangs while the others accept updates, and then fails.'
+    local error=:error=EIO
+    if [ "${KILL:-yes}" = no ]; then error=; fi
+    strace -q -f -o /dev/null -e "inject=fdatasync:delay_exit=600s$error" -p "${pids[2]}" &
+    local tracer=$!
+    sleep 1
+    echo "acknowledged: $(seq -f 'create /node%g' 20 | run_client 1 | grep -c '^Created') znodes"
+    kill $tracer  # This ends the delay.
+    sleep 5
+    await_servers 1 2 3
+
+    echo '--- The disk works again. Server 2 logs another update, and is restarted.'
+    echo 'create /later' | run_client 2 | grep '^Created'
+    kill_servers 2
+    start_server 2
+    await_servers 2
+    count_znodes
+
+    echo '--- Server 3 goes down, and server 2 is elected. Server 3 returns with a new disk.'
+    kill_servers 3
+    sleep 2
+    await_servers 1 2
+    rm -r "$folder/disk/3"
+    start_server 3
+    await_servers 3
+    count_znodes
 }
 
 crash_before_epoch() {
@@ -196,6 +270,8 @@ cut_power_after_kill() {
 "${java[@]}" org.apache.zookeeper.version.VersionInfoMain
 case $scenario in
     lost-updates) lose_updates ;;
+    follower) lose_snapshot_of_follower ;;
+    failed-sync) fail_sync ;;
     epoch) crash_before_epoch ;;
     first-snapshot) cut_power_after_first_start ;;
     empty-log) cut_power_after_kill ;;
