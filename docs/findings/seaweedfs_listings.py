@@ -17,7 +17,7 @@ import boto3
 from botocore.config import Config
 
 S3_PORT = 19204
-KEYS = ["a", "d-a", "d/a", "d/b", "da"]  # in S3's order
+KEYS = ["a", "a-a", "d-a", "d/a", "d/b", "da"]  # in S3's order
 SERVER_ENVIRONMENT = {"PATH": os.environ["PATH"], "AWS_ACCESS_KEY_ID": "example", "AWS_SECRET_ACCESS_KEY": "example"}
 
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
@@ -66,6 +66,8 @@ def main() -> None:
                 compare_listing("plain", page_size=1)
                 compare_listing("plain", after="d-a")
                 compare_listing("plain", prefix="d", page_size=1)
+                compare_listing("versioned", prefix="a")
+                compare_listing("versioned", prefix="a", page_size=1)
                 compare_listing("versioned", after="da")
             finally:
                 server.kill()
