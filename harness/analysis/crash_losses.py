@@ -37,12 +37,20 @@ def rename_if_due_to_crashes(finding: Finding, windows: Sequence[Sequence[int]],
 
 
 def mark_losses_after_crash(log: RunLog, findings: Sequence[Finding]) -> list[Finding]:
-    """Narrows the signature of a run's losses, unless one of them showed before any node had gone down."""
+    """Narrows the signature of a run's losses, if each had a crash between its update and its wrong response."""
     losses = {finding for finding in findings if compute_finding_signature(finding) == rules.LOST}
     if not losses:
         return list(findings)
-    first_ns = min(NEVER_NS if loss.at_ns is None else loss.at_ns for loss in losses)
-    has_exit = any(at_ns <= first_ns for times_ns in log.crash_times.values() for at_ns in times_ns)
-    if not has_exit and not NodeRoles(log).was_any_killed(first_ns):
-        return list(findings)
+    roles = NodeRoles(log)
+    proof_indexes = {index for loss in losses for index in loss.proof}
+    times_ns = {event["i"]: event["t"] for event in log.history if event["i"] in proof_indexes}
+    exits_ns = [at_ns for node_exits_ns in log.crash_times.values() for at_ns in node_exits_ns]
+    for loss in losses:
+        # Without the update, the proof does not say when the loss can have begun.
+        earlier = () if loss.is_update_unknown else loss.proof[:-1]
+        start_ns = min((times_ns.get(index, 0) for index in earlier), default=0)
+        end_ns = NEVER_NS if loss.at_ns is None else loss.at_ns
+        has_exit = any(start_ns <= at_ns <= end_ns for at_ns in exits_ns)
+        if not has_exit and not roles.was_any_killed_or_restarted(start_ns, end_ns):
+            return list(findings)
     return [replace(finding, part=AFTER_CRASH) if finding in losses else finding for finding in findings]

@@ -18,7 +18,7 @@ from splitbrain.harness.outcome import Check
 
 ANTI_DEPENDENCY_CYCLES = ("G-single", "G-nonadjacent", "G2-item")
 OTHER_NAMES_OF_LOSS = (rules.LOST_WRITE, "lost")  # in transactions and logs; in sets and queues
-AFTER_CRASH = "after-crash"  # the cause of a loss that first showed after some node had gone down
+AFTER_CRASH = "after-crash"  # the cause of a loss, if a node went down between the update and the wrong response
 REMOVED_TWICE = "or-lost-removal"  # the cause of an element that came out of a queue twice
 CANONICAL_RULES = {
     **dict.fromkeys(OTHER_NAMES_OF_LOSS, rules.LOST),

@@ -93,8 +93,8 @@ class NodeRoles:
     def were_all_killed(self, start_ns: int, end_ns: int) -> bool:
         return self._client_nodes <= {node for at_ns, node in self._kills if start_ns <= at_ns <= end_ns}
 
-    def was_any_killed(self, until_ns: int) -> bool:
-        return any(at_ns <= until_ns for at_ns, _ in self._kills)
+    def was_any_killed_or_restarted(self, start_ns: int, end_ns: int) -> bool:
+        return any(start_ns <= at_ns <= end_ns for at_ns, _ in (*self._kills, *self._restarts))
 
     def were_all_restarted(self, start_ns: int, end_ns: int) -> bool:
         return self._client_nodes <= self.find_restarted_nodes(start_ns, end_ns)

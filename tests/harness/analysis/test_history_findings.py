@@ -250,7 +250,9 @@ def test_damage_is_noted_only_if_a_node_ran_with_it_before_the_violation(
     assert [(note.check, note.outcome) for note in notes] == [("control", outcome) for outcome in outcomes]
 
 
-@pytest.mark.parametrize("kill_seconds, signature", [(2.7, "lost-update/after-crash"), (9, "lost-update")])
+@pytest.mark.parametrize(
+    "kill_seconds, signature", [(2.7, "lost-update/after-crash"), (9, "lost-update"), (0.5, "lost-update")]
+)
 def test_signature_of_a_loss_says_whether_a_node_had_gone_down(kill_seconds: float, signature: str) -> None:
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.completed = make_history("w1@1 w2@1 R1@1 R1@2"), True
