@@ -13,6 +13,8 @@ from splitbrain.sql import Duplicate, OptionalVariedSql, Result, Session
 from splitbrain.systems import RolledBack, System
 
 FOLDER = Path(__file__).resolve().parent
+# Splitbrain has installed the adapter's dependencies into a folder on this process's `sys.path`.
+PYTHON_PATH = os.pathsep.join(sys.path)
 COMMANDS = {"r": "get", "w": "put", "append": "append", "delete": "delete"}
 
 
@@ -95,15 +97,21 @@ class EmbeddedStore(System):
 class PythonStore(EmbeddedStore):
     """Runs `python/PACKAGE_server.py`, where PACKAGE is the attribute `package`, the library's name on PyPI."""
 
-    # Splitbrain has installed the adapter's dependencies into a folder on this process's `sys.path`.
-    environment = {"PYTHONPATH": os.pathsep.join(sys.path)}
+    def environment(self, node):
+        variables = {"PYTHONPATH": PYTHON_PATH}
+        if "SPLITBRAIN_CONTAINER_PREFIX" not in os.environ:  # A container has its own /tmp.
+            # A killed database leaves its temporary files behind. In the data folder, they would be crash points.
+            temporary_folder = node.data.with_name("tmp")
+            temporary_folder.mkdir(parents=True, exist_ok=True)
+            variables["TMPDIR"] = str(temporary_folder)
+        return variables
 
     def command(self, node, nodes):
         return [sys.executable, FOLDER / "python" / f"{self.package}_server.py", *self.server_arguments(node)]
 
     def version(self):
         code = f"from importlib.metadata import version; print('{self.package}', version('{self.package}'))"
-        return [sys.executable, "-c", code]
+        return ["env", f"PYTHONPATH={PYTHON_PATH}", sys.executable, "-c", code]
 
 
 class SqlSession(Session):

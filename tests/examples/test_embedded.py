@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.harness.adapters.api import Node
+from splitbrain.harness.adapters.container_commands import CONTAINER_PREFIX_VARIABLE
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
@@ -24,6 +26,14 @@ def test_damaged_padding_does_not_decode_to_the_written_element() -> None:
     assert store.decode(stored) == ["a, b:\tc", "2"]
     assert store.decode(stored[:-3] + "\0\0,") == ["a, b:\tc", "damaged 2"]
     assert store.decode("") == []
+
+
+def test_temporary_files_go_beside_the_data_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    store = runpy.run_path(str(FOLDER / "embedded.py"))["PythonStore"]()
+    node = Node("n1", 1, "127.0.0.1", 1, tmp_path / "data")
+    assert Path(store.environment(node)["TMPDIR"]).samefile(tmp_path / "tmp")
+    monkeypatch.setenv(CONTAINER_PREFIX_VARIABLE, "run-")  # A container cannot write there.
+    assert "TMPDIR" not in store.environment(node)
 
 
 @pytest.mark.slow
