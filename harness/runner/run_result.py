@@ -38,6 +38,7 @@ from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.request_kinds import select_request_kinds
 
 CAVEAT_KIND_LENGTH = 60  # Beyond this, caveats of one kind differ in their examples.
+PATHS_OR_NUMBER = re.compile(r"(?<!\S)/[^\s,]+(?:(?:, | and )(?:/[^\s,]+|other files))*|\d+")
 
 
 class RunResult(msgspec.Struct):
@@ -153,7 +154,7 @@ def count_faults_in_conclusive_runs(results: Sequence[RunResult]) -> FaultsByRol
 
 
 def summarize_caveats(results: Sequence[RunResult]) -> list[str]:
-    """Returns the caveats of the runs that passed. Of those that begin alike, the first stands for all."""
+    """Returns the caveats of the runs that passed. Of those that begin alike, the first is the example."""
     passed = [result for result in results if result.outcome == Outcome.PASS]
     conclusive = _select_conclusive(results)
     if len(conclusive) == len(passed) == 1:
@@ -169,13 +170,18 @@ def summarize_caveats(results: Sequence[RunResult]) -> list[str]:
 
 
 def _count_caveats(caveats_by_run: Sequence[Sequence[str]]) -> list[str]:
-    examples: dict[str, str] = {}
+    caveats_by_kind: dict[str, list[str]] = {}
     run_counts: Counter[str] = Counter()
     for caveats in caveats_by_run:
-        by_kind = {re.sub(r"\d+", "#", caveat)[:CAVEAT_KIND_LENGTH]: caveat for caveat in caveats}
-        examples = by_kind | examples
-        run_counts.update(by_kind.keys())
-    return [f"in {count} of {len(caveats_by_run)} passes: {examples[kind]}" for kind, count in run_counts.most_common()]
+        kinds = [PATHS_OR_NUMBER.sub("#", caveat)[:CAVEAT_KIND_LENGTH] for caveat in caveats]
+        for kind, caveat in zip(kinds, caveats, strict=True):
+            caveats_by_kind.setdefault(kind, []).append(caveat)
+        run_counts.update(dict.fromkeys(kinds, 1))
+    lines = []
+    for kind, count in run_counts.most_common():
+        qualifier = ", for example" if len(set(caveats_by_kind[kind])) > 1 else ""
+        lines.append(f"in {count} of {len(caveats_by_run)} passes{qualifier}: {caveats_by_kind[kind][0]}")
+    return lines
 
 
 def _select_conclusive(results: Sequence[RunResult]) -> list[RunResult]:

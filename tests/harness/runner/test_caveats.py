@@ -9,7 +9,9 @@ import pytest
 from splitbrain.harness.adapters.loader import AdapterChoice, load_adapter, read_capabilities
 from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.commands.series_output import print_results_of_runs
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.runner.run_result import summarize_caveats
+from tests.support.harness.fake_campaign import make_result_with_findings
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
 
@@ -48,6 +50,23 @@ def test_series_does_not_call_a_request_untested_that_another_run_has_sent(make_
     assert "in every run): cas:missing-key" in " ".join(summarize_caveats([omitting, omitting]))
     failed = msgspec.structs.replace(make_run(FakeCluster()), outcome="violation")
     assert "cas:missing-key" not in " ".join(summarize_caveats([failed, omitting]))
+
+
+@pytest.mark.parametrize(
+    "first, second, qualifier",
+    [
+        ("9 keys were not checked", "9 keys were not checked", ""),
+        ("9 keys were not checked", "31 keys were not checked", ", for example"),
+        (
+            "not tested: /tmp/.aX/db, which",
+            "not tested: /tmp/.b/db, /tmp/.c/wal and other files, which",
+            ", for example",
+        ),
+    ],
+)
+def test_caveats_that_differ_in_numbers_or_paths_are_merged_into_an_example(first, second, qualifier):
+    passes = [msgspec.structs.replace(make_result_with_findings(Plan()), caveats=[text]) for text in (first, second)]
+    assert summarize_caveats(passes) == [f"in 2 of 2 passes{qualifier}: {first}"]
 
 
 def test_role_that_no_client_reads_is_named(make_run, tmp_path):
