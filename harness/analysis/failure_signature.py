@@ -31,6 +31,10 @@ CANONICAL_RULES = {
 One bug can violate a different rule in each run. Giving such rules the same name puts those failures in one group.
 """
 
+RUST_OS_ERROR = re.compile(r"\bOs \{ code: \d+, kind: (\w+)")
+# An entry that may have been cut short: a long error with a masked value. Shorter ones would cover unrelated errors.
+LONG_ERROR_ENTRY = re.compile(r"(?:[^/]*: )?(?:exit|log|liveness/reads)/(?=.*#).{80,}")
+
 # This pattern matches the repr of a request, an exception or a list.
 BRACKETED_VALUE = re.compile(r"\w*\([^()]*\)|\[[^\]]*\]")
 VALUE_PATTERNS = (
@@ -64,6 +68,9 @@ def compute_finding_signature(finding: Finding) -> str:
         parts = [str(finding.check), mask_run_specific_values(finding.rule)]
     else:
         parts = [str(finding.check), finding.rule, finding.part]
+        # Masking leaves only "Os #" of every I/O error in Rust, so one known error would cover all others.
+        if any("Os #" in part for part in parts) and (os_error := RUST_OS_ERROR.search(finding.evidence)):
+            parts.append(os_error[1])
     return "/".join(part for part in parts if part)
 
 
@@ -93,4 +100,14 @@ def matches_known_failure_entry(entry: str, signature: str) -> bool:
 
     For example, the entries "stale-read" and "stale-read/follower" both cover "stale-read/follower".
     """
-    return signature == entry or signature.startswith(f"{entry}/")
+    return signature == entry or signature.startswith(f"{entry}/") or _is_cut_short(entry, signature)
+
+
+def _is_cut_short(entry: str, signature: str) -> bool:
+    """Earlier releases cut an error at a place that depended on the length of its paths, and then added the frame."""
+    if not LONG_ERROR_ENTRY.fullmatch(entry):
+        return False
+    error, separator, frame = entry.rpartition(" in ")
+    return signature.startswith(entry) or (
+        bool(separator) and signature.startswith(error) and signature.endswith(separator + frame)
+    )

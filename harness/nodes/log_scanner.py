@@ -26,6 +26,7 @@ from splitbrain.harness.nodes.log_patterns import (
 MAX_LINE_BYTES = 4096
 MAX_REPORT_BYTES = 8192
 MAX_QUOTE_LENGTH = 400
+PATH_OR_CHARACTER = re.compile(r"/[^\s:,;()\[\]\"']+|.")
 JAVA_CAUSE_PREFIX = b"Caused by: "
 # How many lines to search backwards for the log message that introduces a Java stack trace.
 MAX_HEADING_LINES = 5
@@ -135,7 +136,7 @@ def _parse_error_report(content: bytes | mmap.mmap, line_start: int, end: int, p
     if HOST_ERROR.search(message) or (pattern.may_be_deliberate and NETWORK_ERROR.search(message)):
         return None
     frame = _find_stack_frame(match, pattern)
-    return LogError(line_start, _shorten_for_quoting(message), frame, pattern.may_be_deliberate)
+    return LogError(line_start, shorten_for_quoting(message), frame, pattern.may_be_deliberate)
 
 
 def _find_stack_frame(report: re.Match[str], pattern: LogPattern) -> str | None:
@@ -155,7 +156,7 @@ def _find_matching_lines(
         for pattern in patterns:
             if match := pattern.search(line):
                 quote_start = 0 if match.end() <= MAX_QUOTE_LENGTH else match.start()
-                yield LogError(start, _shorten_for_quoting(line[quote_start:]))
+                yield LogError(start, shorten_for_quoting(line[quote_start:]))
                 break
         start = line_end + 1
 
@@ -165,5 +166,7 @@ def _decode_log_text(raw: bytes) -> str:
     return ANSI_COLOUR_CODE.sub("", text) if "\x1b" in text else text
 
 
-def _shorten_for_quoting(message: str) -> str:
-    return " ".join(message.split())[:MAX_QUOTE_LENGTH]
+def shorten_for_quoting(message: str) -> str:
+    """A path counts as one character. Otherwise the cut, and so the signature, would depend on the run's folder."""
+    line = " ".join(message.split())[:MAX_LINE_BYTES]
+    return "".join(PATH_OR_CHARACTER.findall(line)[:MAX_QUOTE_LENGTH])

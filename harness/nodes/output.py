@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR, PYTHON_FRAME
-from splitbrain.harness.nodes.log_scanner import find_log_errors
+from splitbrain.harness.nodes.log_scanner import find_log_errors, shorten_for_quoting
 
 STDOUT, STDERR = "stdout.log", "stderr.log"
 # How much of the end of a log is read, since a whole log can be gigabytes long. This is enough to hold a panic and the
@@ -189,7 +189,7 @@ def _join_error_message_lines(lines: Sequence[str], index: int) -> str:
         message += f" {following.strip()}"
     if (cause := _find_java_root_cause(lines, index + 2)) is not None and cause not in message:
         message += f" {cause}"
-    return " ".join(message.split())[:MAX_LINE_LENGTH]
+    return shorten_for_quoting(message)
 
 
 def _find_java_root_cause(lines: Sequence[str], start: int) -> str | None:

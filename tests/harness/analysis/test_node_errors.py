@@ -300,3 +300,32 @@ def test_exit_is_classified_by_the_hooks_of_its_store(system, code, last_line, c
     log = create_empty_run_log(Plan(system=system), ())
     record_node_exit(log, NodeEvent("n1", "process-exited", 0, {"code": code, "last_lines": [last_line]}), 0)
     assert [finding.check for finding in log.findings] == [check]
+
+
+@pytest.mark.parametrize("exits", [True, False])
+def test_signature_does_not_depend_on_the_length_of_paths(run, exits):
+    for node, folder in (("n1", "/short"), ("n2", "/long" * 36)):
+        error = f"FATAL cannot recover {folder}/wal since {folder}/shadow is missing\n"
+        if exits:
+            run.exit_node(node, 1, error, crashed=True)
+        else:
+            run.write_output(node, 1, error)
+    (signature,) = compute_violation_signatures(run.analyze_findings(log_errors=("^FATAL",)))
+    assert signature.endswith("/FATAL cannot recover # since # is missing")
+
+
+@pytest.mark.parametrize("frame", ["", " in open_log"])
+def test_known_error_that_an_earlier_release_cut_short_still_matches(frame):
+    start = "kv: exit/RuntimeError the log # cannot be recovered, because its shadow file # is missing. Do not"
+    known = [KnownFailure(f"{start} delet{frame}"), KnownFailure("kv: exit/signal 1")]
+    assert lookup_failure_triage_status(known, f"{start} delete it{frame}", "kv") == "known"
+    for other in (f"{start} move it{frame}", "kv: exit/signal 11"):
+        assert lookup_failure_triage_status(known, other, "kv") is None
+
+
+def test_io_errors_of_rust_are_told_apart(run):
+    run.exit_node("n1", 1, 'Error: Io(Os { code: 17, kind: AlreadyExists, message: "File exists" })\n', crashed=True)
+    run.exit_node("n2", 2, 'Error: Io(Os { code: 2, kind: NotFound, message: "No such file" })\n', crashed=True)
+    signatures = compute_violation_signatures(run.analyze_findings())
+    assert signatures == ("exit/Error Io(Os #)/AlreadyExists", "exit/Error Io(Os #)/NotFound")
+    assert lookup_failure_triage_status([KnownFailure("exit/Error Io(Os #)")], signatures[0], "kv") == "known"
