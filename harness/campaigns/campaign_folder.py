@@ -25,6 +25,7 @@ from splitbrain.harness.campaigns.progress_journal import (
 from splitbrain.harness.run_dir import create_unique_folder
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import format_path_as_valid_unicode, lock_folder
+from splitbrain.harness.util.program_name import VERSION
 from splitbrain.harness.util.progress import ProgressReporter
 
 
@@ -43,6 +44,8 @@ def create_or_resume_campaign_folder(
     known_failures_file = format_path_as_valid_unicode((file.parent / campaign.known).absolute())
     budget_seconds = parse_duration_seconds(campaign.time, "time")
     if not fresh and (metadata := _lock_resumable_campaign(link.resolve(), digest, progress, locks)):
+        for half_written in link.glob("*.new"):  # left by a kill or a full disk
+            half_written.unlink()
         # The user may have changed two settings before resuming the campaign: the time budget and the path of the
         # known-failures file. Store their current values.
         metadata = replace(metadata, known_failures_file=known_failures_file, budget_seconds=budget_seconds)
@@ -63,6 +66,7 @@ def create_or_resume_campaign_folder(
         began=f"{now:%Y-%m-%d %H:%M:%S}",
         revision=working_tree["revision"] or "",
         dirty=bool(working_tree["dirty"]),
+        splitbrain_version=VERSION,
         cells=cells,
         planned_jobs=sum(cell.job_count for cell in cells if not cell.unlimited),
         known_failures_file=known_failures_file,

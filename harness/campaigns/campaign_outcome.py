@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,13 +25,15 @@ from splitbrain.harness.campaigns.failure_groups import (
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
-from splitbrain.harness.campaigns.tallies import CampaignResults, FailureGroup
+from splitbrain.harness.campaigns.tallies import CampaignResults, FailureExample, FailureGroup
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
+from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
 from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.counterexample import list_faults_active_at_violation
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.util.text import join_with_and
 
 
 class CellComparison(msgspec.Struct, frozen=True):
@@ -142,20 +145,37 @@ def _summarize_group(
         run=_make_path_relative(example.run, report.folder.parent),
         scenario=_make_path_relative(example.scenario, report.folder.parent),
         story=example.story,
-        cause=_describe_cause(example.run) if example.run and example.is_primary else "",
+        cause=_describe_cause(example) if example.is_primary else _describe_shared_run(report, group),
         first_seen=first_seen,
         last_without=last_without,
         earlier_campaigns=campaigns_with_failure,
     )
 
 
-def _describe_cause(run_folder: str) -> str:
-    experiment = read_experiment(Path(run_folder))
+def _describe_cause(example: FailureExample) -> str:
+    if not example.run:
+        return ""
+    experiment = read_experiment(Path(example.run))
     lines = experiment.lines if experiment else []
     is_decided = experiment is not None and experiment.conclusion != Conclusion.UNDECIDED
-    if not is_decided and (step := _read_example_faults(run_folder).suspect_step):
+    if not is_decided and (step := _find_first_start_crash(example) or _read_example_faults(example.run).suspect_step):
         lines = [*(lines or ["not known"]), f"before it: {step}"]
     return "\n".join(lines)
+
+
+def _find_first_start_crash(example: FailureExample) -> str | None:
+    """Returns what the failure's message says about a crash in a first start. The run's story lacks that step."""
+    for crash, fact in pairwise(example.reason.split("; ")):
+        if fact == FIRST_START_FACTS[0]:
+            return f"{crash}; {fact}"
+    return None
+
+
+def _describe_shared_run(report: CampaignReport, group: FailureGroup) -> str:
+    """Names the other groups with the same example run. One bug often causes several errors."""
+    run = group.best_bucket.example.run
+    others = [other.id for other in report.groups if other is not group and other.best_bucket.example.run == run]
+    return f"not known; the same run also shows {join_with_and(others)}" if run and others else ""
 
 
 class _ExampleFaults(NamedTuple):

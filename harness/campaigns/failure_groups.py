@@ -6,6 +6,7 @@ Later campaigns, `splitbrain triage` and the web pages read this summary.
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Iterator, Sequence
 from enum import StrEnum
 from pathlib import Path
@@ -26,6 +27,7 @@ JOURNAL_FILE = "runs.jsonl"
 SUMMARY_FILE = "findings.json"
 COMPARISONS_FOLDER = "compared"
 MAX_EARLIER_CAMPAIGNS = 60
+MAX_TITLE_LENGTH = 200
 
 
 class GroupStatus(StrEnum):
@@ -85,12 +87,12 @@ class GroupSummary(msgspec.Struct, frozen=True):
     earlier_campaigns: int = msgspec.field(default=0, name="nights")
     build_signatures: list[tuple[str, str]] = msgspec.field(default_factory=list, name="shown")
     note: str = ""  # The user's note from the list of known failures.
-    cause: str = ""  # what an experiment has shown, or else the fault step that came before the failure
+    cause: str = ""  # what an experiment has shown, or else a clue, such as the fault step before the failure
     earlier_entries: list[str] = []  # known signatures that may have meant this new failure; `triage` sets them
 
     @property
     def title(self) -> str:
-        return describe_failure_signature(self.signature)
+        return textwrap.shorten(describe_failure_signature(self.signature), MAX_TITLE_LENGTH, placeholder=" ...")
 
     @property
     def all_signatures(self) -> list[str]:

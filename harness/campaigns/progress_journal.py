@@ -38,6 +38,16 @@ class CampaignMetadata(msgspec.Struct, frozen=True):
     known_failures_file: str = msgspec.field(default="", name="known")
     budget_seconds: float = msgspec.field(default=0.0, name="seconds")  # 0 means that there is no time budget.
     ended: bool = False
+    splitbrain_version: str = ""  # Earlier releases did not record it.
+
+    def describe_splitbrain(self) -> str:
+        """Returns a text such as "1.0.0, revision 9f0248c7817d". An installed Splitbrain has no revision."""
+        parts = [self.splitbrain_version] if self.splitbrain_version else []
+        if self.revision:
+            parts.append(f"revision {self.revision[:12]}")
+            if self.dirty:
+                parts.append("with uncommitted changes")
+        return ", ".join(parts) or "unknown version"
 
 
 def read_campaign_metadata(folder: Path) -> CampaignMetadata | None:

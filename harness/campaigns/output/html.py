@@ -23,6 +23,7 @@ from splitbrain.harness.campaigns.output.markdown import (
     find_report_links_of_example_run,
     format_campaign_headline,
     format_configuration_table_rows,
+    summarize_caveats_by_store,
 )
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.templates import render_html_page
@@ -53,6 +54,7 @@ def render_campaign_page(report: CampaignReport, groups: Sequence[GroupSummary])
         cells=list(zip(format_configuration_table_rows(report), report.results.tallies, strict=True)),
         outcomes=list(Outcome),
         scope_notes=describe_how_much_was_tested(report),
+        caveats=summarize_caveats_by_store(report),
         earlier_campaigns=list(islice(earlier_campaigns, MAX_LISTED_CAMPAIGNS)),
         status_labels=STATUS_LABELS,
         rules=RULE_DESCRIPTIONS,

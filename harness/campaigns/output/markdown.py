@@ -36,6 +36,7 @@ def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummar
         outcome_counts=", ".join(f"{count:,} {outcome}" for outcome, count in counts.items() if count) or "none",
         run_seconds=sum(tally.wall_seconds for tally in tallies),
         scope_notes=describe_how_much_was_tested(report),
+        caveats=summarize_caveats_by_store(report),
         coverage={store: summarize_faults_tried_so_far(coverage) for store, coverage in coverage_maps.items()},
         role_tables=tabulate_node_fault_coverage_by_store(report.results),
         groups=groups,
@@ -109,12 +110,14 @@ def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
         if never_hit:
             line += f"; never: {', '.join(never_hit)}"
         lines.append(f"{line}.")
-    records_by_store: dict[str, list[RunResult]] = {}
-    for cell, records in zip(report.metadata.cells, results.records_by_cell, strict=True):
-        records_by_store.setdefault(cell.plan.target_name, []).extend(records)
-    for store, records in records_by_store.items():
-        lines += [f"Caveat for {store}: {caveat}" for caveat in summarize_caveats(records)]
     return lines
+
+
+def summarize_caveats_by_store(report: CampaignReport) -> dict[str, list[str]]:
+    records_by_store: dict[str, list[RunResult]] = {}
+    for cell, records in zip(report.metadata.cells, report.results.records_by_cell, strict=True):
+        records_by_store.setdefault(cell.plan.target_name, []).extend(records)
+    return {store: caveats for store, records in records_by_store.items() if (caveats := summarize_caveats(records))}
 
 
 def _merge_tallies_with_equal_columns(report: CampaignReport) -> dict[tuple[str, ...], CellTally]:

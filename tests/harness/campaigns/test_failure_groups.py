@@ -18,7 +18,7 @@ from splitbrain.harness.campaigns.campaign_outcome import (
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, read_campaign_summary
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, write_known_failures
-from splitbrain.harness.campaigns.tallies import group_failures_by_similar_symptoms
+from splitbrain.harness.campaigns.tallies import FailureExample, group_failures_by_similar_symptoms
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Check, Outcome
@@ -146,7 +146,8 @@ def test_active_faults_of_a_store_without_leaders_do_not_mention_leaders(monkeyp
 
 
 def test_group_without_an_experiment_names_the_suspect_step_but_no_cause() -> None:
-    verdict, step = report_module._describe_cause(str(Path(__file__).parents[3] / "results/sample")).splitlines()
+    example = FailureExample(0, 1, "current", "", 0, "", run=str(Path(__file__).parents[3] / "results/sample"))
+    verdict, step = report_module._describe_cause(example).splitlines()
     assert verdict == "not known"
     assert step.startswith("before it: ")
     assert "cut off" in step

@@ -6,14 +6,21 @@ from pathlib import Path
 from xml.etree import ElementTree as ET
 
 import pandas as pd
+import pytest
 from msgspec.structs import replace
 
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.campaigns import campaign_folder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
+from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.program_name import VERSION
 from splitbrain.harness.util.progress import ProgressReporter
 from tests.support.harness.fake_campaign import (
     GENERIC_VIOLATION,
@@ -99,3 +106,62 @@ def test_control_characters_from_a_node_are_escaped_in_annotations_and_files(tmp
     assert "\n" not in annotation
     for text in (annotation, *((report.folder / name).read_text() for name in ("junit.xml", "summary.md"))):
         assert not set(text) & set("\x1b\x07\x9b\u202e")
+
+
+def test_caveats_follow_the_failures_and_the_table_of_runs(tmp_path: Path) -> None:
+    def run_with_caveat(plan: Plan, progress: ProgressReporter, argv: list[str] | None) -> RunResult:
+        runner = FakeRunner(lambda _: STALE_FOLLOWER_READ if plan.seed == 1 else None)
+        return replace(runner(plan, progress, argv), caveats=["not tested: clocks"])
+
+    report = run_fake_campaign(tmp_path, run_with_caveat)
+    for name, column in (("summary.md", "| workloads"), ("index.html", "<th>Workloads")):
+        text = (report.folder / name).read_text()
+        assert text.index("a stale read") < text.index(column) < text.index("not tested: clocks")
+
+
+def test_installed_splitbrain_gives_its_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(campaign_folder, "read_git_revision_and_dirty_flag", lambda: {"revision": None, "dirty": None})
+    folder = run_fake_campaign(tmp_path, FakeRunner()).folder
+    assert f"Splitbrain: {VERSION}.\n" in (folder / "summary.md").read_text()
+    assert f"Splitbrain</span> {VERSION}<" in (folder / "index.html").read_text()
+
+
+def make_exit(error: str, evidence: str = "n1 exited") -> Finding:
+    return Finding(Outcome.VIOLATION, Check.EXIT, part=error, evidence=evidence)
+
+
+@pytest.mark.parametrize("count, open_count", [(3, 3), (4, 0)])
+def test_page_folds_many_new_failures(tmp_path: Path, count: int, open_count: int) -> None:
+    report = run_campaign_with_findings(tmp_path, [make_exit(f"signal {number}") for number in range(count)])
+    assert (report.folder / "index.html").read_text().count('class="failure" open') == open_count
+
+
+def test_page_replays_a_run_of_a_search_with_a_budget(tmp_path: Path) -> None:
+    campaign = Campaign("x", (Matrix(seeds="1", faults=("chaos",)),))
+    report = run_fake_campaign(tmp_path, FakeRunner(lambda _: STALE_FOLLOWER_READ), campaign)
+    assert "--cluster local --budget" in (report.folder / "index.html").read_text()
+
+
+def test_long_title_is_cut_between_words(tmp_path: Path) -> None:
+    (group,) = summarize_failure_groups(run_campaign_with_findings(tmp_path, [make_exit("broken " * 28 + "brok")]))
+    assert group.title.endswith(" broken ...")
+
+
+def test_summary_names_a_crash_in_a_first_start(tmp_path: Path) -> None:
+    evidence = "\n".join(["n1 could not start again", "n1 was killed early", *FIRST_START_FACTS])
+    report = run_campaign_with_findings(tmp_path, [make_exit("bad magic", evidence)])
+    assert "before it: n1 was killed early; no data was at stake" in (report.folder / "summary.md").read_text()
+
+
+def test_further_failure_of_a_run_names_the_first(tmp_path: Path) -> None:
+    report = run_campaign_with_findings(tmp_path, [make_exit("a"), make_exit("b")], [make_exit("c")])
+    first, further, _ = summarize_failure_groups(report)
+    assert further.cause == f"not known; the same run also shows {first.id}"
+
+
+def test_resuming_removes_half_written_files(tmp_path: Path) -> None:
+    report = run_fake_campaign(tmp_path, FakeRunner())
+    write_campaign_metadata(report.folder, replace(report.metadata, ended=False))
+    (report.folder / "summary.md.c5f9.new").touch()
+    run_fake_campaign(tmp_path, FakeRunner())
+    assert not list(report.folder.glob("*.new"))
