@@ -96,7 +96,7 @@ def test_same_call_in_two_roles_is_two_crash_points():
 
 def make_result_that_hit(plan, fault_type, hit_role, outcome=Outcome.PASS):
     faults_by_role = {role.name: {fault_type: int(role.name in {hit_role, "app"})} for role in WEB_SERVICE}
-    result = make_run_result(plan, outcome, [Finding(outcome, Check.UNDECIDED, evidence="as it is")])
+    result = make_run_result(plan, outcome, ["as it is"])
     return replace(result, roles=WEB_SERVICE, faults_by_role=faults_by_role)
 
 
