@@ -251,12 +251,12 @@ class ProcessClocks:
         fake_now_ns = self.read_skew(clock_id).fake_time_ns(now_ns) + jump_ns
         self._write_skew(clock_id, ClockSkew(now_ns, fake_now_ns, TRUE_RATE + TRUE_RATE * rate_ppm // 1_000_000))
 
-    def reset_clocks(self) -> int:
+    def reset_clocks(self, *, is_running: bool = False) -> int:
         """Removes the skew from the realtime and monotonic clocks. Returns 0 if the reset is complete.
 
         A monotonic clock that is ahead cannot be reset at once, because it must never go back. In that case, this
         method freezes the clock, and returns the nanoseconds until the true time catches up. Call it again after that
-        time.
+        time. `is_running` says that the process is stopped only for this call.
 
         Raises `ClockBusyError` if the process is reading a clock or has exited.
         """
@@ -266,9 +266,10 @@ class ProcessClocks:
         #
         # Therefore, tolerate readers that have fetched the true time but have not added the skew yet. After the reset,
         # they simply return the true time. Do this only if the fake clock was never ahead, because otherwise their time
-        # could go backwards.
+        # could go backwards, or if it fell behind too long ago for a running thread to hold such an old time.
         allowed_address = None
-        if self.read_skew(CLOCK_MONOTONIC).is_never_ahead:
+        is_far_behind = is_running and self.offset_ns(CLOCK_MONOTONIC) < -SECOND
+        if is_far_behind or self.read_skew(CLOCK_MONOTONIC).is_never_ahead:
             allowed_address = self._code_address + AFTER_SYSCALL_OFFSET
         self._require_no_clock_readers(allowed_address)
         self._write_skew(CLOCK_REALTIME, NO_SKEW)

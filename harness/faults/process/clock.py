@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
+from functools import partial
 from random import Random
 from typing import Any, TypeVar
 
@@ -132,7 +133,8 @@ class _RealClockSkew:
         for _ in range(2):
             freeze_durations_ns: list[int] = []
             for node in dict.fromkeys(self.node_by_skewed_pid.values()):
-                freeze_durations_ns += call_on_each_process_clock(node, ProcessClocks.reset_clocks).values()
+                reset = partial(ProcessClocks.reset_clocks, is_running=node.is_up)
+                freeze_durations_ns += call_on_each_process_clock(node, reset).values()
             self._lifecycle.sleep_ns(max(freeze_durations_ns, default=0))
 
     def read_offsets_ms(self) -> Evidence:

@@ -157,6 +157,22 @@ def test_frozen_clock_can_be_reset_while_a_thread_is_in_the_clock_system_call(
     assert printer.measure_offsets() == ClockOffsets()
 
 
+def test_clock_that_was_ahead_can_be_reset_under_a_spinning_thread(
+    printer: ClockPrinter, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def freeze_clock_long_ago(clocks: ProcessClocks) -> None:
+        start_ns = time.monotonic_ns() - 3 * SECOND
+        clocks._write_skew(CLOCK_MONOTONIC, faketime.ClockSkew(start_ns, start_ns + SECOND, 0))
+        after_syscall = clocks._code_address + faketime.AFTER_SYSCALL_OFFSET
+        monkeypatch.setattr(faketime, "_read_program_counter", lambda _task: after_syscall)
+
+    printer.change_clocks(freeze_clock_long_ago)
+    with printer.stop_and_open_clocks() as clocks:
+        with pytest.raises(ClockBusyError):
+            clocks.reset_clocks(is_running=False)
+        assert clocks.reset_clocks(is_running=True) == 0
+
+
 def test_live_process_tree_includes_the_process_and_its_child() -> None:
     with subprocess.Popen(["sh", "-c", "sleep 60 & echo; wait"], stdout=subprocess.PIPE) as shell:
         assert shell.stdout
