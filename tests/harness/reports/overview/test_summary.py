@@ -110,3 +110,12 @@ def test_symptoms_are_named_and_their_checks_are_explained(tmp_path):
     assert "as explained above" in explained
     assert "It listed b." in row
     assert ">0<" not in row
+
+
+def test_further_logged_error_is_quoted(tmp_path):
+    run = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1))
+    run.metadata["findings"] = [
+        {"outcome": "violation", "check": "history", "rule": "stale-read", "subject": "mine"},
+        {"outcome": "violation", "check": "log", "rule": "oops", "evidence": "n1 logged an error at 1.0 s\n`oops`"},
+    ]
+    assert build_overview(run).other_violations[0].endswith("at 1.0 s: `oops`")
