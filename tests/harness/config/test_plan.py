@@ -227,13 +227,13 @@ def test_the_built_in_adapter_leaves_a_plan_unchanged(cluster: str, faults: tupl
 
 
 def test_a_subclass_of_the_built_in_adapter_gets_all_workloads_that_fit() -> None:
-    capabilities = read_capabilities(type("Derived", (Splitbrain,), {})())
+    capabilities = read_capabilities(type("Derived", (Splitbrain,), {"__module__": __name__})())
     assert {"register", "append", "bank"} <= set(fit_plan_to_adapter(USER_STORE_PLAN, capabilities).workloads)
 
 
 def test_a_subclass_of_the_built_in_adapter_can_assign_its_workloads(tmp_path: Path) -> None:
     adapter_file = tmp_path / "store.py"
     adapter_file.touch()
-    adapter = type("Derived", (Splitbrain,), {})()
+    adapter = type("Derived", (Splitbrain,), {"__module__": __name__})()
     adapter.workloads = ["bank"]
     assert fit_plan_to_adapter(Plan(system=str(adapter_file)), read_capabilities(adapter)).workloads == ("bank",)
