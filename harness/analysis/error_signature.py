@@ -18,6 +18,8 @@ VARIABLE_PARTS = (
     re.compile(r"(?<![\w/])(?![iI]/[oO]\b|input/output)[\w.~@-]*/[^\s:,;()\[\]\"']+"),
     # This pattern matches a number, a time, an address, an id, or a name that contains a digit, such as "n2".
     re.compile(r"\b[a-f]{8,}\b|[\w.+-]*\d[\w+-]*(?:\.\w+)*"),
+    # A short hexadecimal number may have no digit, as in "the epoch, c, is old". The commas tell it from a word.
+    re.compile(r"(?<=, )[a-f]{1,2}(?=, )"),
 )
 BRACKETS_WITH_VALUES = re.compile(r"\[[^\[\]]*#[^\[\]]*\]|\{[^{}]*#[^{}]*\}")
 SEVERAL_VALUES = re.compile(r"#(?:[\s,.:-]*#)+")

@@ -329,3 +329,9 @@ def test_io_errors_of_rust_are_told_apart(run):
     signatures = compute_violation_signatures(run.analyze_findings())
     assert signatures == ("exit/Error Io(Os #)/AlreadyExists", "exit/Error Io(Os #)/NotFound")
     assert lookup_failure_triage_status([KnownFailure("exit/Error Io(Os #)")], signatures[0], "kv") == "known"
+
+
+@pytest.mark.parametrize("epoch", ["7", "c", "1c", "ab"])
+def test_error_signature_ignores_short_hexadecimal_number(epoch):
+    signature = error_signature(f"The current epoch, {epoch}, cannot be older, a zxid says")
+    assert signature == "The current epoch, #, cannot be older, a zxid says"
