@@ -1,4 +1,4 @@
-"""Prints the figures of docs/findings.md from a finished campaign: `python -m benchmarks.findings results/stores`."""
+"""Prints how often and how soon a campaign's runs failed: `python -m benchmarks.findings results/stores`."""
 
 from __future__ import annotations
 
