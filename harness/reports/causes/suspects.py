@@ -50,6 +50,8 @@ class Reason(IntEnum):
     RAN_WITH_DAMAGE = auto()
     DIVERGED_NODE_CRASHED = auto()
     WITNESS_MISSED_UPDATE = auto()
+    TIMER_KEEPER_CLOCK_SKEWED = auto()
+    TIMER_KEEPER_REPLACED = auto()
     REQUESTS_HIT = auto()
     WITNESS_CRASHED = auto()
     WITNESS_RESTARTED = auto()
@@ -146,6 +148,7 @@ class _ValueJudge:
             ordered = sorted(steps, key=lambda step: (self._has_value_survived(step), -len(step.nodes)))
         else:
             ordered = sorted(steps, key=self._has_value_survived)
+        replacement = self._find_timer_keeper_replacement()
         suspects, earlier = [], []
         for step in ordered:
             reason = None
@@ -154,6 +157,8 @@ class _ValueJudge:
             # A weak reason does not count if the witness returned the value afterwards.
             if reason and (reason < Reason.HOLDER_ABSENT or step.overlaps(incident.intact_until_ns, incident.end_ns)):
                 suspects.append(Suspect(step, reason))
+            elif step is replacement:
+                suspects.append(Suspect(step, Reason.TIMER_KEEPER_REPLACED))
             elif step.effect is Effect.DAMAGE and self._holders.intersection(step.nodes):
                 suspects.append(Suspect(step, Reason.STILL_DAMAGED))
             elif step.effect is Effect.CUSTOM or self._removes_any(step, self._holders):
@@ -167,6 +172,8 @@ class _ValueJudge:
             yield from self._list_reasons_for_wrong_state(step)
         if self._has_held_up_timers(step):
             yield Reason.TIMER_KEEPER_HELD_UP
+        if step.effect is Effect.CLOCK and self._find_timer_keeper(self._incident.start_ns) in step.nodes:
+            yield Reason.TIMER_KEEPER_CLOCK_SKEWED
         if step.effect is Effect.CUSTOM:
             yield Reason.CUSTOM_FAULT
         if step.effect is Effect.BAD_REQUESTS and self._holders.intersection(step.nodes):
@@ -214,15 +221,33 @@ class _ValueJudge:
             if step.crash_point and incident.fate and incident.fate.anomaly is Anomaly.DIVERGED:
                 yield Reason.DIVERGED_NODE_CRASHED
 
-    def _has_held_up_timers(self, step: FaultStep) -> bool:
-        """A leader that is held up misses renewals, and may still act on its old timers after it has been replaced."""
+    def _find_timer_keeper(self, at_ns: int) -> str | None:
+        """Returns the leader, which times the leases, or None if the violation is not an early expiry."""
         run, incident = self._run, self._incident
         if incident.finding is None or incident.finding.rule != EXPIRED_EARLY:
+            return None
+        election = find_latest_election(run, at_ns, run.role_of(incident.witness))
+        return election.node if election else None
+
+    def _has_held_up_timers(self, step: FaultStep) -> bool:
+        """A leader that is held up misses renewals, and may still act on its old timers after it has been replaced."""
+        keeper = self._find_timer_keeper(step.start_ns)
+        if keeper is None or keeper not in step.nodes or step.takes_nodes_down:
             return False
-        election = find_latest_election(run, step.start_ns, run.role_of(incident.witness))
-        if election is None or election.node not in step.nodes or step.takes_nodes_down:
-            return False
-        return step.effect is Effect.SLOWDOWN or _is_absent(run, step, election.node)
+        return step.effect is Effect.SLOWDOWN or _is_absent(self._run, step, keeper)
+
+    def _find_timer_keeper_replacement(self) -> FaultStep | None:
+        """Returns the latest recent step that held up a leader which has been replaced since.
+
+        Its revocations can arrive after further renewals, so the step may have ended before the incident began.
+        """
+        end_ns = self._incident.end_ns
+        keeper = self._find_timer_keeper(end_ns)
+        for step in reversed(self._steps):
+            is_recent = step.overlaps(end_ns - RECENT_NS, end_ns)
+            if is_recent and self._has_held_up_timers(step) and self._find_timer_keeper(step.start_ns) != keeper:
+                return step
+        return None
 
     def _has_deposed_writer(self, step: FaultStep) -> bool:
         """Returns whether the step caused a failover right after the update, which no response has shown since.

@@ -292,13 +292,35 @@ def test_failover_right_after_the_update_goes_before_a_later_power_cut(load):
     assert tell_story(run).told_steps[0].fault_id == failover.id
 
 
-def test_early_expiry_is_told_from_the_last_renewal_and_suspects_the_former_leader(tmp_path):
-    operations = [(1, 1.1, "write", 1, 1, "n2"), (8, 8.1, "write", 2, 2, "n2"), (9, 9.1, "read", None, None, "n2")]
-    faults = [("kill", "kill", {"nodes": ["n2"]}, 2, 3), ("pause", "pause", {"nodes": ["n1"]}, 4, 8.5)]
-    run = read_run(write_black_box_run(tmp_path, operations, faults=faults, leaders=[(0, "n1"), (6, "n2")]))
+def load_early_expiry(folder, faults, leaders):
+    operations = [(1, 1.1, "write", 1, 1, "n2"), (18, 18.1, "write", 2, 2, "n2"), (19, 19.1, "read", None, None, "n2")]
+    run = read_run(write_black_box_run(folder, operations, faults=faults, leaders=leaders))
     run.operations[1].invocation.f, run.operations[1].invocation.value = "renew", None
     finding = {"rule": "expired-early", "evidence": "Gone.", "proof": [op.invocation.i for op in run.operations]}
     run.metadata["findings"] = [{"outcome": "violation", "check": "history", "subject": "mine", **finding}]
+    return run
+
+
+def test_early_expiry_is_told_from_the_last_renewal_and_suspects_the_former_leader(tmp_path):
+    faults = [("kill", "kill", {"nodes": ["n2"]}, 2, 3), ("pause", "pause", {"nodes": ["n1"]}, 4, 18.5)]
+    run = load_early_expiry(tmp_path, faults, [(0, "n1"), (6, "n2")])
     story = tell_story(run)
     assert "n1 was paused" in story.lines[0]
     assert story.incident.update is run.operations[1]
+
+
+@pytest.mark.parametrize(
+    "resumed_at, next_leader, later_fault, expected",
+    [
+        pytest.param(17, "n2", ("request", "truncated"), "n1 was paused", id="replaced"),
+        pytest.param(7, "n2", ("request", "truncated"), "cut off halfway", id="long ago"),
+        pytest.param(17, "n1", ("request", "truncated"), "cut off halfway", id="still the leader"),
+        pytest.param(17, "n2", ("clock", "jump"), "the clock of n2", id="clock of the successor"),
+    ],
+)
+def test_early_expiry_after_a_pause_that_ended_before_the_last_renewal(
+    tmp_path, resumed_at, next_leader, later_fault, expected
+):
+    faults = [("pause", "pause", {"nodes": ["n1"]}, 4, resumed_at), (*later_fault, {"nodes": ["n2"]}, 17.5, 20)]
+    run = load_early_expiry(tmp_path, faults, [(0, "n1"), (6, next_leader)])
+    assert expected in tell_story(run).lines[0]
