@@ -26,6 +26,7 @@ BENCHMARK_SECONDS = 30
 REQUIRED_PROGRAM_BY_ARGUMENT = {
     "d_engine.py": "protoc",
     "stores.toml": "protoc",
+    "findings/surrealkv": "cargo",
     "mysql/mysql.py": "ibd2sdi",  # MariaDB has a program named mysqld too, but not this tool of MySQL's server.
     "hiqlite_wal": "cargo",
     "findings/fjall": "cargo",
