@@ -152,10 +152,10 @@ class TestBudget:
             def update_progress(self, elapsed: float, total: float, _status: str) -> None:
                 totals.append(total - elapsed)
 
-        campaign = Campaign("x", tuple(replace(matrix, budget="10m") for matrix in self.MATRICES), runs=1)
+        campaign = Campaign("x", tuple(replace(matrix, budget="10m") for matrix in self.MATRICES), runs=2)
         pool = InlinePool(partial(run_job, runner=FakeRunner()))
         run_campaign(campaign, tmp_path / "x.toml", tmp_path, RecordTotals(), pool=pool)
-        assert totals == [pytest.approx(1200 - 15.5, abs=10)]
+        assert totals == pytest.approx([1200, 1200 - 15.5], abs=10)
 
     def test_a_resumed_cell_gets_only_the_rest_of_its_budget(self, tmp_path: Path) -> None:
         campaign = Campaign("x", (Matrix(seeds="fresh", budget="2m"),))
