@@ -475,8 +475,17 @@ def _mark_possible_skips(cases: list[Case]) -> list[Case]:
 
 def _has_caught_up(case: Case) -> bool:
     """Checks whether the next response of the node that missed the update shows it."""
-    following = _find_next_response(case)
-    return following is not None and case.trace.is_direct_sighting(following, case.miss)
+    last, responses = case.wrong[-1].op, case.trace.responses
+    stop = bisect_left(responses, last.invoked, key=lambda response: response.op.invoked)
+    # A request that was sent earlier may be served later.
+    following = [
+        response
+        for response in responses[max(0, stop - _MAX_RECENT_SIGHTINGS) : stop]
+        if (response.op.node, response.op.f) == (last.node, last.f) and get_end(response.op) > get_end(last)
+    ]
+    if (next_response := _find_next_response(case)) is not None:
+        following.append(next_response)
+    return any(case.trace.is_direct_sighting(response, case.miss) for response in following)
 
 
 def _find_next_response(case: Case) -> Response | None:

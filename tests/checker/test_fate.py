@@ -107,6 +107,13 @@ def test_stale_read_says_if_an_overwrite_hides_whether_the_node_caught_up() -> N
     assert "or skipped it" not in find_fate("register", "1w1 1w2 2r1 2r2 1w3 2r3").reason
 
 
+def test_node_has_caught_up_if_a_read_that_began_earlier_returns_the_update_later() -> None:
+    events = parse_events("1a1 1a2 1a3/b 1r[3]/b 1r[1,2] 1r[1] 2R[1,2]")
+    events.insert(11, events.pop(9))
+    history = History.from_events({**event, "i": index} for index, event in enumerate(events))
+    assert check(history, make_model("append")).fate.anomaly is Anomaly.STALE
+
+
 def test_other_keys_show_that_a_node_was_behind() -> None:
     meanwhile = " ".join(f"2w{value}/b" for value in range(25))
     assert find_fate("register", f"1w1 2w2 {meanwhile} 2r2 1r1 2w3 2r24/b").anomaly is Anomaly.STALE
