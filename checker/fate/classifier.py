@@ -365,9 +365,11 @@ class Classifier:
         if forks and (len(case.wrong) > 1 or forks[0].op.f != "read"):
             reason = f"Later updates were applied to a value without it, and it was never seen again{limit}."
             return case.decide(Anomaly.LOST, reason, is_proved=True)
+        is_last = case.wrong[-1] is case.trace.responses[-1]
+        if forks and is_last and not unasked and None not in nodes:
+            return case.decide(Anomaly.LOST, "The node that last had it went on without it, and it was not seen again.")
         if forks:
             return case.decide(Anomaly.DIVERGED, "The response is no earlier state of the key.")
-        is_last = case.wrong[-1] is case.trace.responses[-1]
         if not unasked and self._is_persistent(case, is_last=is_last):
             reason = f"{len(case.wrong):,} responses in a row lack it, and it was never seen again."
             return case.decide(Anomaly.LOST, reason)

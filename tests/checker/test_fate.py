@@ -82,6 +82,7 @@ def find_fate(model: str, script: str) -> Fate:
         ("append", "1a1 1a2 2r[1] 1a3 2r[1,3] 1r[1,2,3]", "diverged"),
         ("append", "1a1 1a2 1a3 2r[1,3] 2R[1,2,3]", "diverged"),
         ("append", "1a1 1a2 1R[1,2] 2R[1] 3R[1]", "stale"),
+        ("append", "1a1 1a2 1a3 1r[1,3]", "lost"),  # No other node was seen to have it.
         ("append", "1a1 1r[1,1]", "duplicated"),
         ("key-value", "1a1 1a2 1a3 1r[1,3] 1w7 1R7", "lost"),
         ("grow-only-set", "1i1 1i2 2r[2] 2R[1,2]", "stale"),
