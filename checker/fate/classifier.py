@@ -478,6 +478,11 @@ def _mark_possible_skips(cases: list[Case]) -> list[Case]:
 def _has_caught_up(case: Case) -> bool:
     """Checks whether the next response of the node that missed the update shows it."""
     last, responses = case.wrong[-1].op, case.trace.responses
+    if (next_response := _find_next_response(case)) is not None:
+        if case.trace.is_direct_sighting(next_response, case.miss):
+            return True
+        if next_response.value == case.wrong[-1].value or next_response in case.miss.wrong:
+            return False
     stop = bisect_left(responses, last.invoked, key=lambda response: response.op.invoked)
     # A request that was sent earlier may be served later.
     following = [
@@ -485,8 +490,6 @@ def _has_caught_up(case: Case) -> bool:
         for response in responses[max(0, stop - _MAX_RECENT_SIGHTINGS) : stop]
         if (response.op.node, response.op.f) == (last.node, last.f) and get_end(response.op) > get_end(last)
     ]
-    if (next_response := _find_next_response(case)) is not None:
-        following.append(next_response)
     return any(case.trace.is_direct_sighting(response, case.miss) for response in following)
 
 

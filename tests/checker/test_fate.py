@@ -115,6 +115,14 @@ def test_node_has_caught_up_if_a_read_that_began_earlier_returns_the_update_late
     assert check(history, make_model("append")).fate.anomaly is Anomaly.STALE
 
 
+@pytest.mark.parametrize("ending, anomaly", [("2r[1]", "undecided"), ("2r[1] 2R[1]", "lost")])
+def test_node_has_not_caught_up_if_it_keeps_missing_the_update_after_such_a_read(ending: str, anomaly: str) -> None:
+    events = parse_events(f"1a1 1a2 1a3/b 2r[3]/b 2r[1,2] 2r[1] 1r[1,2] {ending}")
+    events.insert(11, events.pop(9))
+    history = History.from_events({**event, "i": index} for index, event in enumerate(events))
+    assert check(history, make_model("append")).fate.anomaly == anomaly
+
+
 def test_other_keys_show_that_a_node_was_behind() -> None:
     meanwhile = " ".join(f"2w{value}/b" for value in range(25))
     assert find_fate("register", f"1w1 2w2 {meanwhile} 2r2 1r1 2w3 2r24/b").anomaly is Anomaly.STALE
