@@ -86,16 +86,18 @@ class Case(NamedTuple):
             wrong for wrong in self.wrong if wrong not in self.miss.disputed and self.trace.has_gap(wrong, self.miss)
         ]
 
-    def list_unasked_holders(self) -> list[str]:
-        """Returns the nodes that acknowledged or last showed the update, and gave none of the wrong responses."""
+    def collect_holders(self) -> set[str | None]:
+        """Returns the nodes that acknowledged or last showed the update."""
         holders = [self.miss.last_sighting.op] if self.miss.last_sighting else []
         if self.miss.update is not None and self.miss.is_acknowledged:
             holders.append(self.miss.update)
         elif self.miss.update is None:
             holders += self.trace.updates[-1:]
-        return sorted(
-            str(node) for node in {op.node for op in holders} - _collect_nodes(self.wrong) if node is not None
-        )
+        return {op.node for op in holders}
+
+    def list_unasked_holders(self) -> list[str]:
+        """Returns the holders that gave none of the wrong responses."""
+        return sorted(str(node) for node in self.collect_holders() - _collect_nodes(self.wrong) if node is not None)
 
 
 class Classifier:
@@ -366,7 +368,7 @@ class Classifier:
             reason = f"Later updates were applied to a value without it, and it was never seen again{limit}."
             return case.decide(Anomaly.LOST, reason, is_proved=True)
         is_last = case.wrong[-1] is case.trace.responses[-1]
-        if forks and is_last and not unasked and None not in nodes:
+        if forks and is_last and case.collect_holders() == nodes and None not in nodes:
             return case.decide(Anomaly.LOST, "The node that last had it went on without it, and it was not seen again.")
         if forks:
             return case.decide(Anomaly.DIVERGED, "The response is no earlier state of the key.")

@@ -99,6 +99,12 @@ def test_anomaly(model: str, script: str, anomaly: str) -> None:
     assert find_fate(model, script).anomaly == anomaly
 
 
+def test_loss_is_not_claimed_if_the_node_that_had_the_update_is_unknown() -> None:
+    events = parse_events("1a1 1a2 1a3 2r[1,3]")
+    history = History.from_events(event if event["f"] == "read" else {**event, "node": None} for event in events)
+    assert check(history, make_model("append")).fate.anomaly is Anomaly.DIVERGED
+
+
 def test_element_that_was_only_read_is_not_called_acknowledged() -> None:
     assert find_fate("append", "1a1? 1a2 1r[1,2] 1R[2]").headline.endswith("was read, and is gone")
 
