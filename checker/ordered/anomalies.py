@@ -151,6 +151,7 @@ class Anomalies:
                 "invoke_time": wrong.invoke_time,
                 "return_index": wrong.return_index,
                 "proof": [op.invoke_index for op in (*core, wrong)],
+                "update_index": anomaly.fate.update.invoke_index if anomaly.fate and anomaly.fate.update else None,
                 "loss_windows": self._list_loss_windows(anomaly.rule, kind),
                 "may_be_skipped": anomaly.fate is not None and anomaly.fate.may_be_skipped,
             }

@@ -42,15 +42,20 @@ def mark_losses_after_crash(log: RunLog, findings: Sequence[Finding]) -> list[Fi
     if not losses:
         return list(findings)
     roles = NodeRoles(log)
-    proof_indexes = {index for loss in losses for index in loss.proof}
+    proof_indexes = {index for loss in losses for index in _list_possible_updates(loss)}
     times_ns = {event["i"]: event["t"] for event in log.history if event["i"] in proof_indexes}
     exits_ns = [at_ns for node_exits_ns in log.crash_times.values() for at_ns in node_exits_ns]
     for loss in losses:
-        # Without the update, the proof does not say when the loss can have begun.
-        earlier = () if loss.is_update_unknown else loss.proof[:-1]
-        start_ns = min((times_ns.get(index, 0) for index in earlier), default=0)
+        start_ns = min((times_ns.get(index, 0) for index in _list_possible_updates(loss)), default=0)
         end_ns = NEVER_NS if loss.at_ns is None else loss.at_ns
         has_exit = any(start_ns <= at_ns <= end_ns for at_ns in exits_ns)
         if not has_exit and not roles.was_any_killed_or_restarted(start_ns, end_ns):
             return list(findings)
     return [replace(finding, part=AFTER_CRASH) if finding in losses else finding for finding in findings]
+
+
+def _list_possible_updates(loss: Finding) -> tuple[int, ...]:
+    """Returns the invocations that may be the lost update. A proof may also have the write of the older value."""
+    if loss.update_index is not None:
+        return (loss.update_index,)
+    return () if loss.is_update_unknown else loss.proof[:-1]

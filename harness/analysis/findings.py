@@ -78,6 +78,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     key: str = ""  # the key of that response
     headline: str = ""  # the checker's short name for the anomaly, if it has traced the update
     proof: tuple[int, ...] = ()  # the invocations in the history that show an anomaly; the wrong response is last
+    update_index: int | None = None  # the invocation of the update that the response lacks, if it was traced
     is_update_unknown: bool = False  # The response does not show which update it lacks, as in a counter.
     occurs_without_loss: bool = False  # The checker has found an occurrence that no lost update explains.
 

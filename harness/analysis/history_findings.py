@@ -142,6 +142,7 @@ def _ordered_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
                 key=example["key"],
                 headline=example["headline"],
                 proof=_make_proof(example["proof"]),
+                update_index=example["update_index"],
                 occurs_without_loss=rule in IGNORED_CONDITIONS and not example["loss_windows"],
             )
             finding = _add_role(finding, example["invoke_time"], example["return_index"], roles)
@@ -230,6 +231,7 @@ def _convert_verdict(base: Finding, verdict: Verdict, roles: NodeRoles) -> Findi
         key="" if key is None else str(key),
         headline=fate.headline if fate else "",
         proof=_make_proof(op.get("invoke_index") for op in (*verdict.core, wrong)),
+        update_index=fate.update.invoke_index if fate and fate.update else None,
         is_update_unknown=fate is not None and fate.update is None,
     )
     if rule == rules.TWICE and WORKLOADS[base.subject].model in PILE_MODELS:
@@ -302,4 +304,5 @@ def _sample_missed_updates(base: Finding, classifier: Classifier, roles: NodeRol
                 f" an earlier update. {case.reason}"
             )
             proof = _make_proof(each.invoke_index for each in (case.miss.update, op) if each)
-            yield replace(finding, evidence=evidence, proof=proof, is_update_unknown=case.miss.update is None)
+            finding = replace(finding, evidence=evidence, proof=proof, is_update_unknown=case.miss.update is None)
+            yield replace(finding, update_index=case.miss.update.invoke_index if case.miss.update else None)

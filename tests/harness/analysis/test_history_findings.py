@@ -258,3 +258,20 @@ def test_signature_of_a_loss_says_whether_a_node_had_gone_down(kill_seconds: flo
     log.history, log.completed = make_history("w1@1 w2@1 R1@1 R1@2"), True
     log.crash_times["n3"] = [round(kill_seconds * SECOND)]
     assert compute_violation_signatures(analyze_run(log).findings) == (signature,)
+
+
+@pytest.mark.parametrize("workload", ["register", "ordered"])
+@pytest.mark.parametrize("kill_seconds, signature", [(1.7, "lost-update"), (2.7, "lost-update/after-crash")])
+def test_crash_between_the_old_value_and_the_lost_update_does_not_count(
+    workload: str, kill_seconds: float, signature: str
+) -> None:
+    log = create_empty_run_log(Plan(workloads=(workload,), system="my_store.py", nodes=3, faults=()), ())
+    log.history, log.completed = make_history("w1@1 w2@1 R1@1"), True
+    for event in log.history if workload == "ordered" else ():
+        if event["f"] == "write":
+            f, request, response = "put", {"key": "k", "value": event["value"]}, {}
+        else:
+            f, request, response = "get", {"key": "k"}, {"entries": [["k", event["value"], None]]}
+        event.update(workload="ordered", f=f, value=request if event["type"] == "invoke" else response)
+    log.crash_times["n3"] = [round(kill_seconds * SECOND)]
+    assert compute_violation_signatures(analyze_run(log).findings) == (signature,)
