@@ -75,7 +75,7 @@ def draw_picture(run: RunFiles, story: Story) -> Picture | None:
         responses = list_responses(run, wrong, key, fate)
     last_reads = {
         response.operation.node: make_response_moment(response, _judge_last_read(response, story.incident))
-        for response in sorted(responses, key=lambda response: response.operation.start_ns)
+        for response in responses
         if response.is_read and response.operation.last_event_ns >= story.end_ns
     }
     steps = list_fault_steps(run)

@@ -55,6 +55,17 @@ def test_picture_follows_the_value_across_the_nodes(tmp_path: Path) -> None:
     assert format_picture(picture, 65)[2] == "n1  append 2      has 2      power cut  .            lacks 2"
 
 
+def test_last_read_is_the_last_one_to_return(tmp_path: Path) -> None:
+    operations = [
+        (1.0, 1.1, "append", 1, 1, "n1"),
+        (2.0, 2.1, "append", 2, 2, "n1"),
+        (3.0, 5.0, "read", None, [1, 2], "n2"),
+        (4.0, 4.1, "read", None, [1], "n2"),
+    ]
+    picture = build_overview(read_run(write_black_box_run(tmp_path, operations, model="append"))).picture
+    assert picture.rows[1].last_read.text == "has 2"
+
+
 def test_overview_has_the_experiment_and_no_noise(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     folder = write_lost_append(tmp_path / "my run")
     reasons = [*read_run(folder).metadata["reasons"], "not earned: noisy requirement: 0 of 1"]
