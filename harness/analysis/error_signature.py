@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
 import msgspec
 
 MAX_LENGTH = 200
+EARLIER_MESSAGE_LENGTH = 400  # Before 1.0, a message was cut here, however long its paths were.
 JSON_FIELDS = ("msg", "message", "error", "err")
 
 # These patterns match the parts of a message that vary between occurrences. They are applied in this order.
@@ -18,9 +20,9 @@ VARIABLE_PARTS = (
     re.compile(r"(?<![\w/])(?![iI]/[oO]\b|input/output)[\w.~@-]*/[^\s:,;()\[\]\"']+"),
     # This pattern matches a number, a time, an address, an id, or a name that contains a digit, such as "n2".
     re.compile(r"\b[a-f]{8,}\b|[\w.+-]*\d[\w+-]*(?:\.\w+)*"),
-    # A short hexadecimal number may have no digit, as in "the epoch, c, is old". The commas tell it from a word.
-    re.compile(r"(?<=, )[a-f]{1,2}(?=, )"),
 )
+# A short hexadecimal number may have no digit, as in "the epoch, c, is old". The commas tell it from a word.
+SHORT_HEX_NUMBER = re.compile(r"(?<=, )[a-f]{1,2}(?=, )")
 BRACKETS_WITH_VALUES = re.compile(r"\[[^\[\]]*#[^\[\]]*\]|\{[^{}]*#[^{}]*\}")
 SEVERAL_VALUES = re.compile(r"#(?:[\s,.:-]*#)+")
 # This pattern removes the timestamp at the start of a message. It matches "#" and punctuation rather than digits,
@@ -37,8 +39,18 @@ def error_signature(message: str, frame: str | None = None) -> str:
     The result is used in failure labels such as `exit/<error>`. Colons and slashes are separators in those labels, so
     they are removed too.
     """
+    return _mask_error(message, frame, (*VARIABLE_PARTS, SHORT_HEX_NUMBER))
+
+
+def compute_earlier_error_signature(message: str, frame: str | None = None, *, was_cut: bool = True) -> str:
+    """Returns what `error_signature` returned before 1.0, or "" if that is the same. Stored files still have it."""
+    earlier = _mask_error(message[:EARLIER_MESSAGE_LENGTH] if was_cut else message, frame, VARIABLE_PARTS)
+    return "" if earlier == error_signature(message, frame) else earlier
+
+
+def _mask_error(message: str, frame: str | None, variable_parts: Sequence[re.Pattern[str]]) -> str:
     text = JAVA_PACKAGE.sub("", _extract_json_log_message(message))
-    for pattern in VARIABLE_PARTS:
+    for pattern in variable_parts:
         text = pattern.sub("#", text)
     while (shorter := BRACKETS_WITH_VALUES.sub("#", text)) != text:
         text = shorter

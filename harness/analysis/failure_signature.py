@@ -74,6 +74,14 @@ def compute_finding_signature(finding: Finding) -> str:
     return "/".join(part for part in parts if part)
 
 
+def compute_earlier_finding_signature(finding: Finding) -> str | None:
+    """Returns the signature that a node's error had before 1.0, or None if its text has not changed."""
+    if not finding.earlier_error:
+        return None
+    rule = "" if finding.check == Check.LOG else finding.rule
+    return "/".join(part for part in (str(finding.check), rule, finding.earlier_error) if part)
+
+
 def common_name_for_related_violations(rule: str) -> str:
     """Returns a common name for related rules, so that one bug is not reported as several different failures.
 

@@ -81,6 +81,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     update_index: int | None = None  # the invocation of the update that the response lacks, if it was traced
     is_update_unknown: bool = False  # The response does not show which update it lacks, as in a counter.
     occurs_without_loss: bool = False  # The checker has found an occurrence that no lost update explains.
+    earlier_error: str = ""  # the node's error as releases before 1.0 wrote it in `rule` or `part`, if that differs
 
     @property
     def is_violation(self) -> bool:

@@ -20,7 +20,7 @@ from collections.abc import Collection, Iterator, Mapping
 import msgspec
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities
-from splitbrain.harness.analysis.error_signature import error_signature
+from splitbrain.harness.analysis.error_signature import compute_earlier_error_signature, error_signature
 from splitbrain.harness.analysis.fault_history import (
     is_exit_justified_by_fault,
 )
@@ -139,7 +139,16 @@ def _logged_error_finding(signature: str, occurrences: list[LoggedError]) -> Fin
         f"if this error is harmless, add {suggest_ignore_pattern(first.error)!r} to `log_ignore` in the adapter"
     )
     evidence = "\n".join(lines)
-    return Finding(Outcome.VIOLATION, Check.LOG, signature, node=first.node, evidence=evidence, at_ns=first.at_ns)
+    earlier = compute_earlier_error_signature(first.error.message, first.error.frame)
+    return Finding(
+        Outcome.VIOLATION,
+        Check.LOG,
+        signature,
+        node=first.node,
+        evidence=evidence,
+        at_ns=first.at_ns,
+        earlier_error=earlier,
+    )
 
 
 def suggest_ignore_pattern(error: LogError) -> str:

@@ -149,6 +149,7 @@ def _summarize_group(
         first_seen=first_seen,
         last_without=last_without,
         earlier_campaigns=campaigns_with_failure,
+        renamed_signatures=sorted(pair for pair in report.results.renamed_signatures if pair[1] in group.signatures),
     )
 
 

@@ -89,6 +89,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     note: str = ""  # The user's note from the list of known failures.
     cause: str = ""  # what an experiment has shown, or else a clue, such as the fault step before the failure
     earlier_entries: list[str] = []  # known signatures that may have meant this new failure; `triage` sets them
+    renamed_signatures: list[tuple[str, str]] = []  # see `add_current_signatures`
 
     @property
     def title(self) -> str:

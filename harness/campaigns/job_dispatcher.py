@@ -14,7 +14,7 @@ from splitbrain.harness.campaigns.config import Campaign
 from splitbrain.harness.campaigns.executors.local_process_pool import POLL_TIMEOUT_SECONDS, WorkerPool
 from splitbrain.harness.campaigns.experiments import compute_reserved_seconds
 from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, is_interrupted_without_violation
-from splitbrain.harness.campaigns.known_failures import read_known_failures
+from splitbrain.harness.campaigns.known_failures import add_current_signatures, read_known_failures
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, Journal, read_journal
@@ -137,7 +137,8 @@ class JobDispatcher:
         """Returns whether the campaign has run out of time, or has reached its maximum number of runs or violations."""
         campaign, budget_seconds = self._campaign, self._metadata.budget_seconds
         if self._with_experiments:
-            budget_seconds -= compute_reserved_seconds(self._results, self._known_failures, budget_seconds)
+            known = add_current_signatures(self._known_failures, self._results.renamed_signatures)
+            budget_seconds -= compute_reserved_seconds(self._results, known, budget_seconds)
         return bool(
             (budget_seconds and self._elapsed_seconds >= budget_seconds)
             or (campaign.runs and self._started_seed_count >= campaign.runs)
@@ -268,7 +269,7 @@ class JobDispatcher:
             results=self._results,
             ended=ended,
             untried_seeds=self._scheduler.count_untried_seeds(),
-            known=self._known_failures,
+            known=add_current_signatures(self._known_failures, self._results.renamed_signatures),
             groups=self._results.group_failures(),
             missing_clusters=self._scheduler.find_missing_clusters(self._pool.lacks_cluster) if ended else (),
         )

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import datetime as dt
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from difflib import get_close_matches
 from enum import StrEnum
 from hashlib import blake2b
@@ -129,6 +129,25 @@ def lookup_failure_triage_status(known: Sequence[KnownFailure], signature: str, 
     if TriageStatus.FIXED in statuses:
         return TriageStatus.FIXED
     return TriageStatus.KNOWN if statuses else None
+
+
+def add_current_signatures(
+    known: Sequence[KnownFailure], renamed: Collection[tuple[str, str]]
+) -> tuple[KnownFailure, ...]:
+    """Extends the entries of earlier releases, unless the user has marked the failure again.
+
+    `renamed` has pairs of an earlier and a current signature. The file alone cannot be converted: an error that was cut
+    short does not say how it went on.
+    """
+    if not renamed:
+        return tuple(known)
+    listed = {name for entry in known if not entry.planted for name in entry.signatures}
+    extended = []
+    for entry in known:
+        signatures = entry.signatures
+        added = {current for earlier, current in renamed if earlier in signatures} - listed
+        extended.append(replace(entry, also=(*entry.also, *sorted(added))))
+    return tuple(extended)
 
 
 def find_entries_with_earlier_class(known: Sequence[KnownFailure], signature: str) -> list[str]:

@@ -19,6 +19,7 @@ from scipy.spatial.distance import pdist
 
 from splitbrain.checker import rules
 from splitbrain.harness.adapters.catalog import BUILTIN
+from splitbrain.harness.analysis.failure_signature import compute_earlier_finding_signature, compute_finding_signature
 from splitbrain.harness.analysis.findings import worst_outcome
 from splitbrain.harness.analysis.signature_groups import find_group_signature
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
@@ -182,6 +183,7 @@ class CampaignResults:
         self.tallies = [CellTally() for _ in cells]
         # The failures, by the index of their campaign configuration and by their failure signature.
         self.buckets: dict[tuple[int, str], FailureBucket] = {}
+        self.renamed_signatures: set[tuple[str, str]] = set()  # see `add_current_signatures`
         self.records: list[RunResult] = []
         self.records_by_cell: list[list[RunResult]] = [[] for _ in cells]
         # The simulator measures coverage with named probes, each of which detects a rare event in Raft. This counter
@@ -215,6 +217,10 @@ class CampaignResults:
         self.records.append(result.record)
         self.records_by_cell[result.cell].append(result.record)
         self.probe_counts.update(result.probe_counts)
+        for finding in result.record.findings:
+            if earlier := compute_earlier_finding_signature(finding):
+                current = self.qualify_signature(result.cell, compute_finding_signature(finding))
+                self.renamed_signatures.add((self.qualify_signature(result.cell, earlier), current))
         tally = self.tallies[result.cell]
         tally.retries += result.tries - 1
         tally.wall_seconds += result.record.wall_seconds

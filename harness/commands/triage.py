@@ -30,6 +30,7 @@ from splitbrain.harness.campaigns.failure_groups import (
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
     TriageStatus,
+    add_current_signatures,
     compute_failure_group_id,
     find_entries_with_earlier_class,
     find_typos_in_known_failures,
@@ -198,6 +199,7 @@ def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> 
     # List which build of the store failed in which way, as (build, failure signature) pairs. Results from older
     # Splitbrain releases have only two separate lists, of builds and of signatures, so assume every combination.
     build_signatures = group.build_signatures or list(itertools.product(group.builds, group.all_signatures))
+    known = add_current_signatures(known, group.renamed_signatures)
     status, note = (
         classify_failure_as_new_or_known(known, build_signatures),
         format_notes_on_known_failures(known, build_signatures),

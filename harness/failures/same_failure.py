@@ -61,7 +61,7 @@ def is_same_violation(expected: Finding, actual: Finding) -> bool:
     but not as one from an established leader.
     """
     if error_signature := node_error_signature(expected):
-        return node_error_signature(actual) == error_signature
+        return error_signature in {node_error_signature(actual), actual.earlier_error}
     if (actual.outcome, actual.check) != (expected.outcome, expected.check):
         return False
     if _name_anomaly(actual) in POSSIBLE_ANOMALIES.get(_name_anomaly(expected), ()):

@@ -4,16 +4,21 @@ import json
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.error_signature import error_signature
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
+from splitbrain.harness.analysis.failure_signature import (
+    compute_earlier_finding_signature,
+    compute_violation_signatures,
+)
 from splitbrain.harness.analysis.logged_errors import record_node_log_positions
 from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_failure_triage_status
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.failures.same_failure import is_same_violation
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.nodes.log_times import LOG_TIMES_FILE
 from splitbrain.harness.nodes.output import NodeOutput
@@ -321,6 +326,26 @@ def test_known_error_that_an_earlier_release_cut_short_still_matches(frame):
     assert lookup_failure_triage_status(known, f"{start} delete it{frame}", "kv") == "known"
     for other in (f"{start} move it{frame}", "kv: exit/signal 11"):
         assert lookup_failure_triage_status(known, other, "kv") is None
+
+
+@pytest.mark.parametrize("check, field", [("exit", "part"), ("log", "rule")])
+@pytest.mark.parametrize(
+    "error, earlier",
+    [
+        (f"FATAL cannot open '{'/long' * 80}': it is empty", "FATAL cannot open '#"),
+        (f'{{"level":"FATAL","msg":"no start","error":"{"/long" * 80} is empty"}}', "no start"),
+        ("FATAL the epoch, c, is old", "FATAL the epoch, c, is old"),
+    ],
+    ids=["path", "json", "hex"],
+)
+def test_error_is_also_recognized_by_its_signature_in_earlier_releases(run, check, field, error, earlier):
+    if check == "exit":
+        run.exit_node("n1", 1, f"{error}\n", crashed=True)
+    else:
+        run.write_output("n1", 1, f"{error}\n")
+    (finding,) = run.analyze_findings(log_errors=("FATAL",))
+    assert compute_earlier_finding_signature(finding) == f"{check}/{earlier}"
+    assert is_same_violation(replace(finding, **{field: earlier}), finding)
 
 
 def test_io_errors_of_rust_are_told_apart(run):

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
@@ -20,6 +21,7 @@ from splitbrain.harness.campaigns.known_failures import (
 )
 from splitbrain.harness.commands import triage
 from splitbrain.harness.commands.triage import find_campaign_folder
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.fake_campaign import (
     STALE_FOLLOWER_READ,
@@ -120,6 +122,19 @@ def test_earlier_signatures_of_a_loss_still_match(tmp_path: Path, rule: str) -> 
         "etcd: lost-update",
         f"log/lease: {rule}",
     }
+
+
+def test_error_that_an_earlier_release_cut_short_stays_known_but_covers_no_other(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    write_known_failures(tmp_path / "known.toml", [KnownFailure("exit/no start")])
+    other = Finding(Outcome.VIOLATION, Check.EXIT, part="no start disk is damaged", evidence="n1 exited")
+    cut = replace(other, part="no start # is empty", earlier_error="no start")
+    report = run_campaign_with_findings(tmp_path, [cut], [other])
+    assert report.find_known_signatures(0) == {"exit/no start # is empty"}
+    triage.list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"), json=True)
+    statuses = {group["signature"]: group["status"] for group in json.loads(capsys.readouterr().out)["groups"]}
+    assert statuses == {"exit/no start # is empty": "known", "exit/no start disk is damaged": "new"}
 
 
 @pytest.mark.parametrize("entries", [[], [KnownFailure("lost-update", status=TriageStatus.FIXED)]])
