@@ -34,6 +34,7 @@ One bug can violate a different rule in each run. Giving such rules the same nam
 RUST_OS_ERROR = re.compile(r"\bOs \{ code: \d+, kind: (\w+)")
 # An entry that may have been cut short: a long error with a masked value. Shorter ones would cover unrelated errors.
 LONG_ERROR_ENTRY = re.compile(r"(?:[^/]*: )?(?:exit|log|liveness/reads)/(?=.*#).{80,}")
+TRAILING_FRAME = re.compile(r" in \S+$")
 
 # This pattern matches the repr of a request, an exception or a list.
 BRACKETED_VALUE = re.compile(r"\w*\([^()]*\)|\[[^\]]*\]")
@@ -112,10 +113,13 @@ def matches_known_failure_entry(entry: str, signature: str) -> bool:
 
 
 def _is_cut_short(entry: str, signature: str) -> bool:
-    """Earlier releases cut an error at a place that depended on the length of its paths, and then added the frame."""
+    """Earlier releases cut an error at a place that depended on the length of its paths, and then added the frame.
+
+    Only a cut inside a word can be told from a complete error, which must not cover longer ones.
+    """
     if not LONG_ERROR_ENTRY.fullmatch(entry):
         return False
-    error, separator, frame = entry.rpartition(" in ")
-    return signature.startswith(entry) or (
-        bool(separator) and signature.startswith(error) and signature.endswith(separator + frame)
-    )
+    frame = match[0] if (match := TRAILING_FRAME.search(entry)) else ""
+    error = entry.removesuffix(frame)
+    is_inside_word = error[-1].isalpha() and signature[len(error) : len(error) + 1].isalpha()
+    return is_inside_word and signature.startswith(error) and signature.endswith(frame)

@@ -348,6 +348,15 @@ def test_error_is_also_recognized_by_its_signature_in_earlier_releases(run, chec
     assert is_same_violation(replace(finding, **{field: earlier}), finding)
 
 
+@pytest.mark.parametrize(
+    "ending, other_ending",
+    [("", " Caused by EOF"), (" in open", " Caused by EOF in open"), (" in open", " in open_log")],
+)
+def test_known_error_covers_no_longer_error_that_begins_alike(ending, other_ending):
+    start = "kv: exit/RuntimeError the log # cannot be recovered, because its shadow file # is missing or damaged"
+    assert lookup_failure_triage_status([KnownFailure(start + ending)], start + other_ending, "kv") is None
+
+
 def test_io_errors_of_rust_are_told_apart(run):
     run.exit_node("n1", 1, 'Error: Io(Os { code: 17, kind: AlreadyExists, message: "File exists" })\n', crashed=True)
     run.exit_node("n2", 2, 'Error: Io(Os { code: 2, kind: NotFound, message: "No such file" })\n', crashed=True)
