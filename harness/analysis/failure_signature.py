@@ -68,11 +68,15 @@ def compute_finding_signature(finding: Finding) -> str:
     elif finding.check == Check.ASSERTION:
         parts = [str(finding.check), mask_run_specific_values(finding.rule)]
     else:
-        parts = [str(finding.check), finding.rule, finding.part]
-        # Masking leaves only "Os #" of every I/O error in Rust, so one known error would cover all others.
-        if any("Os #" in part for part in parts) and (os_error := RUST_OS_ERROR.search(finding.evidence)):
-            parts.append(os_error[1])
+        error_kind = find_rust_error_kind(finding.rule + finding.part, finding.evidence)
+        parts = [str(finding.check), finding.rule, finding.part, error_kind]
     return "/".join(part for part in parts if part)
+
+
+def find_rust_error_kind(masked_error: str, text: str) -> str:
+    """Masking leaves only "Os #" of every I/O error in Rust, so one known error would cover all others."""
+    os_error = RUST_OS_ERROR.search(text) if "Os #" in masked_error else None
+    return os_error[1] if os_error else ""
 
 
 def compute_earlier_finding_signature(finding: Finding) -> str | None:

@@ -21,6 +21,7 @@ import msgspec
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.analysis.error_signature import compute_earlier_error_signature, error_signature
+from splitbrain.harness.analysis.failure_signature import find_rust_error_kind
 from splitbrain.harness.analysis.fault_history import (
     is_exit_justified_by_fault,
 )
@@ -95,13 +96,14 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> list
             errors += _scan_node_log(log, log.node_logs, node, spans)
         except OSError as error:
             log.add_infrastructure_error(f"the log of {node} could not be read: {error}")
-    occurrences: dict[str, list[LoggedError]] = {}
+    occurrences: dict[tuple[str, str], list[LoggedError]] = {}
     for logged in sorted(errors, key=lambda logged: logged.at_ns):
-        occurrences.setdefault(error_signature(logged.error.message, logged.error.frame), []).append(logged)
+        signature = error_signature(logged.error.message, logged.error.frame)
+        occurrences.setdefault((signature, find_rust_error_kind(signature, logged.error.message)), []).append(logged)
     for finding in reported_exits:
-        occurrences.pop(finding.part, None)
+        occurrences.pop((finding.part, find_rust_error_kind(finding.part, finding.evidence)), None)
     distinct = list(occurrences.items())[:MAX_FINDINGS]
-    return [_logged_error_finding(signature, same_errors) for signature, same_errors in distinct]
+    return [_logged_error_finding(signature, same_errors) for (signature, _), same_errors in distinct]
 
 
 def _scan_node_log(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpan]) -> Iterator[LoggedError]:

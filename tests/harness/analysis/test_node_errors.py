@@ -365,6 +365,17 @@ def test_io_errors_of_rust_are_told_apart(run):
     assert lookup_failure_triage_status([KnownFailure("exit/Error Io(Os #)")], signatures[0], "kv") == "known"
 
 
+def test_logged_io_errors_of_rust_do_not_hide_each_other(run):
+    error = 'Error: Io(Os {{ code: 2, kind: {}, message: "failed" }})\n'
+    run.exit_node("n1", 1, error.format("NotFound"), crashed=True)
+    run.write_output("n2", 2, error.format("AlreadyExists") + error.format("InvalidData"))
+    assert set(compute_violation_signatures(run.analyze_findings(log_errors=("^Error",)))) == {
+        "exit/Error Io(Os #)/NotFound",
+        "log/Error Io(Os #)/AlreadyExists",
+        "log/Error Io(Os #)/InvalidData",
+    }
+
+
 @pytest.mark.parametrize("epoch", ["7", "c", "1c", "ab"])
 def test_error_signature_ignores_short_hexadecimal_number(epoch):
     signature = error_signature(f"The current epoch, {epoch}, cannot be older, a zxid says")
