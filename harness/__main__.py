@@ -20,6 +20,7 @@ from typer.core import TyperCommand, TyperGroup, TyperOption
 from typer.exceptions import TyperException
 
 from splitbrain.checker import HistoryError
+from splitbrain.checker.garbage_collection import pause_cycle_collector
 from splitbrain.checker.terminal_escaping import escape_unencodable_output, print_to_stderr
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
@@ -219,7 +220,8 @@ def build_app(arguments: list[str]) -> typer.Typer:
         panel = HELP_PANELS.get(name, panel)
         help_text, function, settings = command.summary, _placeholder_for_unloaded_command, None
         if name == requested:
-            module = importlib.import_module(f"splitbrain.harness.commands.{command.module_name}")
+            with pause_cycle_collector():
+                module = importlib.import_module(f"splitbrain.harness.commands.{command.module_name}")
             help_text, function = _reflow_help_text(module.HELP), getattr(module, command.function_name)
             settings = getattr(module, "CONTEXT_SETTINGS", None)
         register = app.command(

@@ -85,6 +85,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "formats.history_loader",
             "formats.folders",
             "formats.porcupine",
+            "garbage_collection",
             "history",
             "leases.anomalies",
             "leases.tolerances",
