@@ -19,6 +19,8 @@ from docs.site.python_reference import PYTHON_PAGE, format_module_index, format_
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 SETTINGS = HERE / "zensical.toml"
+# The cycle collector would scan the parsed source of the whole package again and again.
+ZENSICAL = "import gc, runpy; gc.disable(); runpy.run_module('zensical', run_name='__main__')"
 ANSI_COLOR = re.compile(r"\x1b\[[\d;]*m")
 
 
@@ -40,7 +42,7 @@ def render_site(pages: dict[str, str], settings: str, out: Path) -> None:
         write_sources(ROOT, pages, project / "docs")
         shutil.copy(HERE / "site.css", project / "docs")
         (project / SETTINGS.name).write_text(settings)
-        command = [sys.executable, "-m", "zensical", "build", "--strict", "--config-file", str(project / SETTINGS.name)]
+        command = [sys.executable, "-c", ZENSICAL, "build", "--strict", "--config-file", str(project / SETTINGS.name)]
         result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
         if result.returncode != 0:
             raise SiteError(ANSI_COLOR.sub("", result.stdout + result.stderr))

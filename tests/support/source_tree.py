@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.checker.garbage_collection import pause_cycle_collector
+
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("raftnode", "checker", "workloads", "harness")
 DEVELOPMENT_FOLDERS = ("tests", "benchmarks")
@@ -72,7 +74,8 @@ def _find_imports(nodes: Iterable[ast.AST], parent_package: str) -> Iterator[Imp
 def parse_modules(*folders: str) -> tuple[Module, ...]:
     """Parses every Python file below the folders. The default is all packages, the tests and the benchmarks."""
     folders = folders or (*PACKAGES, *DEVELOPMENT_FOLDERS)
-    return tuple(_parse_module(path) for folder in folders for path in sorted((ROOT / folder).rglob("*.py")))
+    with pause_cycle_collector():
+        return tuple(_parse_module(path) for folder in folders for path in sorted((ROOT / folder).rglob("*.py")))
 
 
 @functools.cache
