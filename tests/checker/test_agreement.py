@@ -26,7 +26,7 @@ from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import sample_for_tier, scaled_count, seeds
+from tests.support.sampling import sample_for_tier, scaled_count, seeds, tiered_params
 
 REGISTER_SHAPES: list[simulate.Shape] = [
     ("read", None, None),
@@ -112,7 +112,8 @@ def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
         pytest.param(AppendList(), LIST_SHAPES, 3, marks=pytest.mark.thorough),
         (KeyValueStrings(), STRING_SHAPES, 2),
         (Mutex(), LOCK_SHAPES, 3),
-        (Mutex("held"), LOCK_SHAPES, 3),
+        pytest.param(Mutex("held"), LOCK_SHAPES, 3, marks=pytest.mark.thorough),
+        (Mutex("held"), LOCK_SHAPES, 2),
     ],
 )
 def test_all_small_histories_agree_with_brute_force(model: Model, shapes: list[simulate.Shape], count: int) -> None:
@@ -230,7 +231,7 @@ def test_a_beam_never_says_invalid_and_a_relaxed_search_never_says_valid() -> No
     assert isinstance(Sweep(invalid, make_meter(), 1 << 12, relaxed=True).decide(), Invalid)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", tiered_params(range(6), gate=[0, 1]))
 def test_large_valid_histories_have_correct_witnesses(seed: int) -> None:
     history = simulate.register_history(
         Random(seed), operations=600, clients=4 + seed, unanswered=0.02, values=(5, 0)[seed % 2]
@@ -260,6 +261,7 @@ def test_concurrent_appends_to_a_string_have_few_states() -> None:
         assert isinstance(outcome, expected)
 
 
+@pytest.mark.thorough
 def test_info_operations_add_few_nodes_to_depth_first_search() -> None:
     """The 12,000 operations take 17,425 steps.
 

@@ -52,7 +52,7 @@ def _step_and_fill(
 @pytest.mark.parametrize("model", [_StepOnlyRegister(), KeyValueStrings()])
 def test_dense_and_hashed_tables_match_the_model(monkeypatch: pytest.MonkeyPatch, model: Model, cells: int) -> None:
     monkeypatch.setattr(problem_arrays, "MAX_DENSE_CELLS", cells)
-    for seed in range(20):
+    for seed in seeds(20):
         problem = Problem(model, simulate.small_history(Random(seed), model, 30))
         if not len(problem):
             continue

@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.sampling import tiered_params
 
-@pytest.mark.parametrize("options", [[], ["--json"]])
+
+@pytest.mark.parametrize("options", tiered_params([[], ["--json"]], gate=[[]]))
 def test_closed_stdout_does_not_change_the_exit_status(options: list[str], tmp_path: Path) -> None:
     path = tmp_path / "h"
     path.write_text('{"type":"invoke","process":1,"f":"read"}\n{"type":"ok","process":1,"f":"read","value":7}\n')

@@ -337,6 +337,7 @@ def test_kernel_pacer_adapts_to_fast_and_to_slow_steps(clock: FakeClock) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_unknown_verdict_arrives_in_time_with_the_real_clock() -> None:
     """The test measures CPU time, because the machine may be busy, and allows three times the usual tolerance."""
     command = [sys.executable, "-c", TIME_HUNGRY_SCRIPT]

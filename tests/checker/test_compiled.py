@@ -36,7 +36,7 @@ from tests.support.checker import brute_force as referee
 from tests.support.checker import compiled_path as forced
 from tests.support.checker import random_histories as simulate
 from tests.support.checker import random_models as tables
-from tests.support.sampling import scaled_count, seeds
+from tests.support.sampling import scaled_count, seeds, tiered_params
 
 
 def make_meter() -> BudgetMeter:
@@ -226,15 +226,16 @@ def _undeclared_register_history(seed: int, max_ops: int, *, only_full_reads: bo
 
 @pytest.mark.parametrize("calls", [1 << 14, 60, 0])
 @pytest.mark.parametrize("only_full_reads", [True, False])
+@pytest.mark.parametrize("part", tiered_params(range(2), gate=[0]))
 def test_model_without_declarations_agrees_with_brute_force(
-    monkeypatch: pytest.MonkeyPatch, calls: int, *, only_full_reads: bool
+    monkeypatch: pytest.MonkeyPatch, calls: int, part: int, *, only_full_reads: bool
 ) -> None:
     """The declarations are inferred if there are few states. Otherwise transitions are computed on demand."""
     monkeypatch.setattr(operation_kinds, "MAX_STEP_CALLS", calls)
     monkeypatch.setattr(subhistories, "_MIN_OPS_FOR_COLUMNS", 0)
     monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
     inferred_count = 0
-    for seed in seeds(250):
+    for seed in seeds(250)[part::2]:
         source_history = _undeclared_register_history(seed, 8, only_full_reads=only_full_reads)
         builder = HistoryBuilder()
         for op in source_history:
@@ -310,8 +311,6 @@ _CHECK_RANDOM_HISTORY = """
 import sys
 from random import Random
 from tests.support.checker import random_histories as simulate
-from tests.support.checker import random_models as tables
-from tests.checker import test_agreement
 from splitbrain.checker import check, make_model
 history = simulate.register_history(Random(1), operations={operations}, clients=4, unanswered=0.05, values=3)
 verdict = check(history, make_model("register"), workers=1)

@@ -183,7 +183,7 @@ def test_counters_of_used_info_operations_do_not_overflow(*, extra_read: bool, e
     assert isinstance(CompiledSweep(encoded, None, make_meter(), 1 << 12).decide(), expected)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", seeds(4))
 def test_frontier_matches_the_plain_sweep(seed: int) -> None:
     """A missing reduction would make the frontier larger, and an unsound one would lose states."""
     history = simulate.register_history(Random(seed), operations=300, clients=6, unanswered=0.02, values=3)

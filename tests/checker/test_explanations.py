@@ -24,10 +24,13 @@ from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import scaled_count, seeds
+from tests.support.sampling import scaled_count, seeds, tiered_params
+
+pytestmark = pytest.mark.xdist_group("explanations")  # On one worker, the tests share `check_random_history`'s cache.
 
 REGISTER = Register()
 MODELS: list[Model] = [REGISTER, Register(0), AppendList(), KeyValueStrings(), Mutex()]
+TIERED_MODELS = tiered_params(MODELS, gate=[model for model in MODELS if model.init != 0])
 FAILED_CAS_SEED = 165
 """With this seed, a register's explanation names a failed cas that is not among the explained operations."""
 
@@ -69,7 +72,7 @@ def first_impossible(operations: Sequence[Op], verdict: Verdict) -> Op:
     return next(op for op in operations if op.invoke_index == verdict.first_impossible["invoke_index"])
 
 
-@pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
+@pytest.mark.parametrize("model", TIERED_MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_first_impossible_operation_matches_brute_force(model: Model) -> None:
     cases = invalid_cases(model, seeds(400))
     assert len(cases) >= scaled_count(40)
@@ -82,7 +85,7 @@ def test_first_impossible_operation_matches_brute_force(model: Model) -> None:
         assert op.returned == impossible_returns[0], operations
 
 
-@pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
+@pytest.mark.parametrize("model", TIERED_MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_prefix_is_a_linearization_with_the_state_after_each_operation(model: Model) -> None:
     for operations, verdict in invalid_cases(model, seeds(400, 600)):
         before = truncate_history_at(model, operations, (first_impossible(operations, verdict).returned or 0) - 1)
@@ -96,7 +99,7 @@ def test_prefix_is_a_linearization_with_the_state_after_each_operation(model: Mo
             assert step["state"] == model.describe(state)
 
 
-@pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
+@pytest.mark.parametrize("model", TIERED_MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_possible_states_match_brute_force(model: Model) -> None:
     """A state is possible if a read of it, in place of the impossible operation, would be linearizable."""
     counts = set()
@@ -113,7 +116,7 @@ def test_possible_states_match_brute_force(model: Model) -> None:
     assert {1, 2} <= counts
 
 
-@pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
+@pytest.mark.parametrize("model", TIERED_MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_core_is_invalid_for_more_than_a_missing_source(model: Model) -> None:
     """Removing a write whose value is read leaves a history invalid, but for a trivial reason.
 
@@ -181,7 +184,7 @@ MENTION = re.compile(
 )
 
 
-@pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
+@pytest.mark.parametrize("model", TIERED_MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_message_names_the_operation_its_response_and_the_possible_states(model: Model) -> None:
     for operations, verdict in invalid_cases(model, seeds(400)):
         op = first_impossible(operations, verdict)
@@ -206,7 +209,7 @@ def test_message_names_the_operation_its_response_and_the_possible_states(model:
             assert ("that were tried" in text) == (not verdict.possible_states_complete)
 
 
-@pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
+@pytest.mark.parametrize("model", TIERED_MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_operations_in_the_message_exist_and_are_described_correctly(model: Model) -> None:
     mention_count = 0
     for operations, verdict in invalid_histories(model, [*seeds(800), FAILED_CAS_SEED]):

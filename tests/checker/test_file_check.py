@@ -26,6 +26,7 @@ from splitbrain.checker.formats import history_loader
 from splitbrain.checker.witness import find_linearization_error
 from splitbrain.harness.__main__ import run_command_line
 from tests.support.checker import random_histories as simulate
+from tests.support.sampling import tiered_params
 
 INVOKE = '{"i":0,"t":5,"type":"invoke","process":0,"f":"write","key":"k","value":1}\n'
 OK = '{"i":1,"t":6,"type":"ok","process":0,"f":"write","key":"k","value":1}\n'
@@ -181,6 +182,7 @@ def test_budget_must_be_a_positive_duration(budget: str, tmp_path: Path, capsys:
 @pytest.mark.parametrize(
     "text", [STALE, STALE.replace("\n", "\r\n"), STALE.replace("\n", "\r"), STALE.rstrip(), "\n\n" + STALE + "\n"]
 )
+@pytest.mark.parametrize("run_check", tiered_params([main, run_splitbrain_check], gate=[main]))
 def test_encodings_and_line_endings_do_not_change_the_verdict(
     text: str, encoding: str, tmp_path: Path, run_check: EntryPoint
 ) -> None:

@@ -261,6 +261,7 @@ def test_follower_exits_when_its_parent_is_killed(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_command_follows_a_file_that_another_process_writes(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text(WRITE)

@@ -12,6 +12,7 @@ import pytest
 from splitbrain.checker import HistoryError
 from splitbrain.checker.file_check import check_file
 from tests.support.checker.concurrent_clients import sequential_events
+from tests.support.sampling import tiered_params
 
 Row = tuple[str, Any, Any, Any]
 """The function, its argument, its result and its status."""
@@ -49,7 +50,9 @@ def get(result: Any, status: int = 200) -> Row:
 
 
 @pytest.mark.parametrize("save", [save_table, save_events])
-@pytest.mark.parametrize("name", ["status", "http_status", "statusCode", "response_code"])
+@pytest.mark.parametrize(
+    "name", tiered_params(["status", "http_status", "statusCode", "response_code"], gate=["status", "statusCode"])
+)
 @pytest.mark.parametrize(
     "rows,expected",
     [

@@ -16,7 +16,7 @@ from splitbrain.checker.__main__ import main
 from splitbrain.checker.file_check import check_file, parse_initial_value
 from splitbrain.harness.__main__ import run_command_line
 from tests.support.checker.concurrent_clients import Event
-from tests.support.sampling import seeds
+from tests.support.sampling import tiered_params
 
 STATUSES = {"valid": 0, "invalid": 1, "unknown": 3}
 QUESTION = 2
@@ -148,10 +148,10 @@ def check_in_every_way(case: Case, rng: Random, path: Path) -> dict[str, int]:
     return statuses
 
 
-@pytest.mark.slow
-def test_all_interfaces_agree(tmp_path: Path) -> None:
+@pytest.mark.parametrize("seed_count", tiered_params([20, 300], gate=[20]))
+def test_all_interfaces_agree(tmp_path: Path, seed_count: int) -> None:
     counts: Counter[int] = Counter()
-    for seed in seeds(300):
+    for seed in range(seed_count):
         rng = Random(seed)
         statuses = check_in_every_way(make_case(rng), rng, tmp_path / "history.jsonl")
         assert len(set(statuses.values())) == 1, (seed, statuses)

@@ -46,6 +46,7 @@ def test_array_code_finds_the_same_failure_and_states_in_small_histories(monkeyp
     assert invalid_count >= scaled_count(50)
 
 
+@pytest.mark.thorough
 def test_large_history_is_explained_from_a_window(monkeypatch: pytest.MonkeyPatch) -> None:
     """The general code, which would look at thousands of earlier operations, is disabled here."""
     history = simulate.register_history(Random(5), operations=4000, clients=8, values=4)

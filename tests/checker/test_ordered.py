@@ -16,7 +16,7 @@ from splitbrain.checker.ordered.accesses import Access
 from splitbrain.checker.ordered.model import Ordered
 from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 from tests.support.checker import ordered_stores as stores
-from tests.support.sampling import seeds
+from tests.support.sampling import seeds, tiered_params
 
 BY_KEY, ATOMIC = OrderedGuarantees(), OrderedGuarantees(scans_are_atomic=True)
 NO_TIME_LIMIT = Budget(seconds=None)
@@ -72,7 +72,9 @@ def test_store_that_keeps_its_guarantees_passes(store, guarantees):
         assert list_signatures(history) == set(), seed
 
 
-@pytest.mark.parametrize("guarantees", [WITH_REVISIONS, BY_KEY], ids=["revisions", "by key"])
+@pytest.mark.parametrize(
+    "guarantees", tiered_params([WITH_REVISIONS, BY_KEY], gate=[BY_KEY]), ids=["revisions", "by key"]
+)
 @pytest.mark.parametrize(
     "store, skipped, signature",
     [

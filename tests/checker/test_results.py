@@ -282,7 +282,7 @@ STORES: dict[str, Callable[[Random], list[Event]]] = {
 
 @pytest.mark.parametrize("name", STORES)
 def test_correct_simulated_stores_are_valid(name: str) -> None:
-    for seed in range(100):
+    for seed in seeds(100):
         history = History.from_events(STORES[name](Random(seed)))
         swaps = [op for op in history if op.f == "cas" and op.type == "ok"]
         if swaps and all(op.result in (None, op.value[1]) for op in swaps):

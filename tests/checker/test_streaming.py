@@ -165,7 +165,7 @@ def test_long_history_with_many_clients_is_checked_online(seed: int, monkeypatch
         assert final.way == "online sweep"
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", seeds(8))
 def test_list_with_many_clients_is_checked_by_the_chain_of_its_reads(seed: int) -> None:
     """A sweep would need k! states for k concurrent appends, whereas the chain of reads is a single state."""
     history = simulate.list_history(Random(seed), operations=400, clients=20, unanswered=0.05)

@@ -123,6 +123,7 @@ def build_operations(steps: list[Step]) -> list[Op]:
     return operations
 
 
+@pytest.mark.thorough
 def test_eight_mostly_indeterminate_transactions_are_decided() -> None:
     """This fuzz case needs more than 4,096 configurations, so a sweep with that limit is right to give up."""
     case = fuzz.generate_case(704_128, "list-append")

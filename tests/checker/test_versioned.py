@@ -323,7 +323,7 @@ def test_verdicts_on_corrupted_histories_agree_with_brute_force() -> None:
 @pytest.mark.parametrize("style", ["counter", "revision", "tag", "hash"])
 def test_the_relaxed_register_check_accepts_correct_stores(style: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("splitbrain.checker.models.revisions.versioned._MIN_OPS_TO_RELAX", 0)
-    for seed in range(30):
+    for seed in range(scaled_count(30)):
         rng = Random(seed)
         store = SimulatedStore(rng, style, deletes=seed % 2 == 0)
         verdict = check(

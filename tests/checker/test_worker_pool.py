@@ -165,6 +165,7 @@ def test_key_that_runs_out_of_memory_in_a_worker_is_retried_with_all_memory(monk
     )
 
 
+@pytest.mark.thorough
 def test_spawned_workers_have_memory_for_their_libraries(monkeypatch: pytest.MonkeyPatch) -> None:
     """One of the libraries that numba loads hangs forever if an allocation fails."""
     monkeypatch.setattr(worker_pool.threading, "active_count", lambda: 2)

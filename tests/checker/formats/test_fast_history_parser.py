@@ -20,7 +20,7 @@ from splitbrain.checker.formats.history_loader import FORMATS, load, read_histor
 from splitbrain.checker.formats.source import Source
 from splitbrain.checker.formats.tabular.timestamps import scale_to_nanoseconds
 from splitbrain.checker.history import HistoryError, Op
-from tests.support.sampling import scaled_count
+from tests.support.sampling import scaled_count, tiered_params
 
 STRINGS = st.sampled_from(["", "a", ":a", "nil", "##NaN", 'a"b', "x 1 y", "\\", ";", "{", "é", "\x07"])
 VALUES: st.SearchStrategy[Any] = st.recursive(
@@ -256,7 +256,7 @@ def test_fast_reader_falls_back_unless_edn_has_one_map_per_line(line: str) -> No
         jepsen.read_edn_fast(Source(f"{line}\n{{:type :ok, :process 0, :f :read, :value 1}}\n".encode()))
 
 
-@pytest.mark.parametrize("format_event", [json.dumps, edn_line])
+@pytest.mark.parametrize("format_event", tiered_params([json.dumps, edn_line], gate=[json.dumps]))
 def test_peak_memory_does_not_grow_with_the_file_size(
     format_event: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -264,6 +264,7 @@ def test_peak_memory_does_not_grow_with_the_file_size(
     monkeypatch.setattr(source, "BLOCK_BYTES", 1 << 16)
     path = tmp_path / "history"
     path.write_text("".join(format_event({**event, "note": "x" * 2000}) + "\n" for event in ordinary_events(2000)))
+    load(path)  # The modules that the first call imports must not count.
     tracemalloc.start()
     history = load(path)
     peak = tracemalloc.get_traced_memory()[1]

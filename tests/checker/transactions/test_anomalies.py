@@ -16,6 +16,7 @@ from tests.support.checker.transaction_histories import (
     serial_history,
     serial_register_history,
 )
+from tests.support.sampling import seeds
 
 # One history for each kind of anomaly, by Elle's name. They use only the keys x, y and z.
 LIST_HISTORIES = {
@@ -58,7 +59,7 @@ def test_list_anomaly_is_reported_alone(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", LIST_HISTORIES)
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(3))
 def test_list_anomaly_is_found_inside_a_valid_history(kind: str, seed: int) -> None:
     """The planted transactions run in the middle of a strictly serializable history of other keys."""
     background = stores.simulate_store(Random(seed), "strict", transactions=60, clients=5)

@@ -12,6 +12,7 @@ from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.models import history_warnings
 from splitbrain.checker.transactions import analyze, cycles, version_order_search
 from tests.support.checker import transaction_histories as stores
+from tests.support.sampling import seeds
 
 
 def _chain_history(count: int, *final_mops: list[Any]) -> History:
@@ -74,7 +75,7 @@ def test_shortcuts_change_neither_anomaly_counts_nor_cycle_lengths(monkeypatch: 
         anomalies = check(history, make_model("list-append")).anomalies
         return {kind: (entry["count"], len(entry.get("cycle", ()))) for kind, entry in anomalies.items()}
 
-    histories = [stores.simulate_store(Random(seed), level, keys=2 + seed % 7, info_rate=0.1) for seed in range(30)]
+    histories = [stores.simulate_store(Random(seed), level, keys=2 + seed % 7, info_rate=0.1) for seed in seeds(30)]
     monkeypatch.setattr(cycles, "_MAX_STARTS_IN_ONE_ROUND", 0)
     with_shortcuts = list(map(summarize_anomalies, histories))
     monkeypatch.setattr(cycles, "_MAX_STARTS_IN_ONE_ROUND", 1_000_000)

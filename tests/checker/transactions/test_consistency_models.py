@@ -12,7 +12,7 @@ from splitbrain.checker import History, ModelError, check, make_model
 from splitbrain.checker.history import INFO, OK, Op
 from splitbrain.checker.transactions import consistency_models, graph
 from tests.support.checker import transaction_histories as stores
-from tests.support.sampling import scaled_count
+from tests.support.sampling import scaled_count, seeds
 
 HISTORY_COUNT = scaled_count(60)
 
@@ -171,7 +171,7 @@ def test_prefixes_of_valid_histories_are_valid() -> None:
 def test_auxiliary_nodes_do_not_change_the_anomalies(monkeypatch: pytest.MonkeyPatch) -> None:
     """Auxiliary nodes connect many readers to many later writers in linear space, instead of one edge per pair."""
     for level in ("stale", "snapshot", "committed"):
-        for seed in range(12):
+        for seed in seeds(12):
             history = stores.simulate_store(Random(seed), level, transactions=40, clients=12, keys=2)
             monkeypatch.setattr(graph, "MIN_PAIRS_FOR_AUXILIARY_NODES", 1 << 60)
             expected = _anomaly_kinds(history), _anomaly_kinds(stores.as_registers(history), "rw-register")

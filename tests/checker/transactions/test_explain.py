@@ -28,6 +28,7 @@ from tests.support.checker.transaction_histories import (
     serial_history,
     serial_register_history,
 )
+from tests.support.sampling import scaled_count
 
 
 def _values_of(op: Op, function: str, key: object) -> list[Any]:
@@ -76,7 +77,7 @@ def _is_overwritten_by(kind: int, source: Op, target: Op, key: object, element: 
 def test_every_step_of_a_cycle_is_a_real_dependency(level: str) -> None:
     rng = Random(level)
     cycle_count = 0
-    for _ in range(60):
+    for _ in range(scaled_count(60)):
         history = stores.simulate_store(rng, level, transactions=30, clients=5)
         analysis: TransactionAnalysis = infer_dependencies_and_find_cycles(
             history, BudgetMeter(Budget()), of_lists=True
@@ -90,7 +91,7 @@ def test_every_step_of_a_cycle_is_a_real_dependency(level: str) -> None:
             text = explain.describe_cycle(cycle, analysis.findings)
             assert text.count("because") == len(cycle.steps)
             assert text.endswith(": a contradiction!")
-    assert cycle_count > 20
+    assert cycle_count > scaled_count(20)
 
 
 def test_cycle_is_explained_in_elles_format() -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 from splitbrain.checker import History, check, make_model
 from splitbrain.checker.history import Op
 from tests.support.checker import transaction_histories as stores
@@ -23,6 +25,7 @@ def test_cycle_through_the_whole_history_causes_no_recursion_error() -> None:
     assert len(verdict.explanation.splitlines()) < 50  # Only the start and the end of the cycle are printed.
 
 
+@pytest.mark.thorough
 def test_component_that_spans_the_history_yields_short_cycles() -> None:
     rng = Random(3)
     history = stores.simulate_store(rng, "committed", transactions=4_000, clients=40, keys=4)

@@ -11,7 +11,7 @@ import pytest
 from splitbrain.checker import check, make_model
 from splitbrain.checker.history import FAIL, INFO, OK, History, Op
 from tests.support.checker import transaction_histories as stores
-from tests.support.sampling import scaled_count
+from tests.support.sampling import scaled_count, tiered_params
 
 
 def is_legal_order(order: Iterable[Op]) -> bool:
@@ -90,7 +90,7 @@ def generate_scrambled_history(rng: Random) -> History:
     return History(operations)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", tiered_params(range(4), gate=[0, 1]))
 def test_scrambled_history_is_valid_iff_it_has_a_serial_order(seed: int) -> None:
     """Without anomalies, a topological order of the dependency graph is a serial execution. Otherwise none exists."""
     rng = Random(seed)

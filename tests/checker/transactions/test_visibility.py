@@ -11,6 +11,7 @@ import pytest
 from splitbrain.checker import History, Op, check, make_model
 from splitbrain.checker.transactions import analyze
 from tests.support.checker import transaction_histories as stores
+from tests.support.sampling import seeds
 
 LEVELS = (
     "monotonic-atomic-view",
@@ -127,7 +128,7 @@ def test_no_level_rejects_a_store_that_provides_it(store: str, monkeypatch: pyte
     monkeypatch.setattr(analyze, "decide_consistency", lambda *_: analyze.ConsistencyDecision("unknown"))
     # Snapshot isolation allows write skew. The stale store is serializable.
     levels = [level for level in LEVELS if (store, level) != ("snapshot", "update-serializable")]
-    for seed in range(8):
+    for seed in seeds(8):
         lists = stores.simulate_store(Random(seed), store, transactions=20, max_mops=4, info_rate=0.2)
         for model, history in (("list-append", lists), ("rw-register", stores.as_registers(lists))):
             for level in levels:

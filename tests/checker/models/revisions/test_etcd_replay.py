@@ -17,7 +17,7 @@ import pytest
 from splitbrain.checker import Verdict
 from splitbrain.checker.file_check import check_file
 from splitbrain.checker.models.revisions import etcd_replay
-from tests.support.sampling import seeds
+from tests.support.sampling import seeds, tiered_params
 
 Record = dict[str, Any]
 KEYS = ("a1", "a2", "b1", "b2")
@@ -121,8 +121,9 @@ def check_report(folder: Path, operations: list[Record], watches: list[Record]) 
     return check_file(folder)
 
 
-def test_report_of_a_correct_store_is_valid(tmp_path: Path) -> None:
-    for seed in seeds(300):
+@pytest.mark.parametrize("part", tiered_params(range(3), gate=[0]))
+def test_report_of_a_correct_store_is_valid(tmp_path: Path, part: int) -> None:
+    for seed in seeds(300)[part::3]:
         store = RandomEtcd(seed, reads_every_revision=False)
         watches = [store.watch(prefix) for prefix in store.rng.sample(["", "a", "b", "a1"], 2)]
         verdict = check_report(tmp_path, store.operations, watches)
@@ -183,9 +184,10 @@ def promise_future_revision(_: Random, batches: list[Record]) -> None:
         promise_future_revision,
     ],
 )
-def test_mutated_watch_is_found(mutate: Callable[[Random, list[Record]], None], tmp_path: Path) -> None:
+@pytest.mark.parametrize("part", tiered_params(range(3), gate=[0]))
+def test_mutated_watch_is_found(mutate: Callable[[Random, list[Record]], None], tmp_path: Path, part: int) -> None:
     """The reads show every revision, so no other outcome of a timed-out request can excuse the watch."""
-    for seed in seeds(60):
+    for seed in seeds(60)[part::3]:
         store = RandomEtcd(seed, reads_every_revision=True)
         watch = store.watch("")
         mutate(store.rng, watch["Responses"])

@@ -12,7 +12,7 @@ import pytest
 from splitbrain.checker import History, HistoryError, Verdict, check, make_model
 from splitbrain.checker.models.catalog import infer_model_name
 from splitbrain.checker.streaming import Checker
-from tests.support.sampling import seeds
+from tests.support.sampling import seeds, tiered_params
 
 Step = tuple[str, str, Any, str, Any]
 """The function, key, argument, outcome and result of an operation."""
@@ -257,7 +257,7 @@ class RandomStore:
         self.events += [{**common, "type": "invoke"}, {**common, "type": "ok", "value": result}]
 
 
-@pytest.mark.parametrize("kept_versions", [None, 1, 3])
+@pytest.mark.parametrize("kept_versions", tiered_params([None, 1, 3], gate=[None, 1]))
 def test_random_history_of_a_correct_store_is_valid_at_every_moment(kept_versions: int | None) -> None:
     for seed in seeds(100):
         events = RandomStore(seed, kept_versions).generate()
@@ -267,8 +267,9 @@ def test_random_history_of_a_correct_store_is_valid_at_every_moment(kept_version
 
 
 @pytest.mark.parametrize("rule", ["watch-missing-event", "watch-duplicate-event", "watch-reordered-events"])
-def test_one_wrong_event_in_a_random_history_is_found(rule: str) -> None:
-    for seed in seeds(100):
+@pytest.mark.parametrize("part", tiered_params(range(4), gate=[0]))
+def test_one_wrong_event_in_a_random_history_is_found(rule: str, part: int) -> None:
+    for seed in seeds(100)[part::4]:
         events = RandomStore(seed, None).generate()
         successes = [event for event in events if event["type"] == "ok"]
         acknowledged = {event["value"] for event in successes if event["f"] != "watch"}
@@ -313,9 +314,10 @@ def respell(events: Events, style: str) -> Events:
 
 
 @pytest.mark.parametrize("style", RESPONSE_STYLES)
-def test_style_of_the_responses_neither_accuses_a_store_nor_hides_a_gap(style: str) -> None:
+@pytest.mark.parametrize("part", tiered_params(range(4), gate=[0]))
+def test_style_of_the_responses_neither_accuses_a_store_nor_hides_a_gap(style: str, part: int) -> None:
     expected = ("unknown", "unknown") if style.startswith("only") else ("valid", "invalid")
-    for seed in seeds(50):
+    for seed in seeds(50)[part::4]:
         events = RandomStore(seed, None).generate()
         assert check_events(respell(events, style)).verdict == expected[0], seed
         successes = [event for event in events if event["type"] == "ok"]
@@ -327,7 +329,7 @@ def test_style_of_the_responses_neither_accuses_a_store_nor_hides_a_gap(style: s
         assert check_events(respell(events, style)).verdict == expected[1], seed
 
 
-@pytest.mark.parametrize("kept_versions", [None, 1, 3])
+@pytest.mark.parametrize("kept_versions", tiered_params([None, 1, 3], gate=[3]))
 def test_random_history_whose_deletes_have_no_revisions_is_valid(kept_versions: int | None) -> None:
     for seed in seeds(100):
         events = RandomStore(seed, kept_versions).generate()

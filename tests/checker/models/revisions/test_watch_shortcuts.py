@@ -9,6 +9,7 @@ import pytest
 
 from benchmarks.revision_histories import Event, WatchedKeys, iter_events
 from splitbrain.checker import History, HistoryError, check, make_model
+from tests.support.sampling import seeds
 
 
 def generate_damaged_events(seed: int) -> list[Event]:
@@ -26,7 +27,7 @@ def generate_damaged_events(seed: int) -> list[Event]:
 
 
 def test_comparing_whole_streams_changes_no_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
-    histories = [History.from_events(generate_damaged_events(seed)) for seed in range(100)]
+    histories = [History.from_events(generate_damaged_events(seed)) for seed in seeds(100)]
     verdicts = [check(history, make_model("watch")) for history in histories]
     assert {verdict.verdict for verdict in verdicts} >= {"valid", "invalid"}
     monkeypatch.setattr("splitbrain.checker.watches.stream_check._is_slice_of_log", lambda *_: False)
