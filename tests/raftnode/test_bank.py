@@ -68,11 +68,12 @@ def test_only_one_of_several_concurrent_withdrawals_succeeds(cluster_without_che
     cluster_without_check_quorum.start()
     rounds = scaled_count(3)
     assert [
-        asyncio.run(withdraw_concurrently(cluster_without_check_quorum, f"account/{number}", 20))
+        asyncio.run(withdraw_concurrently(cluster_without_check_quorum, f"account/{number}", scaled_count(20)))
         for number in range(rounds)
     ] == [1] * rounds
 
 
+@pytest.mark.thorough
 def test_node_that_checks_the_balance_before_logging_pays_every_withdrawal(
     cluster_without_check_quorum: LoopbackCluster,
 ) -> None:

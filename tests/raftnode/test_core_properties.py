@@ -30,7 +30,7 @@ def run_seeds(**overrides: Any) -> None:
         run_seed(seed, **overrides)
 
 
-@pytest.mark.parametrize("part", tiered_params(range(PARTS), gate=[0, 1]))
+@pytest.mark.parametrize("part", tiered_params(range(PARTS), gate=[0]))
 def test_every_property_holds_after_every_step(part: int) -> None:
     committed = elections_held = acknowledged = 0
     for seed in seeds(SEEDS)[part::PARTS]:
@@ -106,6 +106,15 @@ NEEDS_MANY_SEEDS = {
     "commit-past-match",
     "ack-past-check",
     "reply-by-index",
+    "removed-leader-counts-itself",
+    "session-expiry-by-own-use",
+    "learner-counted",
+    "joint-one-majority",
+    "snapshot-chunks-mixed",
+    "next-below-match",
+    "change-before-noop",
+    "keeps-tail-after-conflict",
+    "votes-counted-by-message",
 }
 """These bugs take many seeds to find, so only the thorough suite searches for them. Each also has a scenario."""
 

@@ -148,6 +148,7 @@ def has_snapshot(node: LoopbackNode) -> bool:
     return "snapshot-taken" in kinds[last_start:]
 
 
+@pytest.mark.thorough
 def test_lagging_follower_installs_a_snapshot_with_values_larger_than_a_frame(tmp_path: Path) -> None:
     """The large values are a list that grew by appends, and a cached response to a batch of reads."""
     with contextlib.closing(LoopbackCluster(tmp_path, 3, "kept_entries=0,snapshot_entries=0")) as nodes:

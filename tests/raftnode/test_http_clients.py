@@ -101,6 +101,7 @@ class Asks {
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("javac") is None, reason="no Java compiler is installed")
+@pytest.mark.thorough
 def test_java_http_client_is_served(node: LoopbackNode, tmp_path: Path) -> None:
     """Java's client offers an upgrade to HTTP/2 with every request."""
     (tmp_path / "Asks.java").write_text(JAVA_PROGRAM)

@@ -12,7 +12,7 @@ from splitbrain.raftnode.replica import LEADER
 from tests.support.raftnode.invariant_monitor import InvariantMonitor
 from tests.support.raftnode.memory_cluster import MemoryCluster
 from tests.support.raftnode.random_schedule import run_until_stable, stop_removed_nodes
-from tests.support.sampling import tiered_params
+from tests.support.sampling import sample_for_tier, tiered_params
 
 OLD, NEW = {"n1", "n2", "n3"}, {"n3", "n4", "n5"}
 CHANGE = Change((Member("n4"), Member("n5")), (), ("n1", "n2"))
@@ -66,7 +66,8 @@ def count_events_in_change() -> int:
 @pytest.mark.parametrize("victim", tiered_params(sorted(OLD | NEW), gate=["n1"]))
 def test_a_crash_at_every_point_of_a_change_leaves_the_old_or_the_new_members(victim: str) -> None:
     outcomes = []
-    for point in range(count_events_in_change()):
+    *earlier_points, last_point = range(count_events_in_change())
+    for point in [*sample_for_tier(earlier_points), last_point]:
         cluster = start_change()
         for _ in range(point):
             advance_one_event(cluster)

@@ -56,6 +56,7 @@ def wait_for_voters(cluster: real.LoopbackCluster, *voters: str) -> None:
         )
 
 
+@pytest.mark.thorough
 def test_new_node_joins_and_becomes_leader_after_the_old_leader_is_removed(cluster: real.LoopbackCluster) -> None:
     """Only the change gives the new node's addresses. The new node learns the others' when they connect to it."""
     cluster.request("PUT", "/kv/x", {"value": 1})
@@ -83,6 +84,7 @@ def test_new_node_joins_and_becomes_leader_after_the_old_leader_is_removed(clust
     assert joining.status()["term"] == term  # type: ignore[index]
 
 
+@pytest.mark.thorough
 def test_a_node_that_lost_its_disk_has_no_vote_under_its_old_name(cluster: real.LoopbackCluster) -> None:
     """Node ids are never reused: a node that has lost its disk must come back under a new id."""
     cluster.request("PUT", "/kv/x", {"value": 1})
@@ -215,6 +217,7 @@ def test_a_hundred_changes_under_load_leave_the_store_linearizable(cluster: real
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_no_operation_fails_during_a_rolling_restart(cluster: real.LoopbackCluster) -> None:
     """Each node in turn transfers its leadership if it has it, stops, and starts again."""
     recorder = Recorder()

@@ -278,6 +278,7 @@ def test_without_a_leader_the_refusal_is_definite(tmp_path: Path) -> None:
         assert int(response.headers["retry-after"]) > 0
 
 
+@pytest.mark.thorough
 def test_the_client_works_through_a_change_of_leader(cluster: LoopbackCluster) -> None:
     with Client({node.name: node.url for node in cluster}) as kv:
         kv.put("k", 1)

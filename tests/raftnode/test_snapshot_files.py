@@ -12,7 +12,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from splitbrain.harness.adapters.builtin.raft_specific_checks import classify_builtin_node_exit
@@ -36,6 +36,7 @@ from splitbrain.raftnode.snapshot_encoding import LAST, MORE, ContentError, deco
 from splitbrain.raftnode.snapshot_file import read_snapshot
 from splitbrain.raftnode.storage import DURABLE, Recovered, WriteAheadLog, open_log
 from splitbrain.raftnode.wire import encode
+from tests.support.sampling import scaled_count, seeds
 
 ENTRY_COUNT = 19
 SNAPSHOT_INTERVAL = 5
@@ -146,7 +147,7 @@ def test_a_snapshot_is_synced_while_it_is_written(monkeypatch: pytest.MonkeyPatc
     assert files.peak_unsynced_bytes < 1500
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", seeds(4))
 def test_power_failure_at_any_operation_loses_no_acknowledged_entry(seed: int) -> None:
     """Covers torn records, segments not yet renamed, partial snapshots, and partly deleted segments."""
     for operation in itertools.count():
@@ -225,6 +226,7 @@ SESSIONS = st.dictionaries(
 )
 
 
+@settings(max_examples=scaled_count(100))
 @given(DATA, SESSIONS, st.integers(1, 60), st.integers(1, 60))
 def test_any_state_round_trips_through_its_parts(
     data: dict[str, Any], sessions: dict[str, Any], size: int, max_bytes: int
@@ -301,6 +303,7 @@ def test_snapshot_that_is_durable_before_the_log_raises_the_term() -> None:
         files.on_process_killed()
 
 
+@settings(max_examples=scaled_count(100))
 @given(DATA, SESSIONS, st.data())
 def test_any_change_to_a_snapshot_file_is_detected(
     data: dict[str, Any], sessions: dict[str, Any], draw: st.DataObject

@@ -31,6 +31,7 @@ from splitbrain.raftnode.storage import (
     read_as_it_is,
 )
 from splitbrain.raftnode.storage_threads import LogWriterThread
+from tests.support.sampling import tiered_params
 
 
 class UnlockedFiles(LocalFiles):
@@ -159,29 +160,29 @@ def test_zeros_after_a_complete_log_are_truncated(tmp_path: Path, zeros: int) ->
     assert (recovered.torn.offset, recovered.torn.lost) == (sizes[-1], zeros)
 
 
-def test_every_flipped_bit_of_the_last_record_is_a_torn_tail(tmp_path: Path) -> None:
+@pytest.mark.parametrize("bit", tiered_params(range(8), gate=[0]))
+def test_every_flipped_bit_of_the_last_record_is_a_torn_tail(tmp_path: Path, bit: int) -> None:
     sizes = write_batches(tmp_path)
     path = tmp_path / FIRST_SEGMENT_NAME
     original = path.read_bytes()
     for byte in range(sizes[-2], sizes[-1]):
-        for bit in range(8):
-            path.write_bytes(original[:byte] + bytes([original[byte] ^ (1 << bit)]) + original[byte + 1 :])
-            recovered = recover(tmp_path)
-            assert get_state(recovered) == STATES[-2]
-            assert recovered.torn is not None
+        path.write_bytes(original[:byte] + bytes([original[byte] ^ (1 << bit)]) + original[byte + 1 :])
+        recovered = recover(tmp_path)
+        assert get_state(recovered) == STATES[-2]
+        assert recovered.torn is not None
 
 
-def test_flipped_bit_before_the_last_record_stops_the_node_and_reports_the_offset(tmp_path: Path) -> None:
+@pytest.mark.parametrize("bit", tiered_params(range(8), gate=[0]))
+def test_flipped_bit_before_the_last_record_stops_the_node_and_reports_the_offset(tmp_path: Path, bit: int) -> None:
     """Truncating in the middle would lose acknowledged entries, as the planted bug damage-read-as-end does."""
     sizes = write_batches(tmp_path)
     path = tmp_path / FIRST_SEGMENT_NAME
     original = path.read_bytes()
     for byte in range(sizes[-2]):
         damaged_record = max((size for size in sizes if size <= byte), default=0)
-        for bit in range(8):
-            path.write_bytes(original[:byte] + bytes([original[byte] ^ (1 << bit)]) + original[byte + 1 :])
-            with pytest.raises(DamagedError, match=f"damaged at byte {damaged_record}:"):
-                open_test_log(tmp_path)
+        path.write_bytes(original[:byte] + bytes([original[byte] ^ (1 << bit)]) + original[byte + 1 :])
+        with pytest.raises(DamagedError, match=f"damaged at byte {damaged_record}:"):
+            open_test_log(tmp_path)
     path.write_bytes(original)
     assert get_state(recover(tmp_path)) == STATES[-1]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from splitbrain.raftnode import wire
@@ -26,6 +26,7 @@ from splitbrain.raftnode.messages import (
     VoteReply,
 )
 from splitbrain.raftnode.wire import FrameError, FrameReader, Hello, Welcome
+from tests.support.sampling import scaled_count
 
 NUMBERS = st.integers(0, 2**63 - 1)
 NAMES = st.text(max_size=8)
@@ -62,6 +63,7 @@ MESSAGES = st.one_of(
 )
 
 
+@settings(max_examples=scaled_count(100))
 @given(st.lists(MESSAGES, min_size=1, max_size=4), st.lists(st.integers(1, 40), max_size=30))
 def test_messages_survive_any_split_of_the_stream(messages: list[Message], read_sizes: list[int]) -> None:
     stream = b"".join(wire.encode(message) for message in messages)
