@@ -25,8 +25,8 @@ OPERATIONS = 120
 BANK_OPERATIONS = 30  # explaining a violation in a longer history takes many seconds
 SEEDS_TO_FIND = range(20)  # a short history need not expose an anomaly to any client
 SEEDS_TO_PASS = range(2)
-# The gate checks one workload for each way of checking. The thorough suite checks them all.
-GATE_WORKLOADS = {"register", "append", "set", "counter", "queue", "watch", "unique-ids"}
+# The gate checks one workload for each way of checking, and some weaker models. The thorough suite checks all rows.
+GATE_WORKLOADS = {"register", "strings", "append", "set", "counter", "long-fork", "queue", "watch", "unique-ids"}
 
 check_briefly = partial(check, budget=Budget(steps=30_000, seconds=None), workers=1, require_success=False)
 
@@ -50,9 +50,13 @@ def read_table() -> dict[tuple[str, str], dict[Anomaly, str]]:
 
 TABLE = read_table()
 GATE_ROWS = {
-    *(row for row in TABLE if row[0] in GATE_WORKLOADS),
-    *(("strings", model) for model in ("linearizable", "sessions")),
-    *(("long-fork", model) for model in ("linearizable", "sequential", "sessions", "snapshot isolation")),
+    *((workload, "linearizable") for workload in GATE_WORKLOADS),
+    *(row for row in TABLE if row[0] == "register"),
+    ("append", "sessions"),
+    ("set", "stale reads"),
+    ("counter", "sequential"),
+    ("long-fork", "snapshot isolation"),
+    ("queue", "sessions"),
 }
 ROWS = [pytest.param(*row, marks=() if row in GATE_ROWS else pytest.mark.thorough) for row in TABLE]
 

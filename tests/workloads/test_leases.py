@@ -28,7 +28,7 @@ from splitbrain.workloads.load import MILLISECOND, SECOND, GeneratedLoad, Timeou
 from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.timed_load import TimedLoad, choose_reserved_workers
 from tests.support.harness.timer_store import TimerRun
-from tests.support.sampling import seeds
+from tests.support.sampling import seeds, tiered_params
 
 
 def check_run(workload: str, run: TimerRun) -> Verdict:
@@ -36,8 +36,9 @@ def check_run(workload: str, run: TimerRun) -> Verdict:
 
 
 @pytest.mark.parametrize("workload", ["lease", "expiry"])
-def test_correct_store_is_never_accused(workload: str) -> None:
-    for seed in seeds(100):
+@pytest.mark.parametrize("part", tiered_params(range(4), gate=[0]))
+def test_correct_store_is_never_accused(workload: str, part: int) -> None:
+    for seed in seeds(100)[part::4]:
         verdict = check_run(workload, TimerRun(workload, seed))
         assert verdict.verdict == "valid", (seed, verdict.explanation)
         assert not any("early expiry" in warning for warning in verdict.warnings)
@@ -135,7 +136,7 @@ def test_stale_reads_cannot_test_timers() -> None:
     assert not explain_why_workload_is_unsupported(WORKLOADS["expiry"], "linearizable")
 
 
-@pytest.mark.parametrize("workload", ["lease", "expiry"])
+@pytest.mark.parametrize("workload", tiered_params(["lease", "expiry"], gate=["lease"]))
 @pytest.mark.parametrize("others, rate", [((), 30), (("read-write",), 50), (("read-write",), 100)])
 def test_timers_count_towards_the_rate(workload: str, others: tuple[str, ...], rate: int) -> None:
     plan = Plan(workloads=(workload, *others), rate=rate)

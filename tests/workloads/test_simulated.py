@@ -12,7 +12,7 @@ from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.simenv.host import StepObserver
 from splitbrain.workloads.catalog import WORKLOADS
-from tests.support.sampling import seeds
+from tests.support.sampling import seeds, tiered_params
 
 # Eventually consistent workloads are left out because their exact check can take long.
 SUPPORTED_WORKLOADS = [
@@ -21,6 +21,21 @@ SUPPORTED_WORKLOADS = [
     if {workload.asked(f) for f in set(workload.kinds) - workload.optional_operations} <= OPERATIONS
     and not workload.eventual
 ]
+# The gate leaves out these workloads, because another workload sends the same operations.
+VARIANTS = {
+    "read-write",
+    "hot-key",
+    "cas",
+    "lin-kv",
+    "register",
+    "strings",
+    "big",
+    "txn-rw-register",
+    "multi",
+    "long-fork",
+    "lock",
+}
+GATE_WORKLOADS = set(SUPPORTED_WORKLOADS) - VARIANTS
 # The planted bug that each workload has to expose. For all others, it is "quorum-half".
 BUG_BY_WORKLOAD = {
     "bank": "bank-check-before-log",
@@ -50,7 +65,7 @@ def assert_passes(workload: str, seed: int) -> None:
     assert result.outcome == "pass" or not problems, (seed, result.analysis.findings)
 
 
-@pytest.mark.parametrize("workload", SUPPORTED_WORKLOADS)
+@pytest.mark.parametrize("workload", tiered_params(SUPPORTED_WORKLOADS, gate=GATE_WORKLOADS))
 def test_correct_build_passes_under_chaos(workload: str) -> None:
     assert_passes(workload, 1000)
 
@@ -72,6 +87,7 @@ def test_history_alone_exposes_a_buggy_build(workload: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_many_indeterminate_transactions_are_decided_in_few_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression test: depth-first search needed more than ten minutes for this history of 105 transactions."""
     monkeypatch.setattr(analyze, "STEP_BUDGET", Budget(steps=60_000, seconds=None))
