@@ -16,6 +16,9 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.source_tree import ROOT
 
+# Otherwise, several workers would install the same libraries at once.
+pytestmark = pytest.mark.xdist_group("adapter libraries")
+
 PROTOCOLS = [getattr(systems, name) for name in systems.__all__ if name.startswith("Supports")]
 METHODS = {name for methods in DECLARED_METHODS.values() for name in methods}
 CHECKED_BY_SYSTEM = {"read", "write", "cas", "delete", "append", "elements", "transact", "is_leader"}

@@ -29,6 +29,9 @@ from splitbrain.harness.adapters.stores import etcd, ovsdb
 from splitbrain.harness.nodes.log_scanner import scan_log
 from splitbrain.harness.util.errors import UsageError
 
+# Otherwise, several workers would install the same libraries at once.
+pytestmark = pytest.mark.xdist_group("adapter libraries")
+
 TIMEOUT_SECONDS = 60.0
 NO_MESSAGE = {"code": 404, "err_code": 10037, "description": "no message found"}
 NO_STREAM = {"code": 404, "err_code": 10059, "description": "stream not found"}

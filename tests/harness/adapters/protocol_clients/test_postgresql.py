@@ -23,6 +23,9 @@ from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.sql_variants import list_wrong_variants
 
+# Otherwise, several workers would install the same libraries at once.
+pytestmark = pytest.mark.xdist_group("psycopg")
+
 EXAMPLE = Path(__file__).parents[4] / "examples/postgresql/postgresql_store.py"
 
 
