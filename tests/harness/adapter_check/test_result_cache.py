@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,9 @@ import pytest
 from splitbrain.harness.adapter_check import result_cache
 from splitbrain.harness.adapter_check.conformance import AdapterCheckResult
 from splitbrain.harness.adapter_check.findings import AdapterFinding
+from splitbrain.harness.adapters import catalog
 from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
+from splitbrain.harness.adapters.loader import AdapterChoice, LoadResult, load_adapter_and_call_prepare
 
 ADAPTER = """
 from beside import PORT
@@ -66,6 +69,14 @@ def checks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeChecks:
         fake_checks.count += 1
         return fake_checks.result
 
+    def load_in_this_process(choice: AdapterChoice) -> LoadResult:
+        try:
+            return load_adapter_and_call_prepare(choice)
+        finally:
+            del sys.modules["beside"]
+
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    monkeypatch.setattr(catalog, "_load_in_subprocess", load_in_this_process)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.setattr(result_cache, "run_adapter_check", run_fake_check)
     return fake_checks

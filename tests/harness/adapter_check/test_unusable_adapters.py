@@ -35,7 +35,7 @@ def run_with_method(
     (tmp_path / "bad.py").write_text(HEAD + method)
     plan = Plan(
         system=str(tmp_path / "bad.py"),
-        nodes=3,
+        nodes=1,
         faults=(),
         seconds=10,
         rate=50,

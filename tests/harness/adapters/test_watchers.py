@@ -111,8 +111,9 @@ def test_client_program_cannot_watch() -> None:
         ClientProgram(["./client"], operations=["write", "watch_changes"])
 
 
-def run_feed_store(splitbrain: RunCli, folder: Path, bug: str, faults: str = "none") -> tuple[int, Path]:
+def run_feed_store(splitbrain: RunCli, folder: Path, bug: str, *flags: str, faults: str = "none") -> tuple[int, Path]:
     options = ["--nodes", "1", "--time", "10", "--rate", "100", "--seed", "1", "--faults", faults, "--out", str(folder)]
+    options += flags
     result = splitbrain("run", "--system", str(FEED_STORE), "--workload", "watch", "--set", f"bug={bug}", *options)
     (run_folder,) = (folder / "runs").glob("2*")
     return result.returncode, run_folder
@@ -120,7 +121,7 @@ def run_feed_store(splitbrain: RunCli, folder: Path, bug: str, faults: str = "no
 
 @pytest.mark.slow
 def test_run_finds_and_explains_a_dropped_event(splitbrain: RunCli, tmp_path: Path) -> None:
-    status, folder = run_feed_store(splitbrain, tmp_path, "drops")
+    status, folder = run_feed_store(splitbrain, tmp_path, "drops", "--skip-adapter-check")
     assert status == 1
     assert "watch-missing-event/write" in compute_violation_signatures(read_run(folder).findings)
     assert "A watch delivers each change" in (folder / "report.html").read_text()

@@ -55,10 +55,9 @@ class NamespaceFixture:
         return self.nodes
 
 
-@pytest.fixture
-def netns(tmp_path: Path) -> Iterator[NamespaceFixture]:
+def open_namespaces(folder: Path) -> Iterator[NamespaceFixture]:
     try:
-        netns = NamespaceFixture(tmp_path)
+        netns = NamespaceFixture(folder)
     except HostError as error:
         if "user namespace is allowed here" not in str(error):
             raise
@@ -66,6 +65,23 @@ def netns(tmp_path: Path) -> Iterator[NamespaceFixture]:
     yield netns
     netns.namespaces.close()
     assert netns.errors == []
+
+
+@pytest.fixture
+def netns(tmp_path: Path) -> Iterator[NamespaceFixture]:
+    yield from open_namespaces(tmp_path)
+
+
+@pytest.fixture(scope="module")
+def module_netns(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NamespaceFixture]:
+    yield from open_namespaces(tmp_path_factory.mktemp("netns"))
+
+
+@pytest.fixture
+def shared_netns(module_netns: NamespaceFixture, tmp_path: Path) -> NamespaceFixture:
+    """Serves the tests that only start programs. Each of them gets a new folder."""
+    module_netns.folder = tmp_path
+    return module_netns
 
 
 def wait_until(condition: Callable[[], object]) -> None:
@@ -79,13 +95,13 @@ def python_command(program: str, *arguments: str) -> Sequence[str]:
     return (sys.executable, "-I", "-S", "-c", program, *arguments)
 
 
-def test_program_runs_at_its_address_with_its_folder_environment_and_streams(netns: NamespaceFixture) -> None:
-    address, *_ = netns.nodes
-    assert netns.run_and_read_output(address, "sh", "-c", "pwd; echo $HOME").split() == [
-        str(netns.folder),
+def test_program_runs_at_its_address_with_its_folder_environment_and_streams(shared_netns: NamespaceFixture) -> None:
+    address, *_ = shared_netns.nodes
+    assert shared_netns.run_and_read_output(address, "sh", "-c", "pwd; echo $HOME").split() == [
+        str(shared_netns.folder),
         os.environ["HOME"],
     ]
-    assert f" {address}/24 " in netns.run_and_read_output(
+    assert f" {address}/24 " in shared_netns.run_and_read_output(
         address, "sh", "-c", "cat /proc/net/fib_trie; ip -4 address show dev eth0"
     )
 
@@ -114,38 +130,38 @@ def test_a_forked_node_starts_in_the_same_state_as_an_executed_one(
     )
 
 
-def test_a_forked_node_reports_its_exit_status_and_why_it_cannot_start(netns: NamespaceFixture) -> None:
-    assert netns.start(netns.nodes[0], *wrap_in_init("sh", "-c", "exit 7")).wait(TIMEOUT_SECONDS) == 7
-    output = netns.folder / "output"
+def test_a_forked_node_reports_its_exit_status_and_why_it_cannot_start(shared_netns: NamespaceFixture) -> None:
+    assert shared_netns.start(shared_netns.nodes[0], *wrap_in_init("sh", "-c", "exit 7")).wait(TIMEOUT_SECONDS) == 7
+    output = shared_netns.folder / "output"
     assert (
-        netns.start(netns.nodes[0], *wrap_in_init("no-store"), output=output).wait(TIMEOUT_SECONDS)
+        shared_netns.start(shared_netns.nodes[0], *wrap_in_init("no-store"), output=output).wait(TIMEOUT_SECONDS)
         == node_init_process.EXIT_NOT_STARTED
     )
     assert output.read_text() == "no-store cannot be started: No such file or directory\n"
-    netns.folder /= "missing"
+    shared_netns.folder /= "missing"
     with pytest.raises(HostError, match=r"No such file or directory \(.*/missing\)"):
-        netns.start(netns.nodes[0], *wrap_in_init("true"))
+        shared_netns.start(shared_netns.nodes[0], *wrap_in_init("true"))
 
 
-def test_exit_statuses_are_reported(netns: NamespaceFixture) -> None:
-    address, *_ = netns.nodes
-    assert netns.start(address, "sh", "-c", "exit 7").wait(TIMEOUT_SECONDS) == 7
-    sleeping = netns.start(address, "sleep", "1000")
+def test_exit_statuses_are_reported(shared_netns: NamespaceFixture) -> None:
+    address, *_ = shared_netns.nodes
+    assert shared_netns.start(address, "sh", "-c", "exit 7").wait(TIMEOUT_SECONDS) == 7
+    sleeping = shared_netns.start(address, "sleep", "1000")
     assert sleeping.poll() is None
     assert sleeping.wait(0.01) is None
     tree.signal_process_tree(sleeping.pid, signal.SIGKILL)
     assert sleeping.wait(TIMEOUT_SECONDS) == sleeping.poll() == -9
 
 
-def test_reported_pid_is_valid_outside_the_namespace(netns: NamespaceFixture) -> None:
-    sleeping = netns.start(netns.nodes[0], "sleep", "1000")
+def test_reported_pid_is_valid_outside_the_namespace(shared_netns: NamespaceFixture) -> None:
+    sleeping = shared_netns.start(shared_netns.nodes[0], "sleep", "1000")
     wait_until(lambda: Path(f"/proc/{sleeping.pid}/cmdline").read_bytes() == b"sleep\x001000\x00")
     assert os.getsid(sleeping.pid) == sleeping.pid
 
 
-def test_signals_reach_the_whole_process_group(netns: NamespaceFixture) -> None:
-    output = netns.folder / "pid"
-    parent = netns.start(netns.nodes[0], "sh", "-c", "sleep 1000 & echo started; wait", output=output)
+def test_signals_reach_the_whole_process_group(shared_netns: NamespaceFixture) -> None:
+    output = shared_netns.folder / "pid"
+    parent = shared_netns.start(shared_netns.nodes[0], "sh", "-c", "sleep 1000 & echo started; wait", output=output)
     wait_until(lambda: output.exists() and output.read_text())
     (child,) = list_child_pids(parent.pid)
     tree.signal_process_tree(parent.pid, signal.SIGSTOP)
@@ -163,9 +179,9 @@ time.sleep(1000)
 """
 
 
-def test_signals_reach_children_in_other_sessions(netns: NamespaceFixture) -> None:
-    output = netns.folder / "left"
-    parent = netns.start(netns.nodes[0], *python_command(FORK_INTO_NEW_SESSION), output=output)
+def test_signals_reach_children_in_other_sessions(shared_netns: NamespaceFixture) -> None:
+    output = shared_netns.folder / "left"
+    parent = shared_netns.start(shared_netns.nodes[0], *python_command(FORK_INTO_NEW_SESSION), output=output)
     wait_until(lambda: output.exists() and output.read_text())
     (child,) = list_child_pids(parent.pid)
     assert os.getsid(child) == child
@@ -195,18 +211,18 @@ def read_process_state(pid: int) -> str:
     return "".join(read_stat_fields(pid)[:1])
 
 
-def test_start_error_names_the_missing_program_or_folder(netns: NamespaceFixture) -> None:
+def test_start_error_names_the_missing_program_or_folder(shared_netns: NamespaceFixture) -> None:
     with pytest.raises(HostError, match=r"^/no/such cannot be started: No such file or directory$"):
-        netns.start(netns.nodes[0], "/no/such", "--option")
-    netns.folder = Path("/no/folder")
+        shared_netns.start(shared_netns.nodes[0], "/no/such", "--option")
+    shared_netns.folder = Path("/no/folder")
     with pytest.raises(HostError, match=r"^true cannot be started: No such file or directory \(/no/folder\)$"):
-        netns.start(netns.nodes[0], "true")
+        shared_netns.start(shared_netns.nodes[0], "true")
 
 
-def test_a_command_that_is_too_long_is_refused_and_others_still_start(netns: NamespaceFixture) -> None:
+def test_a_command_that_is_too_long_is_refused_and_others_still_start(shared_netns: NamespaceFixture) -> None:
     with pytest.raises(HostError, match=r"^echo cannot be started: Message too long$"):
-        netns.start(netns.nodes[0], "echo", "x" * (1 << 21))
-    assert netns.run_and_read_output(netns.nodes[0], "echo", "x").split() == ["x"]
+        shared_netns.start(shared_netns.nodes[0], "echo", "x" * (1 << 21))
+    assert shared_netns.run_and_read_output(shared_netns.nodes[0], "echo", "x").split() == ["x"]
 
 
 def test_partitions_are_directional_and_count_dropped_packets(netns: NamespaceFixture) -> None:
@@ -431,8 +447,8 @@ def test_delay_ends_and_is_reported_if_the_impairment_daemon_dies(netns: Namespa
     assert netns.namespaces.network.probe_latencies_ms([(first, second)], TIMEOUT_SECONDS)[first, second] >= 100
 
 
-def test_nodes_have_no_ipv6_address_that_would_bypass_a_partition(netns: NamespaceFixture) -> None:
-    addresses = netns.run_and_read_output(netns.nodes[0], "sh", "-c", "cat /proc/net/if_inet6 || true")
+def test_nodes_have_no_ipv6_address_that_would_bypass_a_partition(shared_netns: NamespaceFixture) -> None:
+    addresses = shared_netns.run_and_read_output(shared_netns.nodes[0], "sh", "-c", "cat /proc/net/if_inet6 || true")
     assert {line.split()[-1] for line in addresses.splitlines() if line.startswith("0")} <= {"lo"}
     assert "eth0" not in addresses
 

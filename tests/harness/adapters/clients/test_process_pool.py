@@ -27,16 +27,16 @@ TIMEOUT_SECONDS = 20.0
 
 
 class RunningClients:
-    """One client process of the built-in adapter for each scripted node."""
+    """One client process of the built-in adapter for each of the named scripted nodes."""
 
-    def __init__(self, nodes: ScriptedNodes, folder: Path) -> None:
+    def __init__(self, nodes: ScriptedNodes, folder: Path, names: Sequence[str] = NODES) -> None:
         self.reports = ReportQueue()
         self.errors: queue.Queue[BaseException] = queue.Queue()
         self.processes: dict[str, ChildProcess] = {}
         self._starter, self._folder = ChildProcessStarter(), folder
         self.pool = ClientProcesses(
             find_adapter(BUILTIN),
-            [NodeLocation(name, "127.0.0.1", nodes.ports[name], str(folder)) for name in NODES],
+            [NodeLocation(name, "127.0.0.1", nodes.ports[name], str(folder)) for name in names],
             WORKER_COUNT,
             self._spawn_process,
             on_completion=self.reports.add,
@@ -77,6 +77,12 @@ def clients(nodes: ScriptedNodes, tmp_path: Path) -> Iterator[RunningClients]:
         yield clients
 
 
+@pytest.fixture
+def n1_clients(nodes: ScriptedNodes, tmp_path: Path) -> Iterator[RunningClients]:
+    with closing(RunningClients(nodes, tmp_path, ["n1"])) as clients:
+        yield clients
+
+
 def test_worker_w_reads_at_node_w_mod_n(nodes: ScriptedNodes, clients: RunningClients) -> None:
     completions = [clients.read(worker) for worker in range(WORKER_COUNT)]
     assert [completion.attempts[0].body for completion in completions] == [{"value": 7}] * WORKER_COUNT
@@ -86,23 +92,23 @@ def test_worker_w_reads_at_node_w_mod_n(nodes: ScriptedNodes, clients: RunningCl
     assert clients.errors.empty(), "a requested exit is not an error"
 
 
-def test_a_completion_that_is_larger_than_a_pipe_arrives(nodes: ScriptedNodes, clients: RunningClients) -> None:
+def test_a_completion_that_is_larger_than_a_pipe_arrives(nodes: ScriptedNodes, n1_clients: RunningClients) -> None:
     value = list(range(100_000))
     nodes.handlers["n1"] = lambda _: HttpReply(200, {"key": "k", "value": value, "index": 1})
-    assert clients.read(0).attempts[0].body == {"value": value}
+    assert n1_clients.read(0).attempts[0].body == {"value": value}
 
 
-def test_a_malformed_request_is_reported_instead_of_losing_its_worker(clients: RunningClients) -> None:
-    clients.pool.submit(OperationRequest(0, "c0-1", "read", 7, None, "", SECOND, SECOND))
-    deadline = clients.reports.now() + round(TIMEOUT_SECONDS * SECOND)
-    while clients.errors.empty() and clients.reports.now() < deadline:
-        clients.reports.poll(clients.reports.now() + SECOND // 10)
-    assert "malformed operation" in str(clients.errors.get_nowait())
+def test_a_malformed_request_is_reported_instead_of_losing_its_worker(n1_clients: RunningClients) -> None:
+    n1_clients.pool.submit(OperationRequest(0, "c0-1", "read", 7, None, "", SECOND, SECOND))
+    deadline = n1_clients.reports.now() + round(TIMEOUT_SECONDS * SECOND)
+    while n1_clients.errors.empty() and n1_clients.reports.now() < deadline:
+        n1_clients.reports.poll(n1_clients.reports.now() + SECOND // 10)
+    assert "malformed operation" in str(n1_clients.errors.get_nowait())
 
 
-def test_reports_can_be_polled_after_the_clients_have_ended(clients: RunningClients) -> None:
-    clients.close()
-    assert clients.reports.poll(0) == []
+def test_reports_can_be_polled_after_the_clients_have_ended(n1_clients: RunningClients) -> None:
+    n1_clients.close()
+    assert n1_clients.reports.poll(0) == []
 
 
 def test_the_death_of_a_client_process_is_reported_and_its_workers_are_refused(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import msgspec
@@ -9,7 +10,8 @@ import pytest
 
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.declarations.roles import RoleError
-from splitbrain.harness.cluster import ClusterError, Fault
+from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load_adapter_and_call_prepare
+from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.node_counts import NodeCounts, parse_node_counts
 from splitbrain.harness.config.plan import Plan, record_settings_given_by_user
 from splitbrain.harness.config.rerun_command import format_run_command
@@ -25,12 +27,18 @@ from tests.support.source_tree import ROOT
 TIERED = str(ROOT / "tests/support/harness/tiered_store/adapter.py")
 
 
+@pytest.fixture(autouse=True)
+def restore_import_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The loader adds the adapter's folder to `sys.path`."""
+    monkeypatch.setattr(sys, "path", [*sys.path])
+
+
 def load(tmp_path, body):
     file = tmp_path / "store.py"
     header = "from splitbrain.systems import Role, System\nclass Store(System):\n"
     operations = "    def read(self, node, key): ...\n    def write(self, node, key, value): ...\n"
     file.write_text(header + operations + "".join(f"    {line}\n" for line in body.splitlines()))
-    return find_and_set_up_adapter(str(file), "", {"cluster": "local"}, print).capabilities
+    return load_adapter_and_call_prepare(AdapterChoice(str(file), settings={"cluster": "local"})).capabilities
 
 
 @pytest.fixture(scope="module")
@@ -84,7 +92,7 @@ def test_mistakes_in_roles_are_named(roles, message):
     ],
 )
 def test_the_loader_reports_mistakes_around_roles(tmp_path, body, message):
-    with pytest.raises(ClusterError, match=message):
+    with pytest.raises(AdapterError, match=message):
         load(tmp_path, body)
 
 
