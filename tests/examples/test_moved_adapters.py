@@ -19,9 +19,8 @@ from tests.support.source_tree import ROOT
 OLD_FOLDER = ROOT / "docs" / "findings"
 ADAPTERS = [
     ("d_engine", "DEngine"),
-    ("nomad", "Nomad"),
-    ("vault", "Vault"),
-    # These two install libraries.
+    pytest.param("nomad", "Nomad", marks=pytest.mark.thorough),
+    pytest.param("vault", "Vault", marks=pytest.mark.thorough),
     pytest.param("mongodb", "MongoDB", marks=pytest.mark.thorough),
     pytest.param("mysql", "MySQL", marks=pytest.mark.thorough),
 ]

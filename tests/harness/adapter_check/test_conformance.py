@@ -21,6 +21,7 @@ from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.cli import RunCli
 from tests.support.harness.installed_stores import skip_unless_installed
+from tests.support.sampling import tiered_params
 
 ADAPTERS = Path(__file__).parents[1] / "adapters" / "wrong"
 
@@ -120,10 +121,10 @@ def select_steps(*prefixes: str) -> list[CheckStep]:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
-    [
-        pytest.param(name, marks=[] if index % 4 == 0 else pytest.mark.thorough)
-        for index, name in enumerate([*DEFINITE_MISTAKES, *AMBIGUOUS_MISTAKES])
-    ],
+    tiered_params(
+        [*DEFINITE_MISTAKES, *AMBIGUOUS_MISTAKES],
+        gate=["false_refusals.py:RefusesOnTimeout", "shared_state.py:SharesKey", "queues.py:InventsElement"],
+    ),
 )
 def test_a_wrong_adapter_is_caught_by_the_step_for_its_mistake(name: str) -> None:
     mistake = ALL_MISTAKES[name]
@@ -152,9 +153,9 @@ def test_a_wrong_adapter_is_caught_by_the_whole_check(name: str) -> None:
 def test_status_504_must_not_be_reported_as_not_done() -> None:
     """The store responds with 504, although it has applied the update."""
     steps = select_steps("cutting nodes")
-    correct = check_adapter(f"{ADAPTERS}/indeterminate_responses.py:ReportsUnknownOutcome", steps)
+    correct = check_adapter(f"{ADAPTERS}/indeterminate_responses.py:ReportsUnknownOutcome", steps, nodes=2)
     assert (correct.findings, correct.warnings) == ([], [])
-    wrong = check_adapter(f"{ADAPTERS}/indeterminate_responses.py:RefusesOnStatus504", steps)
+    wrong = check_adapter(f"{ADAPTERS}/indeterminate_responses.py:RefusesOnStatus504", steps, nodes=2)
     problems = {finding.method: finding.problem for finding in [*wrong.findings, *wrong.warnings]}
     assert problems.keys() == {"write", "cas", "append"}
     assert problems["write"].startswith(
@@ -174,12 +175,14 @@ def test_the_correct_adapter_passes_all_applicable_steps() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_clients_may_keep_connections_to_nodes_that_redirect_them() -> None:
     """Each of these connections fails once after a reset, and the adapter is not to blame for that."""
     assert check_adapter(f"{ADAPTERS}/multi_step_updates.py", select_steps("resetting")).findings == []
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_redirects_of_a_sharded_store_are_accepted() -> None:
     result = check_adapter(f"{ADAPTERS}/deployments.py:Sharded", select_steps("resetting", "cutting nodes"))
     assert (result.findings, result.warnings, result.notes) == ([], [], [])
@@ -193,6 +196,7 @@ def test_redirects_do_not_hide_a_wrong_adapter() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_a_busy_store_may_be_reported_as_an_unknown_outcome() -> None:
     result = check_adapter(f"{ADAPTERS}/deployments.py:Busy", select_steps("sending", "killing"))
     assert (result.findings, result.warnings) == ([], [])
@@ -219,9 +223,8 @@ def test_other_deployments_pass_the_whole_check(splitbrain: RunCli, name: str, n
 
 @pytest.mark.slow
 def test_a_store_may_lose_its_data_if_the_adapter_declares_that() -> None:
-    assert (
-        check_adapter(f"{ADAPTERS}/lost_data.py:DeclaresNotDurable", select_steps("killing", "writing")).warnings == []
-    )
+    steps = select_steps("killing", "writing")
+    assert check_adapter(f"{ADAPTERS}/lost_data.py:DeclaresNotDurable", steps, nodes=1).warnings == []
 
 
 @pytest.mark.slow
@@ -243,6 +246,7 @@ def test_adapters_without_registers_and_lists_are_checked_too(name: str) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_a_dequeue_does_not_count_as_effective_if_the_element_comes_back() -> None:
     result = check_adapter(f"{ADAPTERS}/queues.py:ConfirmsDequeue", select_steps("dropping", "resetting"))
     assert (result.findings, result.warnings, result.notes) == ([], [], [])
@@ -252,9 +256,9 @@ def test_a_dequeue_does_not_count_as_effective_if_the_element_comes_back() -> No
 def test_receive_must_not_acknowledge_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     """If `receive` itself acknowledges, a lost response loses the element, and a correct queue would be blamed."""
     steps = select_steps("trying all")
-    assert check_adapter(f"{ADAPTERS}/queues.py:CorrectWorkQueue", steps).warnings == []
+    assert check_adapter(f"{ADAPTERS}/queues.py:CorrectWorkQueue", steps, nodes=1).warnings == []
     monkeypatch.setattr(operation_result_checks, "REDELIVERY_TIMEOUT_SECONDS", 2.0)
-    (warning,) = check_adapter(f"{ADAPTERS}/queues.py:AcknowledgesAtOnce", steps).warnings
+    (warning,) = check_adapter(f"{ADAPTERS}/queues.py:AcknowledgesAtOnce", steps, nodes=1).warnings
     assert warning.method == "receive"
     assert warning.problem == "returns None after enqueue(), receive() without acknowledgement"
 

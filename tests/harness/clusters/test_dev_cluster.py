@@ -19,6 +19,7 @@ import pytest
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.adapters.builtin.builds import resolve_build
 from splitbrain.harness.clusters.dev_cluster import (
+    FOUNDED_MARKER_FILE,
     DevClusterAccess,
     connection_info_path,
     list_nodes_missing_from_saved_cluster,
@@ -249,6 +250,15 @@ def test_secure_cluster_requires_its_token_and_certificates(
         assert {path.stat().st_mode & 0o077 for path in (*secret_files, connection_info_path())} == {0}
 
 
+def test_nodes_without_data_are_new_only_if_another_node_has_data(tmp_path: Path) -> None:
+    (tmp_path / FOUNDED_MARKER_FILE).touch()
+    assert list_nodes_missing_from_saved_cluster(tmp_path, 3) == []
+    (tmp_path / "n2" / "data").mkdir(parents=True)
+    (tmp_path / "n2" / "data" / "log").touch()
+    assert list_nodes_missing_from_saved_cluster(tmp_path, 3) == ["n1", "n3"]
+
+
+@pytest.mark.thorough
 def test_node_without_data_waits_to_be_added_to_the_existing_cluster(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

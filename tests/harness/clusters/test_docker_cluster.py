@@ -164,6 +164,7 @@ def test_close_leaves_nothing_behind_and_can_be_repeated(engine, tmp_path):
     assert list_run_resources(engine, cluster.backend.run_id) == []
 
 
+@pytest.mark.thorough
 def test_failed_start_leaves_nothing_behind_and_quotes_the_nodes_output(engine, tmp_path, monkeypatch):
     run_id = secrets.token_hex(4)
     monkeypatch.setattr(cluster_backend_base, "secrets", SimpleNamespace(token_hex=lambda _length: run_id))

@@ -24,7 +24,7 @@ pytestmark = [
 ADAPTERS_FILE = Path(__file__).with_name("non_root_adapters.py")
 
 
-@pytest.fixture(params=["local", pytest.param("docker", marks=[pytest.mark.docker, pytest.mark.slow])])
+@pytest.fixture(params=["local", pytest.param("docker", marks=[pytest.mark.docker, pytest.mark.thorough])])
 def cluster_type(request):
     if request.param == "docker":
         request.getfixturevalue("engine")

@@ -14,6 +14,7 @@ from docker.errors import ImageNotFound
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.images import run_in_image
+from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
 from splitbrain.harness.containers.store_image import (
     DOCKERFILE_REPOSITORY,
     ImageRequest,
@@ -101,6 +102,21 @@ def test_packages_for_another_architecture_are_rejected_with_advice(monkeypatch:
 
 @pytest.mark.docker
 @pytest.mark.slow
+def test_dockerfile_is_built_with_its_folder_as_the_context(engine: Any, tmp_path: Path) -> None:
+    (tmp_path / "word").write_text("from the folder")
+    (tmp_path / "word").chmod(0o644)
+    dockerfile = tmp_path / "Dockerfile"
+    dockerfile.write_text(f"FROM {ensure_node_image(PROJECT_ROOT, print, engine)}\nCOPY word /word\n")
+    image = ensure_store_image(ImageRequest(dockerfile=str(dockerfile)), print, engine)
+    try:
+        arguments = ["-c", "print(open('/word').read())"]
+        assert run_in_image(engine, image.id, arguments, 30, "python3") == "from the folder\n"
+    finally:
+        engine.images.remove(image.id, force=True)
+
+
+@pytest.mark.docker
+@pytest.mark.thorough
 @pytest.mark.skipif(shutil.which("apt-get") is None, reason="this machine has no apt-get")
 def test_package_image_is_built_once_and_can_be_the_base_of_a_dockerfile(engine: Any, tmp_path: Path) -> None:
     messages: list[str] = []

@@ -32,12 +32,18 @@ def test_program_is_built_and_is_part_of_the_digest(tmp_path: Path) -> None:
     "arguments, message",
     [
         ("['./c'], operations=['read']", "/c is missing or not executable: build it"),
-        ("['no-such-client'], operations=['read']", "no-such-client is not in PATH"),
+        pytest.param(
+            "['no-such-client'], operations=['read']", "no-such-client is not in PATH", marks=pytest.mark.thorough
+        ),
         ("['sh'], operations=['read'], folder='go'", "there is no such folder"),
-        ("['sh'], operations=['read'], make=['no-such-compiler']", "no-such-compiler: No such file"),
+        pytest.param(
+            "['sh'], operations=['read'], make=['no-such-compiler']",
+            "no-such-compiler: No such file",
+            marks=pytest.mark.thorough,
+        ),
         ("['sh'], operations=['read'], make=['sh', '-c', 'echo line $((1+2)); false']", "\nline 3"),
         ("'./c -v', operations=['read']", "must be a list of words"),
-        ("['sh'], operations='read'", r"must be a list: .* \(store.py:3"),
+        pytest.param("['sh'], operations='read'", r"must be a list: .* \(store.py:3", marks=pytest.mark.thorough),
         ("['sh'], operations=['read'], arguments=['-v']", "must be a function"),
     ],
 )

@@ -31,6 +31,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
+from tests.support.sampling import tiered_params
 
 PROGRAM = Path(__file__).with_name("maelstrom_program.py")
 START_SECONDS = 30.0
@@ -132,7 +133,7 @@ def wait_until(condition: Callable[[], bool]) -> None:
         time.sleep(0.02)
 
 
-@pytest.mark.parametrize("program", ["lin-kv", "lin-kv borrowed", "proxy"])
+@pytest.mark.parametrize("program", tiered_params(["lin-kv", "lin-kv borrowed", "proxy"], gate=["lin-kv", "proxy"]))
 def test_registers_are_read_written_and_compared_at_any_node(program: str, start_cluster: StartCluster) -> None:
     cluster = start_cluster("register", program).await_listening()
     store, (one, two) = cluster.adapter, cluster.nodes
@@ -258,11 +259,11 @@ def test_different_json_values_stay_different(start_cluster: StartCluster) -> No
     "method, response",
     [
         ("total", {"type": "read_ok", "value": "5"}),
-        ("total", {"type": "read_ok", "value": True}),
+        pytest.param("total", {"type": "read_ok", "value": True}, marks=pytest.mark.thorough),
         ("members", {"type": "read_ok", "value": 5}),
-        ("messages", {"type": "read_ok", "value": [5]}),
+        pytest.param("messages", {"type": "read_ok", "value": [5]}, marks=pytest.mark.thorough),
         ("read", {"type": "write_ok", "value": 5}),
-        ("read", {"value": 5}),
+        pytest.param("read", {"value": 5}, marks=pytest.mark.thorough),
         ("read", {"type": "error", "code": [11]}),
     ],
 )
@@ -293,10 +294,10 @@ def test_client_names_and_message_ids_follow_maelstrom(start_cluster: StartClust
     [
         (11, NotDone, False),
         (14, NotDone, True),
-        (30, NotDone, True),
+        pytest.param(30, NotDone, True, marks=pytest.mark.thorough),
         (0, OSError, False),
         (13, OSError, False),
-        (1000, OSError, False),
+        pytest.param(1000, OSError, False, marks=pytest.mark.thorough),
     ],
 )
 def test_only_definite_error_codes_raise_not_done(
@@ -374,6 +375,7 @@ def test_relative_paths_in_the_command_are_resolved_and_bad_commands_are_refused
             find_adapter(text)
 
 
+@pytest.mark.thorough
 def test_the_digest_changes_with_the_program(tmp_path: Path) -> None:
     program = tmp_path / "node.py"
     program.write_text("1")

@@ -70,6 +70,7 @@ def test_a_server_in_sbin_is_not_reported_as_missing(monkeypatch: pytest.MonkeyP
     assert find_missing_programs("nats-stream") == {}
 
 
+@pytest.mark.thorough
 def test_a_campaign_notices_a_changed_server_in_sbin(sbin: Path, adapter_file: str) -> None:
     before = fingerprint_code_under_test(adapter_file, "current", "local", print)
     (sbin / "sbin-server").write_text(f"{SERVER}# version 2\n")
