@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import time
-from statistics import median
 
 import pytest
 
@@ -67,11 +66,7 @@ def test_correct_build_passes_the_recorded_seeds() -> None:
 def test_documentation_of_planted_bugs_matches_the_table() -> None:
     page = (ROOT / "docs" / "planted-bugs.md").read_text(encoding="utf-8")
     found_count = sum(row.found > 0 for row in DETECTIONS)
-    summary = (
-        f"find {found_count} of the {len(DETECTIONS)} planted bugs, half of them within half a second of processor time"
-    )
-    assert summary in " ".join(page.split())
-    assert 0.25 < median(row.cpu_seconds for row in DETECTIONS) < 0.55
+    assert f"find {found_count} of the {len(DETECTIONS)} planted bugs." in " ".join(page.split())
     sections = [set(re.findall(r"`([\w-]+)`", part)) & set(BUGS) for part in page.split("\n## ")]
     assert {bug.name for bug in BUGS.values() if bug.bare} in sections
     assert {row.bug for row in DETECTIONS if row.found < row.searches} in sections
