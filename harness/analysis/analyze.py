@@ -251,7 +251,7 @@ def _collect_findings(
         findings += _unmet_criteria_findings(criteria, with_advice=not findings)
     if not findings:
         return [_pass_finding(log)]
-    if log.was_disk_full and not log.capabilities.is_deterministic:
+    if log.was_disk_full and log.capabilities.keeps_node_data:
         findings = list(map(_blame_full_disk, findings))
     return [finding for outcome in Outcome for finding in findings if finding.outcome == outcome]
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.failure_signature import compute_finding_signature
+from splitbrain.harness.analysis.failure_signature import compute_finding_signature, find_rust_error_kind
 from splitbrain.harness.analysis.findings import Finding, find_primary_violation
 from splitbrain.harness.analysis.stale_read_roles import EXPLAINED_ROLES
 from splitbrain.harness.failures.sim_to_real import node_error_signature
@@ -61,7 +61,8 @@ def is_same_violation(expected: Finding, actual: Finding) -> bool:
     but not as one from an established leader.
     """
     if error_signature := node_error_signature(expected):
-        return error_signature in {node_error_signature(actual), actual.earlier_error}
+        kinds = {find_rust_error_kind(error_signature, finding.evidence) for finding in (expected, actual)} - {""}
+        return len(kinds) <= 1 and error_signature in {node_error_signature(actual), actual.earlier_error}
     if (actual.outcome, actual.check) != (expected.outcome, expected.check):
         return False
     if _name_anomaly(actual) in POSSIBLE_ANOMALIES.get(_name_anomaly(expected), ()):

@@ -365,6 +365,22 @@ def test_io_errors_of_rust_are_told_apart(run):
     assert lookup_failure_triage_status([KnownFailure("exit/Error Io(Os #)")], signatures[0], "kv") == "known"
 
 
+def test_another_io_error_of_rust_is_not_the_same_violation(run):
+    error = 'Error: Io(Os {{ code: 2, kind: {}, message: "failed" }})\n'
+    run.exit_node("n1", 1, error.format("NotFound"), crashed=True)
+    run.exit_node("n2", 2, error.format("AlreadyExists"), crashed=True)
+    first, second = run.analyze_findings()
+    assert is_same_violation(first, replace(first, node="n3"))
+    assert not is_same_violation(first, second)
+
+
+@pytest.mark.parametrize("cluster, outcome", [("local", "infrastructure"), ("external", "violation")])
+def test_full_disk_excuses_only_nodes_that_keep_their_data_on_it(run, cluster, outcome):
+    run.log.plan, run.log.was_disk_full = replace(run.log.plan, cluster=cluster), True
+    run.write_output("n2", 1, NIL)
+    assert [finding.outcome for finding in run.analyze_findings()] == [outcome]
+
+
 def test_logged_io_errors_of_rust_do_not_hide_each_other(run):
     error = 'Error: Io(Os {{ code: 2, kind: {}, message: "failed" }})\n'
     run.exit_node("n1", 1, error.format("NotFound"), crashed=True)
