@@ -21,6 +21,7 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness import fake_campaign
 from tests.support.harness.fake_campaign import (
     GENERIC_VIOLATION,
     INTERRUPTION,
@@ -202,7 +203,7 @@ def test_campaign_starts_over_if_its_matrix_or_code_has_changed(
     elif change == "build":
         monkeypatch.setattr(campaign_module, "fingerprint_code_under_test", lambda *_: "0123456789ab")
     elif change == "harness":
-        monkeypatch.setattr(campaign_module, "hash_source_files", lambda *_: "0123456789ab")
+        monkeypatch.setattr(fake_campaign, "hash_source_files_once", lambda *_: "0123456789ab")
     runner = FakeRunner()
     report = run_fake_campaign(tmp_path, runner, campaign, fresh=change == "fresh")
     assert len(runner.runs) == report.metadata.planned_jobs

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 from msgspec.structs import replace
 
+from splitbrain.harness.adapters.builtin.builds import hash_source_files
 from splitbrain.harness.analysis.findings import Finding, worst_outcome
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
@@ -41,6 +43,9 @@ VIOLATION_BY_BUG = {
     "bug:quorum-half": Finding(Outcome.VIOLATION, Check.INVARIANT, "vote-quorum", evidence="n3 leads with 2 votes"),
     "bug:no-dedup": Finding(Outcome.VIOLATION, Check.INVARIANT, "exactly-once", evidence="n1 applied a retry"),
 }
+
+# Hashing the harness takes longer than the rest of a fake campaign.
+hash_source_files_once = cache(hash_source_files)
 
 
 def make_result_with_findings(plan: Plan, *findings: Finding) -> RunResult:
@@ -95,7 +100,8 @@ def run_fake_campaign(
     """Runs a campaign in this process. Its list of known failures is in `file_folder`, which defaults to `out`."""
     pool = InlinePool(partial(run_job, runner=runner))
     file = (file_folder or out) / f"{campaign.name}.toml"
-    return run_campaign(campaign, file, out, SilentProgress(), fresh=fresh, pool=pool)
+    with patch("splitbrain.harness.campaigns.campaign.hash_source_files", hash_source_files_once):
+        return run_campaign(campaign, file, out, SilentProgress(), fresh=fresh, pool=pool)
 
 
 def run_nightly_campaign(
