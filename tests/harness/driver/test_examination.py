@@ -20,6 +20,7 @@ from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
+from tests.support.sampling import tiered_params
 
 PLAN = Plan(nodes=3, seconds=4.0, rate=50.0, concurrency=3, faults=())
 STOP_SECONDS = 3
@@ -127,7 +128,7 @@ def test_nodes_that_all_lag_alike_have_lost_nothing(until_seconds: float, rule: 
 
 
 @pytest.mark.parametrize("workload", ["register", "append"])
-@pytest.mark.parametrize("from_seconds", [3.75, 3.85])
+@pytest.mark.parametrize("from_seconds", tiered_params([3.75, 3.85], gate=[3.85]))
 def test_nodes_that_all_lag_by_a_few_updates_are_awaited(workload: str, from_seconds: float) -> None:
     old_state: dict[str, Any] = {}
 
@@ -192,7 +193,7 @@ def test_work_queue_that_was_not_drained_is_undecided_because_of_the_stop() -> N
 
 
 @pytest.mark.parametrize("stops", [True, False])
-@pytest.mark.parametrize("lag_seconds", [0.2, 0.5, 2])
+@pytest.mark.parametrize("lag_seconds", tiered_params([0.2, 0.5, 2], gate=[0.2]))
 def test_replica_that_is_always_a_little_behind_serves_stale_reads(lag_seconds: float, *, stops: bool) -> None:
     past: list[tuple[float, dict[str, Any]]] = []
 

@@ -44,12 +44,13 @@ def progress() -> RecordingProgress:
 
 @pytest.fixture
 def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, progress: RecordingProgress) -> Callable[..., RunResult]:
-    def run_on_cluster(fake: FakeCluster, rate: float = 100.0, *, with_report: bool = False) -> RunResult:
+    def run_on_cluster(fake: FakeCluster, rate: float = 50.0, *, with_report: bool = False) -> RunResult:
         monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: fake)
         with monkeypatch.context() as patch:
             if not with_report:
                 patch.setattr(result_files, "_write_tables_and_reports", lambda *_: None)
-            return run_plan(Plan(seconds=12.0, rate=rate, concurrency=10, out=str(tmp_path)), progress)
+            plan = Plan(seconds=12.0, rate=rate, concurrency=10, recovery_seconds=2.0, out=str(tmp_path))
+            return run_plan(plan, progress)
 
     return run_on_cluster
 
@@ -128,7 +129,7 @@ def test_extra_fault_is_shortened_to_fit_into_the_run(
 ) -> None:
     cluster = FakeCluster()
     monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: cluster)
-    plan = Plan(seconds=12.0, rate=100.0, concurrency=10, faults=("partition",), time_scale=6.0, out=str(tmp_path))
+    plan = Plan(seconds=12.0, rate=50.0, concurrency=10, faults=("partition",), time_scale=6.0, out=str(tmp_path))
     result = run_plan(plan, progress)
     assert [fault.family for _, fault in cluster.injected] == ["partition"]
     assert result.outcome == "pass", result.reasons

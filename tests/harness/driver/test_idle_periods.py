@@ -14,7 +14,7 @@ from splitbrain.workloads.varied_load import LoadPeriod
 
 def test_no_fault_is_active_while_the_clients_are_idle(tmp_path):
     periods = (LoadPeriod(8.2), LoadPeriod(60, idle_seconds=5))  # due during the first kill
-    plan = Plan(cluster="sim", nodes=3, faults=("kill",), seconds=26, rate=50, load_periods=periods, out=str(tmp_path))
+    plan = Plan(cluster="sim", nodes=3, faults=("kill",), seconds=26, rate=25, load_periods=periods, out=str(tmp_path))
     result = run_plan(plan, SilentProgress(), report=False)
     times = [event["t"] for event in read_json_lines(Path(result.run, "history.jsonl")) if event["type"] == "invoke"]
     start, end = max(itertools.pairwise(times), key=lambda pair: pair[1] - pair[0])

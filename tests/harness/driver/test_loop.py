@@ -202,7 +202,7 @@ def test_progress_line_names_a_fault_until_it_has_healed(family: str, last_phase
         def heal(self, fault: str) -> None:
             self._schedule_report(3 * SECOND, FaultProgress(fault, last_phase, self.now() + 3 * SECOND))
 
-    plan = Plan(nodes=3, seconds=8, faults=(family,))
+    plan = Plan(nodes=3, seconds=8, rate=20.0, faults=(family,))
     crash = Fault("crash-1", family, "kill", ("one",), {"order": ["n1", "n2", "n3"]}, SECOND, 2 * SECOND)
     run_all_test_phases(
         create_run_loop_state(
@@ -231,7 +231,8 @@ def make_followers_lag(cluster: FakeCluster, seconds: float) -> None:
 
 @pytest.mark.parametrize("seconds, verdict", [(4.0, "valid"), (60.0, "invalid")])
 def test_lagging_nodes_get_the_recovery_timeout_to_converge(seconds: float, verdict: str) -> None:
-    plan, cluster, memory = msgspec.structs.replace(PLAN, workloads=("g-set",)), FakeCluster(), MemoryRecording()
+    plan = msgspec.structs.replace(PLAN, workloads=("g-set",), recovery_seconds=6.0)
+    cluster, memory = FakeCluster(), MemoryRecording()
     make_followers_lag(cluster, seconds)
     log = run_loop_on(plan, cluster, memory)
     assert log.completed
@@ -293,7 +294,8 @@ def test_waiting_for_convergence_does_not_double_the_recovery_timeout(late_nodes
 @pytest.mark.parametrize("seconds, verdict", [(4.0, "valid"), (60.0, "invalid")])
 def test_queue_gets_the_recovery_timeout_to_redeliver_elements(seconds: float, verdict: str) -> None:
     """Every tenth element is first delivered to a client that never receives the response."""
-    plan, cluster, memory = msgspec.structs.replace(PLAN, workloads=("work-queue",)), FakeCluster(), MemoryRecording()
+    plan = msgspec.structs.replace(PLAN, workloads=("work-queue",), recovery_seconds=6.0)
+    cluster, memory = FakeCluster(), MemoryRecording()
     queues: dict[str, list[tuple[int, int]]] = {}  # For each key, this holds (time of delivery, element).
 
     def respond(request: OperationRequest, _state: dict[str, Any]) -> OperationAttempt:
@@ -351,7 +353,7 @@ def test_rejection_that_the_adapter_misreads_counts_as_serving_a_final_read(
                 )
             super()._schedule_report(delay, report)
 
-    log = run_loop_on(PLAN, RejectingCluster(), MemoryRecording())
+    log = run_loop_on(msgspec.structs.replace(PLAN, recovery_seconds=1.0), RejectingCluster(), MemoryRecording())
     assert sorted({node for _, node in log.unresponsive_nodes}) == unresponsive
 
 
@@ -416,7 +418,7 @@ def test_final_reads_use_the_home_node_only_if_the_store_is_not_linearizable(
 def test_partition_of_the_leader_is_prolonged_until_it_is_replaced(seconds: int, replaced: int) -> None:
     """Clients then use both leaders for a while. If no node takes over, the fault still ends."""
     plan, memory, cluster = (
-        msgspec.structs.replace(PLAN, seconds=30.0, faults=("partition",)),
+        msgspec.structs.replace(PLAN, seconds=30.0, rate=20.0, faults=("partition",), recovery_seconds=1.0),
         MemoryRecording(),
         FakeCluster(),
     )

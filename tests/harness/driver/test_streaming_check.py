@@ -78,6 +78,7 @@ def test_checker_that_cannot_read_the_history_is_reported_as_dead(tmp_path: Path
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_real_run_with_a_planted_bug_stops_at_its_first_violation(tmp_path: Path) -> None:
     """Without `stop_at_violation`, this run would take two minutes."""
     plan = Plan(

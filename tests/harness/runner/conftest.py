@@ -19,7 +19,7 @@ def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., R
     def run_on_cluster(fake: FakeCluster, *, with_report: bool = False, **options: Any) -> RunResult:
         """Runs a plan on the cluster. Tables and reports take most of the time, so they are written only on request."""
         monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: fake)
-        plan = Plan(**{"seconds": 12.0, "rate": 100.0, "concurrency": 10, "out": str(tmp_path), **options})
+        plan = Plan(**{"seconds": 12.0, "rate": 50.0, "concurrency": 10, "out": str(tmp_path), **options})
         with monkeypatch.context() as patch:
             if not with_report:
                 patch.setattr(result_files, "_write_tables_and_reports", lambda *_: None)

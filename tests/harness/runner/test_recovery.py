@@ -51,7 +51,9 @@ def test_store_that_never_recovers_is_told_the_wait_and_how_to_raise_it(make_run
     assert "`recovery_timeout_seconds`" in result.reasons[0]
 
 
-@pytest.mark.parametrize("failing", [READS, UPDATES], ids=["reads", "updates"])
+@pytest.mark.parametrize(
+    "failing", [pytest.param(READS, marks=pytest.mark.thorough), UPDATES], ids=["reads", "updates"]
+)
 @pytest.mark.parametrize(
     "declared, seconds, outcome",
     [(None, 5, "pass"), (None, 40, "inconclusive"), (50, 40, "pass"), (30, 40, "violation")],

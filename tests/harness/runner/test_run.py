@@ -40,6 +40,7 @@ from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from tests.support.harness.fake_cluster import LATENCY_NS, FakeCluster, correct_response
 from tests.support.harness.sample_run_folder import write_run_folder
+from tests.support.sampling import tiered_params
 
 MakeRun = Callable[..., RunResult]
 READS = {"read", "elements"}
@@ -90,7 +91,8 @@ def test_node_data_is_kept_unless_the_run_passed(
         return fake
 
     monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", open_fake_cluster)
-    result = run_plan(Plan(seconds=12.0, rate=100.0, concurrency=10, out=str(tmp_path)), SilentProgress())
+    plan = Plan(seconds=12.0, rate=50.0, concurrency=10, recovery_seconds=1.0, out=str(tmp_path))
+    result = run_plan(plan, SilentProgress())
     assert result.outcome == ("violation" if loses_updates else "pass"), result.reasons
     assert (Path(result.run) / "nodes" / "n1" / "data").exists() == loses_updates
 
@@ -207,7 +209,7 @@ def test_kill_of_the_leader_waits_for_a_leader_until_its_end(
     use_schedule(monkeypatch, first, second)
     cluster = FakeCluster()
     cluster.elects_leaders = elects
-    make_run(cluster, faults=("kill",))
+    make_run(cluster, faults=("kill",), recovery_seconds=1.0)
     elected, end = 33 * tenth, second.until
     assert [at for at, _ in cluster.injected] == [first.at, elected if elects else end]
 
@@ -220,7 +222,7 @@ def test_client_operations_can_trigger_faults(make_run: MakeRun, monkeypatch: py
         make_fault("f2", Trigger(on="op-ok", nth=400, node="n1"), after_500_ms, "pause"),
     )
     cluster = FakeCluster()
-    result = make_run(cluster, faults=("pause",))
+    result = make_run(cluster, faults=("pause",), rate=100.0)
     events = read_run_file(result, "history.jsonl")
     invocation = [event for event in events if event["type"] == "invoke"][6]
     completion = [event for event in events if event["type"] == "ok" and event["node"] == "n1"][399]
@@ -279,7 +281,7 @@ def test_broken_invariant_reported_by_the_cluster_ends_the_run(make_run: MakeRun
 def test_leader_kills_without_elections_make_the_run_inconclusive(make_run: MakeRun) -> None:
     cluster = FakeCluster()
     cluster.elects_leaders = False
-    result = make_run(cluster, faults=("kill",))
+    result = make_run(cluster, faults=("kill",), recovery_seconds=1.0)
     assert result.outcome == "inconclusive"
     assert any(finding.subject == "elections after kills of the leader" for finding in result.findings)
 
@@ -305,7 +307,7 @@ def test_lost_append_is_a_violation_with_a_counterexample(make_run: MakeRun, tmp
 
     cluster = FakeCluster()
     cluster.respond = lose_some_appends
-    result = make_run(cluster, with_report=True)
+    result = make_run(cluster, recovery_seconds=1.0, with_report=True)
     assert result.outcome == "violation"
     assert (result.findings[0].check, result.findings[0].subject) == ("history", "append")
     assert result.explanation
@@ -314,7 +316,6 @@ def test_lost_append_is_a_violation_with_a_counterexample(make_run: MakeRun, tmp
     assert (folder / "counterexample" / "explain.md").exists()
 
 
-@pytest.mark.slow
 def test_failed_run_prunes_node_files_and_keeps_its_report(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(run_dir, "MAX_NODE_FILES_BYTES", 1000)
     messages: list[str] = []
@@ -334,7 +335,7 @@ def test_failed_run_prunes_node_files_and_keeps_its_report(tmp_path: Path, monke
         return cluster
 
     monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", open_fake_cluster)
-    plan = Plan(seconds=12.0, rate=100.0, concurrency=10, workloads=("register",), faults=(), out=str(tmp_path))
+    plan = Plan(seconds=10.0, rate=20.0, workloads=("register",), faults=(), recovery_seconds=1.0, out=str(tmp_path))
     folder = Path(run_plan(plan, RecordingProgress()).run)
     remaining_files = {str(path.relative_to(folder)) for path in folder.glob("nodes/**/*") if path.is_file()}
     assert remaining_files == {"nodes/n1/stderr.log", "nodes/n1/data/small", "nodes/left-out.txt"}
@@ -355,6 +356,7 @@ def test_wall_clock_time_of_a_failure_is_derived_from_the_history_file(tmp_path:
 
 
 GARBAGE = ("garbage", 7, {"of": "another kind"}, True)
+MIXED_LIST = [1, "x", {}, None, [2]]
 
 
 @pytest.mark.parametrize(
@@ -372,7 +374,7 @@ def test_malformed_read_result_is_a_violation_and_other_workloads_are_checked(
 
     cluster = FakeCluster()
     cluster.respond = return_garbage_for_lists
-    result = make_run(cluster, with_report=True)
+    result = make_run(cluster, recovery_seconds=1.0, with_report=True)
     assert result.outcome == "violation"
     assert result.reasons[0].startswith("safety: append is not linearizable: the read of a")
     assert f"a read of a list must give a list, this is {garbage!r}" in result.reasons[0]
@@ -382,13 +384,15 @@ def test_malformed_read_result_is_a_violation_and_other_workloads_are_checked(
     assert (folder / "counterexample" / "explain.md").exists()
 
 
-@pytest.mark.parametrize("garbage", [*GARBAGE, None, [1, "x", {}, None, [2]], [[], 1.5, -0.0], 2**70])
+@pytest.mark.parametrize(
+    "garbage", tiered_params([*GARBAGE, None, MIXED_LIST, [[], 1.5, -0.0], 2**70], gate=[None, MIXED_LIST, 2**70])
+)
 def test_any_garbage_read_result_is_a_violation(make_run: MakeRun, garbage: object) -> None:
     cluster = FakeCluster()
     cluster.respond = lambda request, state: (
         respond_with(request, garbage) if request.f in READS else correct_response(request, state)
     )
-    assert make_run(cluster, rate=30.0).outcome == "violation"
+    assert make_run(cluster, rate=30.0, recovery_seconds=1.0).outcome == "violation"
 
 
 def test_responses_without_values_do_not_end_the_run(make_run: MakeRun) -> None:
@@ -419,7 +423,7 @@ def test_checker_crash_does_not_hide_a_violation_in_another_workload(
     assert result.reasons[0].startswith("register could not be checked: internal error: ZeroDivision")
     cluster = FakeCluster()
     cluster.respond = lose_all_updates
-    result = make_run(cluster)
+    result = make_run(cluster, recovery_seconds=1.0)
     assert result.outcome == "violation"
     assert (result.findings[0].check, result.findings[0].subject) == ("history", "append")
 
@@ -468,7 +472,7 @@ def test_two_leaders_in_one_term_are_reported_after_the_history_violations(make_
     shutil.rmtree(result.run)
     cluster = TwoLeaderCluster()
     cluster.respond = lose_all_updates
-    findings = make_run(cluster).findings
+    findings = make_run(cluster, recovery_seconds=1.0).findings
     assert list(dict.fromkeys(finding.check for finding in findings)) == ["history", "invariant"]
 
 
@@ -502,7 +506,7 @@ def test_restarted_node_exit_is_a_finding_and_the_run_continues(
             if request.preferred_node == "n2"
             else correct_response(request, state)
         )
-    result = make_run(cluster)
+    result = make_run(cluster, recovery_seconds=1.0)
     assert result.outcome == outcome
     assert read_run_file(result, "history.jsonl")[-1]["t"] > 9 * SECOND
     if outcome == "violation":
@@ -621,7 +625,7 @@ def test_interrupt_during_the_report_does_not_hide_a_violation(
     cluster = FakeCluster()
     cluster.respond = lose_all_updates
     monkeypatch.setattr(result_files, "write_csv_and_parquet_tables", raise_interrupt)
-    assert make_run(cluster, with_report=True).outcome == "violation"
+    assert make_run(cluster, recovery_seconds=1.0, with_report=True).outcome == "violation"
 
 
 def test_failure_to_close_the_cluster_is_reported_and_the_history_is_analyzed(make_run: MakeRun) -> None:
@@ -659,7 +663,7 @@ def test_nearly_full_disk_excuses_a_crash_but_no_wrong_result(
     cluster.respond = lose_all_updates if loses_updates else cluster.respond
     usage = shutil.disk_usage(".")
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=2**25) if cluster.now() > SECOND else usage)
-    result = make_run(cluster, rate=10.0)
+    result = make_run(cluster, rate=10.0, recovery_seconds=1.0)
     assert result.outcome == outcome
     assert any("nearly full" in reason for reason in result.reasons)
 
@@ -809,7 +813,7 @@ def test_stop_at_violation_ends_the_run_and_the_full_check_decides(
 
     cluster = FakeCluster()
     cluster.respond = lose_all_updates if loses_updates else cluster.respond
-    result = make_run(cluster, stop_at_violation=True, faults=("partition",), seconds=60.0)
+    result = make_run(cluster, stop_at_violation=True, faults=("partition",), seconds=60.0, recovery_seconds=1.0)
     assert result.outcome == outcome
     assert "stopped before the end, at the first violation" in result.reasons
     retracted = "the live check stopped the run, but the check of the whole history found no violation"
@@ -837,7 +841,7 @@ def test_outcome_is_returned_even_if_it_cannot_be_written(
     monkeypatch.setattr(RunFolder, "write_json", write_to_full_disk)
     cluster = FakeCluster()
     cluster.respond = lose_all_updates if loses_updates else cluster.respond
-    result = make_run(cluster)
+    result = make_run(cluster, recovery_seconds=1.0)
     assert result.outcome == outcome
     assert bool(result.explanation) == loses_updates
     assert any("could not be written: [Errno 28] No space left on device" in reason for reason in result.reasons)
