@@ -41,6 +41,7 @@ def bisect_with_random_failures(
     return bisect_commits("good", COMMITS, "sim", replay_commit, 0.01, SilentProgress())
 
 
+@pytest.mark.thorough
 def test_bisection_finds_the_right_commit_in_at_least_39_of_40_searches() -> None:
     correct = 0
     for seed in seeds(40):

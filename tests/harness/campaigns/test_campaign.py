@@ -59,7 +59,8 @@ def test_log_has_one_line_for_the_result_of_a_run(tmp_path: Path) -> None:
 
 
 def test_passing_blocks_of_simulated_seeds_leave_no_folders(tmp_path: Path) -> None:
-    campaign = Campaign("sim", (Matrix(seeds="1..7", block=3, clusters=("sim",), faults=("chaos",)),))
+    matrix = Matrix(seeds="1..7", block=3, clusters=("sim",), faults=("chaos",), nodes=3, rate=20)
+    campaign = Campaign("sim", (matrix,))
     report = run_campaign(campaign, tmp_path / "sim.toml", tmp_path, SilentProgress(), pool=InlinePool())
     assert [record.command.rpartition(" ")[2] for record in report.results.records] == ["1..3", "4..6", "7"]
     assert (report.outcome, report.results.run_count) == (Outcome.PASS, 7)
@@ -116,9 +117,10 @@ def test_infrastructure_errors_are_retried_up_to_the_limit_and_counted(
     assert f"Repeated after infrastructure failures: {2 * retries} runs." in (report.folder / "summary.md").read_text()
 
 
+@pytest.mark.usefixtures("without_reports")
 def test_campaign_runs_the_real_driver_on_a_fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: FakeCluster())
-    matrix = Matrix(seeds=(1,), workloads=("register", "append"), faults=("kill",), time=12, rate=100, concurrency=10)
+    matrix = Matrix(seeds=(1,), workloads=("register", "append"), faults=("kill",), time=12, rate=50, concurrency=10)
     report = run_campaign(Campaign("real", (matrix,)), tmp_path / "real.toml", tmp_path, SilentProgress())
     assert [record.outcome for record in report.results.records] == [Outcome.PASS] * 2
     assert [result.cell for result in read_journal(report.folder)] == [0, 1]

@@ -46,6 +46,7 @@ def test_correct_build_passes_chaos() -> None:
     assert search.outcome == Outcome.PASS
 
 
+@pytest.mark.thorough
 def test_search_ends_at_the_smallest_failing_seed_and_ignores_the_coverage_of_later_seeds() -> None:
     plan = replace(CHAOS_PLAN, build="bug:ack-before-fsync")
     recorded_seed = get_recorded_seed("ack-before-fsync")
@@ -123,10 +124,10 @@ def test_budget_ends_the_search() -> None:
 
 
 def test_ctrl_c_kills_running_seeds_and_keeps_finished_ones(monkeypatch: pytest.MonkeyPatch) -> None:
-    def hang_after_seed_2(plan: Plan, coverage: Coverage | None = None) -> RunResult:
+    def hang_after_seed_2(plan: Plan, _coverage: Coverage) -> RunResult:
         if plan.seed > 2:
             time.sleep(3600)
-        return simulate_seed(plan, coverage)
+        return make_result_with_findings(plan)
 
     class InterruptAfterTwoSeeds(SilentProgress):
         def update_progress(self, _elapsed: float, _total: float, status: str) -> None:
@@ -179,10 +180,10 @@ def test_violation_remains_even_if_its_rerun_passes() -> None:
 
 
 def test_bug_in_the_harness_affects_only_one_seed(monkeypatch: pytest.MonkeyPatch) -> None:
-    def raise_at_seed_2(plan: Plan, coverage: Coverage | None = None) -> RunResult:
+    def raise_at_seed_2(plan: Plan, _coverage: Coverage) -> RunResult:
         if plan.seed == 2:
             raise KeyError("n9")
-        return simulate_seed(plan, coverage)
+        return make_result_with_findings(plan)
 
     monkeypatch.setattr(seed_search, "simulate_seed", raise_at_seed_2)
     search = search_for_failing_seed(CHAOS_PLAN, range(1, 5), None, SilentProgress(), processes=1)

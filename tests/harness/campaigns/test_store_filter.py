@@ -51,6 +51,7 @@ def test_a_system_that_the_file_lacks_is_refused(names: list[str]) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("without_reports")
 def test_the_other_systems_need_not_be_installed(splitbrain: RunCli, tmp_path: Path) -> None:
     file = tmp_path / "two.toml"
     file.write_text(TWO_SYSTEMS)

@@ -16,6 +16,7 @@ from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.raftnode.messages import Limits
+from tests.support.sampling import seeds
 
 SEEDS = range(400)
 
@@ -31,6 +32,7 @@ def test_same_seed_draws_the_same_run_and_different_seeds_differ(strategy: str) 
     assert len({str(run) for run in runs}) == 50
 
 
+@pytest.mark.thorough
 def test_strategies_are_drawn_according_to_their_weights() -> None:
     counts = Counter(generate_random_sim_run(seed).strategy for seed in range(2_000))
     assert set(counts) == set(STRATEGY_WEIGHTS)
@@ -40,7 +42,7 @@ def test_strategies_are_drawn_according_to_their_weights() -> None:
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_bit_rot_hits_at_most_one_node_of_a_cluster_that_can_spare_it(strategy: str) -> None:
-    for seed in SEEDS:
+    for seed in seeds(400):
         chaos = generate_random_sim_run(seed, strategy)
         assert {fault.family for fault in chaos.faults} <= set(FAULT_TYPES)
         rot_faults = [fault for fault in chaos.faults if fault.family == "rot"]
@@ -51,7 +53,7 @@ def test_bit_rot_hits_at_most_one_node_of_a_cluster_that_can_spare_it(strategy: 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_faults_end_before_the_load_so_that_liveness_can_be_checked(strategy: str) -> None:
-    for seed in SEEDS:
+    for seed in seeds(400):
         chaos = generate_random_sim_run(seed, strategy)
         end_ns = round(chaos.seconds * SECOND) - FAULT_FREE_END_NS
         for fault in chaos.faults:

@@ -50,11 +50,11 @@ def test_user_workload_runs_and_is_checked_by_its_model(ticket_step: int, outcom
     name = f"tickets_by_{ticket_step}"
     file = tmp_path / f"{name}.py"
     file.write_text(make_ticket_workload_source(name, ticket_step))
-    plan = Plan(cluster="sim", faults=("kill",), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
+    plan = Plan(cluster="sim", nodes=3, faults=("kill",), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
     plan = validate_plan(copy_plan_with_workloads(plan, ["append", str(file)]))
     assert plan.workloads == ("append", name)
     assert f"--workload append,{file} " in format_run_command(plan)
-    result = run_plan(plan, SilentProgress(), report="unless-pass")
+    result = run_plan(plan, SilentProgress(), report=False)
     assert result.outcome == outcome, result.reasons
     # Another process would not have the workload in its catalog, and must load it from the plan's files.
     WORKLOADS.pop(name)
@@ -68,8 +68,8 @@ def test_operations_with_a_wrong_workload_name_belong_to_the_workload_that_gener
     """A user may copy the example and rename the workload, but not its operations."""
     file = tmp_path / "vouchers.py"
     file.write_text(make_ticket_workload_source("vouchers").replace('Op("vouchers"', 'Op("tickets"'))
-    plan = Plan(cluster="sim", faults=(), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
-    result = run_plan(validate_plan(copy_plan_with_workloads(plan, [str(file)])), SilentProgress())
+    plan = Plan(cluster="sim", nodes=1, faults=(), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
+    result = run_plan(validate_plan(copy_plan_with_workloads(plan, [str(file)])), SilentProgress(), report=False)
     assert result.outcome == Outcome.PASS, result.reasons
 
 
@@ -103,6 +103,6 @@ def test_workload_file_can_define_dataclasses(tmp_path: Path) -> None:
 def test_user_workload_keeps_a_name_that_a_later_release_gave_to_a_built_in_one(tmp_path: Path) -> None:
     file = tmp_path / "mine.py"
     file.write_text(make_ticket_workload_source("watch"))
-    plan = Plan(cluster="sim", faults=(), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
+    plan = Plan(cluster="sim", nodes=1, faults=(), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
     result = run_plan(validate_plan(copy_plan_with_workloads(plan, [str(file)])), SilentProgress(), report=False)
     assert result.outcome == Outcome.PASS, result.reasons

@@ -130,6 +130,7 @@ def test_exported_scenario_fails_under_the_conditions_of_a_real_cluster(second_e
     assert result.rate_with_triggers.failed >= max(1, result.rate_with_fixed_times.failed)
 
 
+@pytest.mark.thorough
 def test_triggered_kill_hits_the_new_leader_with_every_salt_but_a_timed_kill_does_not(
     second_election: tuple[int, str],
 ) -> None:

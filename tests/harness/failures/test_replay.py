@@ -96,10 +96,11 @@ def original_run(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
     out = tmp_path_factory.mktemp("first")
     seed = get_recorded_seed("commits-older-term")
     plan = msgspec.structs.replace(CHAOS_PLAN, seed=seed, build="bug:commits-older-term", out=str(out))
-    return run_plan(plan, SilentProgress())
+    return run_plan(plan, SilentProgress(), report=False)
 
 
-@pytest.mark.parametrize("bug", [pytest.param("commits-older-term", marks=pytest.mark.thorough), "timeout-says-no"])
+@pytest.mark.parametrize("bug", ["commits-older-term", pytest.param("timeout-says-no", marks=pytest.mark.thorough)])
+@pytest.mark.usefixtures("without_reports")
 def test_replay_command_reproduces_the_failure_and_the_trace(
     bug: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

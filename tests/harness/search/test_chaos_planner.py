@@ -37,6 +37,11 @@ def simulate_search(runs, **fields):
     return memory
 
 
+@pytest.fixture(scope="module")
+def long_search():
+    return simulate_search(60)
+
+
 def do_faults_overlap(one, other):
     return one.at <= other.until and other.at <= one.until
 
@@ -64,8 +69,8 @@ def test_kinds_of_a_fault_type_take_turns_across_runs():
         assert max(rounds) > 0, fault_type
 
 
-def test_long_search_tries_every_kind():
-    attempts = simulate_search(60).attempts_by_kind()
+def test_long_search_tries_every_kind(long_search):
+    attempts = long_search.attempts_by_kind()
     assert [
         kind
         for kinds in allowed_variants_by_fault_type(make_chaos_plan()).values()
@@ -123,8 +128,8 @@ def test_long_excluded_fault_type_does_not_take_all_the_time():
     assert {fault.family for fault in faults if fault.at < 20 * SECOND} > {"crash"}
 
 
-def test_opt_in_kind_runs_only_if_named_and_then_in_every_run():
-    assert "power:unsynced-names" not in simulate_search(60).kinds
+def test_opt_in_kind_runs_only_if_named_and_then_in_every_run(long_search):
+    assert "power:unsynced-names" not in long_search.kinds
     for seed in range(10):
         plan = validate_plan(Plan(nodes=3, faults=("chaos", "power:unsynced-names"), seed=seed))
         assert "power:unsynced-names" in map(format_fault_type_and_variant, plan_chaos_schedule(plan, SearchHistory()))

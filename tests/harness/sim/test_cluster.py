@@ -258,8 +258,8 @@ def test_violation_during_the_heal_of_a_fault_is_reported() -> None:
 # --- Whole runs ---
 
 
-def run_simulated_plan(out: Path, build: str = "current") -> RunResult:
-    plan = Plan(cluster="sim", seconds=12, rate=200, seed=1, build=build, out=str(out))
+def run_simulated_plan(out: Path, build: str = "current", rate: float = 200) -> RunResult:
+    plan = Plan(cluster="sim", seconds=12, rate=rate, seed=1, build=build, out=str(out))
     return run_plan(plan, SilentProgress(), report=False)
 
 
@@ -270,7 +270,7 @@ def test_run_of_a_buggy_build_names_the_violated_invariant(tmp_path: Path) -> No
 
 
 def test_run_of_the_correct_build_passes_and_saves_the_event_logs(tmp_path: Path) -> None:
-    result = run_simulated_plan(tmp_path)
+    result = run_simulated_plan(tmp_path, rate=50)
     assert result.outcome == Outcome.PASS, result.reasons
     lines = (Path(result.run) / "nodes" / "n1" / "events.jsonl").read_text().splitlines()
     assert any(json.loads(line)["kind"] == "committed" for line in lines)

@@ -18,6 +18,7 @@ from splitbrain.harness.simenv.environment_parameters import Conditions, HostCon
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.messages import Limits
 from splitbrain.workloads.scripted_load import PlannedOp
+from tests.support.sampling import seeds
 
 NODES = ("n1", "n2", "n3")
 SLOW_CLOCK_PPM = -700_000
@@ -55,7 +56,7 @@ def test_clock_beyond_the_drift_bound_violates_the_lease_and_causes_stale_reads(
 
 def test_clock_within_the_drift_bound_keeps_lease_reads_safe() -> None:
     coverage = Coverage()
-    for seed in range(5):
+    for seed in seeds(5):
         assert simulate(make_slow_leader_scenario(SUFFICIENT_DRIFT_BOUND_PPM, seed), coverage=coverage).failure is None
     assert coverage.hits_by_probe["lease-read"] > 20
     assert coverage.hits_by_probe["lease-over"] > 0

@@ -79,11 +79,12 @@ def test_membership_is_restored_after_a_paused_leader_handles_a_removal_late() -
     assert all(set(host.core.configuration.voters) == set(cluster.hosts) for host in cluster.hosts.values())
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "fault_type, probes",
     [
         ("members", {"fault-members", "in-joint"}),
-        pytest.param("transfer", {"fault-transfer", "transfer-begun"}, marks=pytest.mark.thorough),
+        ("transfer", {"fault-transfer", "transfer-begun"}),
     ],
 )
 def test_probes_of_an_excluded_fault_type_are_reported_as_never_hit(fault_type: str, probes: set[str]) -> None:

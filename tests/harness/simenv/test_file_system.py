@@ -363,7 +363,7 @@ def test_power_cut_at_any_operation_keeps_all_acknowledged_batches() -> None:
     )
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=scaled_count(150), deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 30), st.integers(0, 1000), st.booleans()), min_size=1, max_size=6))
 def test_repeated_crashes_including_during_recovery_keep_all_acknowledged_batches(
     crashes: list[tuple[int, int, bool]],

@@ -13,6 +13,7 @@ from splitbrain.harness.campaigns.compare.confidence_intervals import (
     estimate_paired_ratio,
 )
 from splitbrain.harness.util.stats import Estimate
+from tests.support.sampling import tiered_params
 
 
 def test_mean_is_geometric_with_a_t_interval_on_the_logarithms() -> None:
@@ -30,7 +31,7 @@ def test_pairing_removes_the_variation_between_seeds() -> None:
     assert ratio.differs
 
 
-@pytest.mark.parametrize("pairs", [5, 20])
+@pytest.mark.parametrize("pairs", tiered_params([5, 20], gate=[5]))
 def test_intervals_have_5_percent_false_alarms_and_80_percent_power(pairs: int) -> None:
     rng = np.random.default_rng(7)
     assert estimate_paired_ratio(*np.exp(rng.normal(0, 0.2, (2, 4000)))).min_detectable is not None

@@ -125,7 +125,8 @@ def test_invalid_comparison_is_rejected_before_anything_is_written(
 
 
 @pytest.mark.parametrize(
-    "requested_seconds, faults, expected_seconds", [(0.0, ("kill",), 27.0), (0.0, (), 15.0), (20.0, ("kill",), 20.0)]
+    "requested_seconds, faults, expected_seconds",
+    [(0.0, ("kill",), 27.0), pytest.param(0.0, (), 15.0, marks=pytest.mark.thorough), (20.0, ("kill",), 20.0)],
 )
 def test_slow_store_gets_more_time_for_its_faults(
     tmp_path: Path, requested_seconds: float, faults: tuple[str, ...], expected_seconds: float

@@ -284,7 +284,8 @@ def test_scenario_file_has_short_lines_and_survives_a_round_trip(shrunk: ShrinkR
 def failed_run(tmp_path_factory: pytest.TempPathFactory) -> Path:
     plan = find_failing_scenario("leader-counts-itself-twice").plan
     chaos_plan = msgspec.structs.replace(CHAOS_PLAN, build=plan.build, seed=plan.seed, strategy="storm")
-    result = run_plan(msgspec.structs.replace(chaos_plan, out=str(tmp_path_factory.mktemp("out"))), SilentProgress())
+    out = str(tmp_path_factory.mktemp("out"))
+    result = run_plan(msgspec.structs.replace(chaos_plan, out=out), SilentProgress(), report=False)
     assert result.outcome == Outcome.VIOLATION
     return Path(result.run)
 

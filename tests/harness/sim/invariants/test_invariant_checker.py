@@ -94,7 +94,7 @@ def buggy_rules(bug: str) -> Rules:
         ),
         ("one-vote-a-term", "has voted for", buggy_rules("vote-twice")),
         ("one-vote-a-term", "and now for none", buggy_rules("vote-cleared-by-step-down")),
-        ("form", "after one of term", buggy_rules("keeps-tail-after-conflict")),
+        pytest.param("form", "after one of term", buggy_rules("keeps-tail-after-conflict"), marks=pytest.mark.thorough),
         ("same-state", WRONG_STATE_MESSAGE, buggy_rules("apply-skips-one")),
         ("terms-rule", "and stays in term", buggy_rules("ignores-higher-term")),
         ("terms-rule", "sends a message of term", buggy_rules("obeys-older-term")),
@@ -144,7 +144,13 @@ def test_buggy_rule_violates_the_matching_invariant(rule: str, message_part: str
         ("vote-for-stale-log", "leader-completeness", "shorter-log", "its log is shorter"),
         ("apply-skips-one", "same-state", "entry-left-out", "an entry was left out"),
         ("nondeterministic-apply", "same-state", "another-order", "it has applied entries out of log order"),
-        ("ack-past-check", "state-machine-safety", "not-compared", "its leader has compared the logs up to"),
+        pytest.param(
+            "ack-past-check",
+            "state-machine-safety",
+            "not-compared",
+            "its leader has compared the logs up to",
+            marks=pytest.mark.thorough,
+        ),
     ],
 )
 def test_violation_names_and_explains_its_probable_cause(bug: str, rule: str, cause: str, explanation: str) -> None:
