@@ -5,19 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from playwright.sync_api import Browser, Page, sync_playwright
+from playwright.sync_api import Browser, Page
 
 from splitbrain.harness.demos.game_web_app import create_game_web_app
-from tests.conftest import browser_path
+from tests.support.harness.browser_page import launch_chromium
 from tests.support.harness.web_server import serve_in_thread
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    with sync_playwright() as playwright:
-        chromium = playwright.chromium.launch(executable_path=browser_path(), args=["--no-sandbox"])
+    with launch_chromium() as chromium:
         yield chromium
-        chromium.close()
 
 
 def advance_time_by_button(page: Page, milliseconds: int) -> None:

@@ -6,19 +6,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Browser, sync_playwright
+from playwright.sync_api import Browser
 
-from tests.conftest import browser_path
+from tests.support.harness.browser_page import launch_chromium
 from tests.support.harness.sample_run_folder import write_run_folder
 
 
 @pytest.fixture(scope="module")
 def chromium_process() -> Iterator[Browser]:
-    with sync_playwright() as playwright:
-        # Containers rarely allow the namespaces that Chromium's sandbox needs. The tests only open trusted pages.
-        chromium = playwright.chromium.launch(executable_path=browser_path(), args=["--no-sandbox"])
+    with launch_chromium() as chromium:
         yield chromium
-        chromium.close()
 
 
 @pytest.fixture

@@ -6,17 +6,48 @@ The thorough suite saves screenshots in tests/artefacts/.
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, Page
+from playwright.sync_api import Browser, Page, sync_playwright
 
+from tests.conftest import browser_path
 from tests.support.sampling import THOROUGH
 from tests.support.source_tree import ROOT
 
 SCREENSHOT_FOLDER = ROOT / "tests" / "artefacts"
 # A busy machine can take minutes to draw a page, so only an element that never appears reaches this timeout.
 TIMEOUT_MS = 300_000
+DISABLED_FEATURES = (
+    # Each new window would load the popups of its address bar, which costs about as much as the page under test.
+    "WebUIOmniboxAimPopup",
+    "WebUIOmniboxPopup",
+    # This list replaces Playwright's own, so it repeats the features that contact other hosts or disturb automation.
+    "AimEnabled",
+    "AvoidUnnecessaryBeforeUnloadCheckSync",
+    "DestroyProfileOnBrowserClose",
+    "HttpsFirstBalancedModeAutoEnable",
+    "HttpsUpgrades",
+    "LensOverlay",
+    "MediaRouter",
+    "NetworkTimeServiceQuerying",
+    "OptimizationHints",
+    "PaintHolding",
+    "PreconnectToSearch",
+)
+
+
+@contextmanager
+def launch_chromium() -> Iterator[Browser]:
+    # Containers rarely allow the namespaces that Chromium's sandbox needs. The tests only open trusted pages.
+    # They rarely have a GPU either, and emulating one costs more than drawing without it.
+    arguments = ["--no-sandbox", "--disable-gpu", f"--disable-features={','.join(DISABLED_FEATURES)}"]
+    with sync_playwright() as playwright:
+        chromium = playwright.chromium.launch(executable_path=browser_path(), args=arguments)
+        yield chromium
+        chromium.close()
 
 
 class BrowserPage:
