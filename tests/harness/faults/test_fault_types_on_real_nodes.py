@@ -40,7 +40,8 @@ TIME_SCALES = (1.0, 2.0, 4.0)
 def run_with_fault_types(fault_types: tuple[str, ...], cluster: str, out: Path, time_scale: float = 1.0) -> RunResult:
     seconds, rate = 10.0 * time_scale, 100.0 / time_scale
     plan = Plan(cluster=cluster, nodes=3, faults=fault_types, seconds=seconds, rate=rate, concurrency=9, out=str(out))
-    return run_plan(msgspec.structs.replace(plan, other_build="current", time_scale=time_scale), SilentProgress())
+    plan = msgspec.structs.replace(plan, other_build="current", time_scale=time_scale)
+    return run_plan(plan, SilentProgress(), report=False)
 
 
 def read_phases_by_fault_type(result: RunResult) -> dict[str, set[str]]:

@@ -91,7 +91,6 @@ DISABLING_PATCHES: dict[str, dict[tuple[Any, str], Callable[..., Any]]] = {
 
 # Not every kind of these fault types uses the disabled mechanism, so the test names one that does.
 KIND_BY_FAULT_TYPE = {"compound": "compound:lagging-follower"}
-FAULT_TYPE_IN_GATE = "partition"
 
 
 def test_every_schedulable_fault_type_has_a_way_to_be_disabled() -> None:
@@ -99,17 +98,8 @@ def test_every_schedulable_fault_type_has_a_way_to_be_disabled() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "fault_type",
-    [
-        FAULT_TYPE_IN_GATE,
-        *(
-            pytest.param(fault_type, marks=pytest.mark.thorough)
-            for fault_type in DISABLING_PATCHES
-            if fault_type != FAULT_TYPE_IN_GATE
-        ),
-    ],
-)
+@pytest.mark.thorough
+@pytest.mark.parametrize("fault_type", DISABLING_PATCHES)
 def test_run_whose_faults_do_nothing_is_inconclusive(
     fault_type: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

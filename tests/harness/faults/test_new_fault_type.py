@@ -53,6 +53,7 @@ def run_python(source: Path, *arguments: str) -> str:
     return result.stdout
 
 
+@pytest.mark.thorough
 def test_report_shows_the_downtime_of_a_new_fault_type(extended_source: Path, tmp_path: Path) -> None:
     options = ["--cluster=sim", "--faults=evict", "--nodes=3", "--seed=1", "--time=10", "--rate=60"]
     options += [f"--out={tmp_path}", "--json"]

@@ -32,7 +32,7 @@ SIMULATED_KINDS = [
 ]
 
 
-def plan_with_compound_faults(kinds, nodes=3, seconds_per_fault=3.0, **options):
+def plan_with_compound_faults(kinds, nodes=3, seconds_per_fault=3.0, rate=100.0, **options):
     """Returns a plan in which compound faults of these kinds follow each other."""
     length_ns = round(seconds_per_fault * SECOND)
     parameters = {"order": tuple(f"n{number}" for number in range(1, nodes + 1)), "seed": 1}
@@ -47,7 +47,7 @@ def plan_with_compound_faults(kinds, nodes=3, seconds_per_fault=3.0, **options):
         faults=("compound",),
         scheduled_faults=faults,
         seconds=seconds,
-        rate=100.0,
+        rate=rate,
         concurrency=9,
         **options,
     )
@@ -62,16 +62,17 @@ def read_script_steps(run):
     return [parse_script_step(line)[1] for line in healed.evidence["steps"]]
 
 
+@pytest.mark.parametrize("rate", tiered_params([40.0, 100.0], gate=[40.0]))
 @pytest.mark.parametrize("kind", SIMULATED_KINDS)
-def test_correct_store_passes_each_simulated_compound_fault(kind):
-    run = simulate_compound_fault(kind)
+def test_correct_store_passes_each_simulated_compound_fault(kind, rate):
+    run = simulate_compound_fault(kind, rate=rate)
     assert run.outcome == Outcome.PASS, run.analysis.findings
 
 
 @pytest.mark.parametrize("nodes", tiered_params([3, 5], gate=[3]))
 @pytest.mark.parametrize("kind", ["deposed-leader", "relapse"])
 def test_promoted_node_is_the_last_leader(kind, nodes):
-    steps = read_script_steps(simulate_compound_fault(kind, nodes=nodes, seconds_per_fault=4.0))
+    steps = read_script_steps(simulate_compound_fault(kind, nodes=nodes, seconds_per_fault=4.0, rate=20.0))
     leaders = [step.removesuffix(" leads") for step in steps if step.endswith(" leads")]
     killed = [step.removeprefix("killed ") for step in steps if step.startswith("killed ")]
     assert len(set(leaders)) > 1
@@ -106,9 +107,8 @@ def test_compound_fault_that_is_cut_short_undoes_its_faults():
 
 
 def test_compound_fault_with_same_parameters_takes_same_steps():
-    assert read_script_steps(simulate_compound_fault("swizzle")) == read_script_steps(
-        simulate_compound_fault("swizzle")
-    )
+    first, second = (simulate_compound_fault("swizzle", rate=20.0) for _ in range(2))
+    assert read_script_steps(first) == read_script_steps(second)
 
 
 @pytest.mark.parametrize(

@@ -31,6 +31,17 @@ def test_partition_takes_effect_and_heals(fake_nodes: FaultFixture) -> None:
     assert fake_nodes.progress[-1][1] == {"probes_passed": 6}
 
 
+def test_partition_that_blocks_nothing_reports_no_effect(
+    fake_nodes: FaultFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fake_nodes.shorten_timeouts()
+    for name in ("install_partition", "heal_partition"):
+        monkeypatch.setattr(fake_nodes.network, name, lambda *_: None)
+    run_partition(fake_nodes)
+    assert fake_nodes.phases[:2] == [FaultPhase.INSTALLED, FaultPhase.NO_EFFECT]
+    assert FaultPhase.TOOK_EFFECT not in fake_nodes.phases
+
+
 def test_probes_alone_confirm_partition_if_kernel_counts_no_drops(
     fake_nodes: FaultFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,6 +24,7 @@ from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.systems import Role
 from tests.support.harness.recorded_faults import make_fault, make_run
 from tests.support.harness.topologies import SHOP, lay_out, make_plan_with_roles
+from tests.support.sampling import tiered_params
 
 RETRYING_STORE = Path(__file__).parents[3] / "support/harness/retrying_store/adapter.py"
 
@@ -91,7 +92,7 @@ def test_step_names_senders_and_receivers():
     assert step.text == "some responses to requests from n1 to n2 were lost"
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", tiered_params(KINDS, gate=["lost-response", "late"]))
 def test_simulated_fault_takes_effect_and_the_correct_store_passes(kind, tmp_path):
     plan = Plan(cluster="sim", nodes=3, faults=(f"request:{kind}",), seconds=10, rate=60, seed=1, out=str(tmp_path))
     result = run_plan(plan, SilentProgress(), report=False)

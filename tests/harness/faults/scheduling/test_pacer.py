@@ -59,7 +59,7 @@ def run_loop_with_schedule(plan, cluster):
     return log
 
 
-@pytest.mark.parametrize("seconds", [30.0, 60.0])
+@pytest.mark.parametrize("seconds", tiered_params([30.0, 60.0], gate=[30.0]))
 @pytest.mark.parametrize("seed", tiered_params([1, 2, 3, 4, 5], gate=[1]))
 def test_slow_cluster_gets_time_to_recover_between_faults(seed, seconds):
     cluster = SlowElectionCluster()

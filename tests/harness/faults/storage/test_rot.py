@@ -190,18 +190,9 @@ def read_fault_steps(run: str | Path, phase: FaultPhase) -> list[dict[str, Any]]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "kind, mode",
-    [
-        ("truncate", "unchecked"),
-        *(
-            pytest.param(kind, mode, marks=pytest.mark.thorough)
-            for kind in ("rot", "truncate", "old-block")
-            for mode in ("unchecked", "checked")
-            if (kind, mode) != ("truncate", "unchecked")
-        ),
-    ],
-)
+@pytest.mark.thorough
+@pytest.mark.parametrize("mode", ["unchecked", "checked"])
+@pytest.mark.parametrize("kind", ["rot", "truncate", "old-block"])
 def test_only_a_store_without_checksums_is_caught(kind, mode, tmp_path, capsys, monkeypatch):
     parameters = {"order": ["n2", "n1", "n3"], "file": "*.log", "place": 0.4}
     fault = Fault("rot-1", "rot", kind, ("n2",), parameters, 2 * SECOND, 3 * SECOND)
