@@ -75,7 +75,14 @@ def identify_failures(findings: list[Finding]) -> tuple[Any, ...]:
 
 
 @pytest.mark.parametrize(
-    "bug", ["quorum-half", "no-dedup", "read-without-quorum", "follower-read-no-wait", "timeout-says-no"]
+    "bug",
+    [
+        "quorum-half",
+        "no-dedup",
+        "read-without-quorum",
+        "follower-read-no-wait",
+        pytest.param("timeout-says-no", marks=pytest.mark.thorough),
+    ],
 )
 @pytest.mark.parametrize("further_seeds", [0, pytest.param(12, marks=pytest.mark.thorough)])
 def test_rewording_messages_does_not_change_signatures(

@@ -26,13 +26,9 @@ from tests.support.source_tree import ROOT
 SCENARIO_PATH = ROOT / "tests" / "harness" / "failures" / "scenarios" / "no-dedup.json"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
-    "arguments, status",
-    [
-        (["run", "--time", "1"], 2),
-        pytest.param(["list", "bugs", "--json"], 0, marks=pytest.mark.thorough),
-        pytest.param(["report", "no"], 2, marks=pytest.mark.thorough),
-    ],
+    "arguments, status", [(["run", "--time", "1"], 2), (["list", "bugs", "--json"], 0), (["report", "no"], 2)]
 )
 def test_process_exits_with_the_status_of_the_command(tmp_path: Path, arguments: list[str], status: int) -> None:
     environment = {"PYTHONPATH": str(ROOT), "PATH": "/usr/bin:/bin"}
@@ -64,7 +60,9 @@ def test_closed_output_pipe_is_not_an_error(arguments: list[str]) -> None:
         assert process.wait() == 0
 
 
-@pytest.mark.parametrize("arguments", [["list", "bugs"], ["list", "bugs", "--json"]])
+@pytest.mark.parametrize(
+    "arguments", [["list", "bugs"], pytest.param(["list", "bugs", "--json"], marks=pytest.mark.thorough)]
+)
 def test_full_disk_on_standard_output_exits_4_with_one_line(arguments: list[str]) -> None:
     with Path("/dev/full").open("wb") as full:
         result = subprocess.run(

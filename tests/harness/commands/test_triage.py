@@ -137,7 +137,9 @@ def test_error_that_an_earlier_release_cut_short_stays_known_but_covers_no_other
     assert statuses == {"exit/no start # is empty": "known", "exit/no start disk is damaged": "new"}
 
 
-@pytest.mark.parametrize("entries", [[], [KnownFailure("lost-update", status=TriageStatus.FIXED)]])
+@pytest.mark.parametrize(
+    "entries", [pytest.param([], marks=pytest.mark.thorough), [KnownFailure("lost-update", status=TriageStatus.FIXED)]]
+)
 def test_known_loss_after_a_crash_covers_no_loss_without_one(tmp_path: Path, entries: list[KnownFailure]) -> None:
     write_known_failures(tmp_path / "known.toml", entries)
     loss = replace(STALE_FOLLOWER_READ, rule="lost-update", part="")

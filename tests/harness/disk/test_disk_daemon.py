@@ -16,6 +16,7 @@ import pytest
 from splitbrain.harness.disk.disk_fault_interface import SyncFault
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
 from tests.support.harness.real_time_polling import TIMEOUT_SECONDS, wait_until
+from tests.support.sampling import tiered_params
 
 WRITER_SCRIPT = """
 import itertools, os, sys
@@ -76,7 +77,7 @@ def node(tmp_path: Path) -> Iterator[WriterNode]:
     writer_node.disks.close()
 
 
-@pytest.mark.parametrize("sync_function", ["fsync", "fdatasync"])
+@pytest.mark.parametrize("sync_function", tiered_params(["fsync", "fdatasync"], gate=["fsync"]))
 def test_power_cut_keeps_all_synced_writes(node: WriterNode, sync_function: str) -> None:
     node.start_writer(sync_function)
     for seed in range(3):

@@ -154,7 +154,7 @@ def classify_losses(before: Files, after: Files) -> set[tuple[str, str]]:
 @pytest.mark.parametrize(
     "numbers",
     [
-        range(10),
+        range(3),
         *(pytest.param(range(start, start + 250), marks=pytest.mark.thorough) for start in range(0, 1000, 250)),
     ],
     ids=lambda numbers: f"{numbers[0]}-{numbers[-1]}",

@@ -84,8 +84,8 @@ def test_content_is_as_on_ext4(node: Node) -> None:
     "failing_call",
     [
         "setrlimit(RLIMIT_NOFILE, (fd + 1, fd + 1)); open('f', O_WRONLY | O_TRUNC)",
-        "symlink('f', 'l'); open('l', O_WRONLY | O_TRUNC | O_NOFOLLOW)",
-        "truncate('f/', 0)",
+        pytest.param("symlink('f', 'l'); open('l', O_WRONLY | O_TRUNC | O_NOFOLLOW)", marks=pytest.mark.thorough),
+        pytest.param("truncate('f/', 0)", marks=pytest.mark.thorough),
     ],
 )
 def test_failed_truncation_loses_no_synced_data(node: Node, failing_call: str) -> None:
@@ -111,7 +111,11 @@ def test_synced_attributes_survive_and_a_later_xattr_does_not(node: Node) -> Non
 
 
 @pytest.mark.parametrize(
-    "opens", ["p = open('f', RW); s = open('f', RW | O_DSYNC)", "s = open('f', RW | O_DSYNC); p = open('f', O_WRONLY)"]
+    "opens",
+    [
+        "p = open('f', RW); s = open('f', RW | O_DSYNC)",
+        pytest.param("s = open('f', RW | O_DSYNC); p = open('f', O_WRONLY)", marks=pytest.mark.thorough),
+    ],
 )
 def test_mixed_file_is_reported_and_loses_plain_writes_after_a_restart(node: Node, opens: str) -> None:
     calls = f"{opens}; write(dup(s), b'one'); write(p, b'two')"

@@ -14,6 +14,7 @@ from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_re
 from splitbrain.harness.disk.sparse_files import BLOCK_BYTES, copy_sparse_file
 from splitbrain.harness.disk.sync_syscalls import SyncEffect, SyncKind
 from splitbrain.harness.disk.synced_data import MAX_LOST_PATHS, DurableState
+from tests.support.sampling import seeds
 
 SEED_COUNT = 200
 
@@ -90,7 +91,7 @@ def test_sync_of_any_file_makes_all_names_durable(data: Path) -> None:
 
 def test_write_sync_and_rename_replaces_a_file_atomically(data: Path) -> None:
     """Whichever unsynced changes survive, the store must find either the old file or the complete new one."""
-    for seed in range(SEED_COUNT):
+    for seed in seeds(SEED_COUNT):
         (data / "log").write_bytes(b"old")
         state = start_tracking_folder(data)
         (data / "log.new").write_bytes(b"new" * BLOCK_BYTES)

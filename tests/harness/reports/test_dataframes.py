@@ -16,6 +16,7 @@ from tests.support.harness.sample_run_folder import write_run_folder
 from tests.support.source_tree import ROOT
 
 
+@pytest.mark.thorough
 def test_documented_notebook_example_draws_a_chart() -> None:
     blocks = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/reference/results.md").read_text(encoding="utf-8"))
     (example,) = [block for block in blocks if "alt.Chart" in block]

@@ -102,7 +102,7 @@ def test_fault_confirmed_only_by_counters_shows_no_time_to_effect(tmp_path: Path
 
 
 def test_unmet_pass_criteria_come_first_and_met_ones_are_collapsed(tmp_path: Path) -> None:
-    section = extract_section(render_report(write_run_folder(tmp_path, outcome="inconclusive")), "floors")
+    section = extract_section(render_report(write_run_folder(tmp_path, outcome="inconclusive", seconds=3)), "floors")
     assert section.index("elections after kills") < section.index("<details>")
     assert section.index("<details>") < section.index("register read operations")
     assert "1 of 2 met" in section
@@ -254,7 +254,7 @@ def test_timestamped_log_lines_are_interleaved_with_responses_faults_and_leaders
 
 
 def test_pass_claims_only_the_promised_consistency(tmp_path: Path) -> None:
-    folder = write_run_folder(tmp_path / "run")
+    folder = write_run_folder(tmp_path / "run", seconds=3)
     assert "The history is linearizable: a single correct machine could have given all responses." in render_report(
         folder
     )
@@ -266,7 +266,7 @@ def test_pass_claims_only_the_promised_consistency(tmp_path: Path) -> None:
 
 
 def test_file_links_escape_special_characters_and_url_schemes(tmp_path: Path) -> None:
-    folder = write_run_folder(tmp_path / "run")
+    folder = write_run_folder(tmp_path / "run", seconds=3)
     for name in (b"javascript:alert(1)", b"a#b?c%", b"\xff"):
         (folder / os.fsdecode(name)).write_text("")
     page = render_report(folder)

@@ -89,15 +89,15 @@ def test_report_draws_every_canvas_without_errors_or_requests(
         pytest.param(1280, "dark", marks=pytest.mark.thorough),
     ],
 )
-def test_pages_have_no_accessibility_violations(browser: Browser, results: Path, width: int, scheme: str) -> None:
-    pages = [
-        find_run_folder(results, "bug") / "report.html",
-        results / "others" / "broken" / "report.html",
-        results / "index.html",
-    ]
-    assert [
-        BrowserPage(browser, page, width=width, scheme=scheme).find_accessibility_violations() for page in pages
-    ] == [[], [], []]
+@pytest.mark.parametrize(
+    "pattern",
+    ["runs/*-bug-*/report.html", pytest.param("others/broken/report.html", marks=pytest.mark.thorough), "index.html"],
+)
+def test_pages_have_no_accessibility_violations(
+    browser: Browser, results: Path, pattern: str, width: int, scheme: str
+) -> None:
+    (page,) = results.glob(pattern)
+    assert BrowserPage(browser, page, width=width, scheme=scheme).find_accessibility_violations() == []
 
 
 def test_url_fragment_restores_the_timeline_view(browser: Browser, results: Path) -> None:
@@ -116,8 +116,14 @@ def test_url_fragment_restores_the_timeline_view(browser: Browser, results: Path
     reopened.page.wait_for_function("document.querySelector('select[data-do=key]').value === '-1'")
     window = find_run_folder(results, "bug") / "counterexample" / "window.html"
     assert BrowserPage(browser, window, fragment=fragment).console_messages == []
-    for invalid_fragment in ("#time&from=x&key=none&event=-7", "#time&"):
-        assert BrowserPage(browser, page, fragment=invalid_fragment).console_messages == []
+
+
+@pytest.mark.parametrize(
+    "fragment", ["#time&from=x&key=none&event=-7", pytest.param("#time&", marks=pytest.mark.thorough)]
+)
+def test_invalid_url_fragment_causes_no_error(browser: Browser, results: Path, fragment: str) -> None:
+    page = find_run_folder(results, "bug") / "report.html"
+    assert BrowserPage(browser, page, fragment=fragment).console_messages == []
 
 
 def test_url_fragment_restores_the_filters_of_the_run_list(browser: Browser, results: Path) -> None:
@@ -205,6 +211,7 @@ def test_hovering_over_an_operation_shows_its_tooltip(browser: Browser, results:
     assert opened.console_messages == []
 
 
+@pytest.mark.thorough
 def test_violation_button_restores_the_key_filter_after_showing_all_keys(browser: Browser, results: Path) -> None:
     opened = BrowserPage(browser, find_run_folder(results, "bug") / "report.html")
     height = "document.querySelector('canvas.lanes').clientHeight"
@@ -248,6 +255,7 @@ def test_run_list_filters_by_search_words_and_dropdowns(browser: Browser, result
     assert opened.console_messages == []
 
 
+@pytest.mark.thorough
 def test_long_fault_name_does_not_make_the_fault_table_overflow(browser: Browser, results: Path) -> None:
     page = BrowserPage(browser, find_run_folder(results, "bug") / "report.html", width=1300).page
     name = "kill after `truncate wal.log` (serving), then kill before `truncate wal.log` (restart)"

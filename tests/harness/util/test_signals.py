@@ -12,6 +12,7 @@ from collections.abc import Iterator
 import pytest
 
 from splitbrain.harness.util.signals import STOP_SIGNALS, defer_interrupts, install_signal_handlers
+from tests.support.sampling import tiered_params
 from tests.support.source_tree import ROOT
 
 EXIT_TIMEOUT_SECONDS = 300
@@ -69,7 +70,7 @@ def test_sighup_stays_ignored_if_the_process_started_that_way() -> None:
     signal.raise_signal(signal.SIGHUP)
 
 
-@pytest.mark.parametrize("number", STOP_SIGNALS)
+@pytest.mark.parametrize("number", tiered_params(STOP_SIGNALS, gate=[signal.SIGTERM]))
 def test_signal_during_startup_exits_without_a_traceback(number: signal.Signals) -> None:
     """The launcher starts Python with the stop signals blocked. Without a violation, an interrupt gives status 3."""
     program = (

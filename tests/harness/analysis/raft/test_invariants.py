@@ -465,6 +465,7 @@ def measure_check_cpu_seconds(nodes_dir: Path, commit_count: int) -> float:
     return cpu_seconds
 
 
+@pytest.mark.thorough
 def test_check_time_grows_linearly_with_the_number_of_commits(tmp_path: Path) -> None:
     short_seconds = measure_check_cpu_seconds(tmp_path / "short", 1_000)
     long_seconds = measure_check_cpu_seconds(tmp_path / "long", 20_000)

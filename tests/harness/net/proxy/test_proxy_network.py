@@ -302,7 +302,8 @@ class Client {{
 def test_connections_from_the_ipv6_sockets_of_java_are_redirected(proxy: ProxyFixture) -> None:
     proxy.start_server()
     (proxy.folder / "Client.java").write_text(JAVA_CLIENT)
-    client = proxy.start_program(proxy.client_address, ["java", "Client.java", proxy.server_address], "client")
+    command = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "Client.java", proxy.server_address]
+    client = proxy.start_program(proxy.client_address, command, "client")
     assert client.wait(TIMEOUT_SECONDS) == 0, proxy.read_log("client")
     assert proxy.read_log("client") == ["65", "true"]
     assert proxy.read_log("server")[1:] == [f"from {proxy.client_address}"] * 2

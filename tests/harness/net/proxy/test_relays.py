@@ -84,12 +84,14 @@ class RelayFixture:
 
 @pytest.fixture
 def proxy() -> Iterator[RelayFixture]:
+    gc.freeze()  # The collection below then scans only the objects of this test.
     fixture = RelayFixture()
     yield fixture
     fixture.server.close()
     # The sockets of the relays must be collected now, while the warning about unclosed sockets is still ignored.
     vars(fixture).clear()
     gc.collect()
+    gc.unfreeze()
 
 
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])

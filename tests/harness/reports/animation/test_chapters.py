@@ -35,7 +35,7 @@ def passing_run(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Returns the folder of a simulated run of the correct build, in which the leader was isolated."""
     out = tmp_path_factory.mktemp("passing")
     plan = Plan(cluster="sim", faults=("partition:isolate-leader",), seconds=12.0, rate=60.0, seed=3, out=str(out))
-    result = run_plan(plan, SilentProgress())
+    result = run_plan(plan, SilentProgress(), report=False)
     assert result.outcome == Outcome.PASS, result.reasons
     return Path(result.run)
 

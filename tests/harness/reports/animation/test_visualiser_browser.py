@@ -18,6 +18,7 @@ from tests.support.harness.black_box_run import STALE_READ_AT_N1, isolation_of, 
 from tests.support.harness.browser_page import BrowserPage
 from tests.support.harness.run_file_edits import update_json_file
 from tests.support.harness.sample_run_folder import BROKEN_INVARIANT, write_broken_invariant_run, write_run_folder
+from tests.support.sampling import tiered_params
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
@@ -30,7 +31,7 @@ def passing_run_page(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Returns the visualiser of a simulated run of the correct build, in which the leader was isolated."""
     out = tmp_path_factory.mktemp("passing_run_page")
     plan = Plan(cluster="sim", faults=("partition:isolate-leader",), seconds=12.0, rate=60.0, seed=3, out=str(out))
-    return write_run_animation_page(Path(run_plan(plan, SilentProgress()).run))
+    return write_run_animation_page(Path(run_plan(plan, SilentProgress(), report=False).run))
 
 
 @pytest.fixture(scope="module")
@@ -92,7 +93,9 @@ def test_url_fragment_restores_the_chapter_and_step(browser: Browser, passing_ru
     opened.page.wait_for_function("document.querySelector('#count').innerText.startsWith('step 2 of ')")
 
 
-@pytest.mark.parametrize("fragment", ["#chapter=99&step=-4", "#chapter=x&step=y", "#nonsense"])
+@pytest.mark.parametrize(
+    "fragment", tiered_params(["#chapter=99&step=-4", "#chapter=x&step=y", "#nonsense"], gate=["#chapter=99&step=-4"])
+)
 def test_invalid_url_fragment_shows_the_first_step(browser: Browser, passing_run_page: Path, fragment: str) -> None:
     opened = BrowserPage(browser, passing_run_page, fragment=fragment)
     assert opened.page.inner_text("#count").startswith("step 1 of ")

@@ -138,6 +138,7 @@ def test_hostile_values_stay_short_text(tmp_path: Path, capsys: pytest.CaptureFi
 
 @pytest.mark.browser
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_overview_fits_the_first_screen(browser: Browser, tmp_path: Path) -> None:
     report = BrowserPage(browser, write_report(write_lost_append(tmp_path, HOSTILE, HOSTILE)), width=1280)
     assert report.page.evaluate("document.querySelector('#overview').getBoundingClientRect().bottom") <= 800
