@@ -4,14 +4,12 @@ import re
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import sync_playwright
 
 from docs.site.__main__ import SETTINGS, build_manual, render_site
 from docs.site.pages import SiteError, check_navigation, write_sources
 from splitbrain import checker, protocols, runs, sql, stores, systems, testing
 from splitbrain.harness.__main__ import COMMANDS
-from tests.conftest import browser_path
-from tests.support.harness.browser_page import TIMEOUT_MS
+from tests.support.harness.browser_page import TIMEOUT_MS, launch_chromium
 from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.xdist_group("site")  # One worker builds the site once.
@@ -41,8 +39,8 @@ def test_site_builds_with_every_command_and_public_name(site: Path) -> None:
 @pytest.mark.browser
 def test_search_works_from_disk_without_other_hosts(site: Path) -> None:
     urls = []
-    with sync_playwright() as playwright:
-        page = playwright.chromium.launch(executable_path=browser_path(), args=["--no-sandbox"]).new_page(offline=True)
+    with launch_chromium() as chromium:
+        page = chromium.new_page(offline=True)
         page.set_default_timeout(TIMEOUT_MS)
         page.on("request", lambda request: urls.append(request.url))
         page.goto((site / "index.html").as_uri())
