@@ -64,7 +64,8 @@ def install_libraries(dependencies: list[str], needed_by: str, print_message: Lo
     """
     if not dependencies:
         return ""
-    cache_key = f"{sys.version_info[:2]} {sorted(dependencies)}"
+    # Requirements can depend on the patch release: redis needs async-timeout only before Python 3.11.3.
+    cache_key = f"{sys.version_info[:3]} {sorted(dependencies)}"
     folder = cache_folder() / "adapters" / hashlib.sha256(cache_key.encode()).hexdigest()[:16]
     if folder.is_dir():
         return str(folder)
