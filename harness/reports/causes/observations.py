@@ -204,7 +204,7 @@ def _describe_role(run: RunFiles, operation: RecordedOperation, since_ns: int) -
     if any(claim.contains_time(operation.start_ns) for claim in claims):
         # Without a successor, the node may only have been paused or killed while its response was on the way.
         return "leader" if election.node == node else "deposed during the request"
-    return None if election.node == node else f"last known leader: {election.node}"
+    return None if election.node == node else f"the last node seen to lead was {election.node}"
 
 
 def _may_be_newly_elected(run: RunFiles, operation: RecordedOperation) -> bool:

@@ -198,6 +198,11 @@ def test_node_that_may_just_have_been_reelected_is_not_called_deposed(load, late
     assert f"3.110 s: wrong response: n1 ({role}) returned 1." in story.lines
 
 
+def test_follower_is_not_said_to_know_the_new_leader(load):
+    story = tell_story(load(STALE_READ_AT_N1, leaders=[(0, "n3"), (2.5, "n2")]))
+    assert "3.110 s: wrong response: n1 (the last node seen to lead was n2) returned 1." in story.lines
+
+
 def test_custom_fault_is_named_with_what_it_observed(load):
     fault = node_fault("reshard", ["n3"], 4, 5, observed="a slot moved")
     fault.phases[0].evidence["mechanism"] = CUSTOM_FAULT_MECHANISM
