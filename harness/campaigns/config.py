@@ -121,7 +121,7 @@ def read_campaign(path: Path) -> Campaign:
     try:
         campaign = msgspec.toml.decode(path.read_bytes(), type=Campaign)
     except OSError as error:
-        raise UsageError(f"cannot read the campaign {path}: {error.strerror}") from error
+        raise UsageError(f"cannot read the campaign {path}: {error.strerror}; {EXAMPLE_HINT}") from error
     except UnicodeDecodeError as error:
         raise UsageError(f"{path} is not text: {error}") from error
     except msgspec.ValidationError as error:

@@ -52,10 +52,10 @@ Exit status: as for `run`, by the worst outcome: violation, then infrastructure,
 not count.
 
 Examples:
-  splitbrain campaign campaigns/smoke.toml
-  splitbrain campaign campaigns/nightly.toml --out my-results
-  splitbrain campaign campaigns/hunt.toml --system etcd,zookeeper --jobs 2
-  splitbrain campaign campaigns/nightly.toml --workers tcp://10.0.0.5:8786
+  splitbrain campaign nightly.toml
+  splitbrain campaign nightly.toml --out my-results
+  splitbrain campaign nightly.toml --system etcd,zookeeper --jobs 2
+  splitbrain campaign nightly.toml --workers tcp://10.0.0.5:8786
 """
 
 SystemsOption = Annotated[
@@ -73,7 +73,7 @@ JobsOption = Annotated[
 
 
 def run_test_campaign(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The campaign's file, such as campaigns/smoke.toml.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The campaign's file; see docs/campaigns.md.")],
     out: ResultsOption = "results",
     fresh: Annotated[
         bool, typer.Option("--fresh", help="Start from the beginning instead of resuming an interrupted campaign.")

@@ -170,7 +170,8 @@ def _project_repository() -> Repository:
     Its top level must be Splitbrain's own folder. If Splitbrain is installed inside a user's project, git would
     otherwise find that project's repository in a parent folder.
     """
-    return Repository(PROJECT_ROOT, "Splitbrain", must_be_top_level=True)
+    advice = "for the built-in store, use ./splitbrain in a clone; for your own store, add --system"
+    return Repository(PROJECT_ROOT, "Splitbrain", must_be_top_level=True, advice=advice)
 
 
 def resolve_build(text: str, cluster: str) -> NodeBuild:

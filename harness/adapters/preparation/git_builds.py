@@ -43,6 +43,8 @@ class Repository(msgspec.Struct, frozen=True):
     """The name of the project in error messages, such as "Splitbrain"."""
     must_be_top_level: bool = False
     """Whether the folder must be the root of the clone."""
+    advice: str = ""
+    """What to do if the folder is no clone."""
 
     def run_git(self, *words: str, check: bool = True, folder: Path | None = None) -> subprocess.CompletedProcess[str]:
         """Runs git in `folder`, which defaults to the store's source folder.
@@ -80,9 +82,8 @@ class Repository(msgspec.Struct, frozen=True):
         if shutil.which("git") is None:
             raise ClusterError(f"the build git:{name} needs git, and there is none on PATH: install it")
         if reason := self.explain_missing_clone():
-            raise UsageError(
-                f"the build git:{name} needs a git clone of {self.project_name}, and {self.folder} is not one: {reason}"
-            )
+            problem = f"the build git:{name} needs a git clone of {self.project_name}, and {self.folder} is not one"
+            raise UsageError(f"{problem}: {reason}\n{self.advice}".rstrip())
         process = self.run_git(
             "rev-parse", "--verify", "--quiet", "--end-of-options", f"{name}^{{commit}}", check=False
         )

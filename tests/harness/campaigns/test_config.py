@@ -49,7 +49,7 @@ def test_invalid_campaign_file_is_rejected_with_its_path_and_the_mistake(
 
 
 def test_missing_or_binary_campaign_file_is_a_usage_error(tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match="cannot read the campaign"):
+    with pytest.raises(UsageError, match=r"cannot read the campaign.*smoke.toml of the repository"):
         read_campaign(tmp_path / "absent.toml")
     (tmp_path / "binary.toml").write_bytes(b"\xff\xfe\x00")
     with pytest.raises(UsageError, match=r"binary\.toml"):

@@ -177,7 +177,7 @@ def test_shallow_clone_error_says_how_to_fetch_the_rest(
 
 def test_git_build_outside_a_clone_is_a_usage_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(builds, "PROJECT_ROOT", tmp_path)
-    with pytest.raises(UsageError, match="needs a git clone"):
+    with pytest.raises(UsageError, match=r"(?s)needs a git clone.*use \./splitbrain in a clone"):
         resolve_build("git:HEAD", "local")
 
 
