@@ -73,7 +73,8 @@ class DaskPool(WorkerPool):
             raise ClusterError(f"cannot reach a scheduler at {address}: {error}") from error
         source_zip = zip_source_tree()
         self._source_digest = hashlib.sha256(source_zip).hexdigest()[:16]
-        self._source_future = self._client.scatter(source_zip, broadcast=True)
+        # Dask can repeat a task. Scattered data would be lost with the workers that hold it, and cancel all jobs.
+        self._source_future = self._client.submit(bytes, source_zip, key=f"source-{self._source_digest}")
         self._out = out
         self._jobs_by_future: dict[Any, Job] = {}
         self._log_message = log_message

@@ -161,6 +161,26 @@ def test_campaigns_with_the_same_name_on_one_scheduler_get_their_own_results(
             assert all(result.rows[0].run == Path(result.record.run).name for result in results)
 
 
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_jobs_run_after_the_only_worker_with_the_source_is_lost(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dask_task, "run_job_on_worker", run_fake_job_on_worker)
+    with (
+        start_in_process_dask_cluster(1, {"sim": 1}) as cluster,
+        closing(DaskPool(cluster.scheduler_address, tmp_path, ignore_message)) as pool,
+    ):
+        pool.submit_job(Job(0, 1, Plan(cluster="sim", seed=1, name="nightly"), (1,)))
+        wait_for_all_results(pool)
+        (first_worker,) = cluster.scheduler.workers
+        cluster.scale(2)
+        cluster.wait_for_workers(2)
+        cluster.sync(cluster.scheduler.remove_worker, first_worker, stimulus_id="lost")
+        pool.submit_job(Job(0, 2, Plan(cluster="sim", seed=2, name="nightly"), (2,)))
+        assert [result.record.outcome for result in wait_for_all_results(pool)] == [Outcome.PASS]
+
+
 def run_fake_job_once_released(source_zip: bytes, digest: str, job_json: bytes, timeout: float) -> tuple[bytes, bytes]:
     folder = Path(msgspec.json.decode(job_json, type=Job).plan.out)
     (folder / "started").touch()
