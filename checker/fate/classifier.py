@@ -362,8 +362,12 @@ class Classifier:
             return case.decide(Anomaly.DIVERGED, "The node has gone on without it, as it did for other updates.")
         if is_final and not forks and self._has_plausible_final_read(case):
             return case._replace(reason="Only some final reads lack it. Those nodes still lag, or have diverged.")
+        if is_final and not forks and self._comes_and_goes(case):
+            return case._replace(reason="Some final reads have it and others lack it, also at the same node.")
         if is_final and (forks or not (unasked and may_lag)):
-            return case.decide(Anomaly.LOST, f"No final read has it{limit}.", is_proved=True)
+            was_read = case.miss.last_sighting is not None and self.is_final(case.miss.last_sighting)
+            reason = "The last final reads lack it" if was_read else "No final read has it"
+            return case.decide(Anomaly.LOST, f"{reason}{limit}.", is_proved=True)
         if forks and (len(case.wrong) > 1 or forks[0].op.f != "read"):
             reason = f"Later updates were applied to a value without it, and it was never seen again{limit}."
             return case.decide(Anomaly.LOST, reason, is_proved=True)
@@ -388,6 +392,16 @@ class Classifier:
     def _has_plausible_final_read(self, case: Case) -> bool:
         lasts = self.last_responses[case.key]
         return any(self.is_final(last) and last not in self._wrong_responses for last in lasts)
+
+    def _comes_and_goes(self, case: Case) -> bool:
+        """Checks whether the healed node showed the update during its last miss, or between two misses."""
+        sighting, last = case.miss.last_sighting, case.wrong[-1].op
+        if sighting is None or not self.is_final(sighting) or sighting.op.node != last.node:
+            return False
+        return get_end(sighting.op) > last.invoked or any(
+            self.is_final(wrong) and wrong.op.node == last.node and case.miss.is_seen_after(wrong)
+            for wrong in case.miss.wrong
+        )
 
     def _is_confirmed(self, case: Case, append: Op) -> bool:
         """Checks that more than some replica put an append onto an old value. Only reads tell what an append found."""

@@ -48,6 +48,7 @@ def find_fate(model: str, script: str) -> Fate:
         ("register", "1w1 1w2 2r1 1w3 1R3 2R3", "undecided"),
         ("register", "1w1 1w2 2r1 2r1", "undecided"),  # n1 may still have it.
         ("register", "1w1 1w2 2r1 2R1", "lost"),
+        ("register", "1w1 1w2 1R1 1R2 1R1", "stale"),  # The update comes and goes.
         ("register", "1w1 1w2 2r1 2r2 1w3 2R2", "stale"),  # Only a node that is known to lag was read.
         ("register", "1w1 1w2 1r1 1r1 1r1 1r2 1w3 1r2 1r2 1r2", "stale"),  # The history just ends.
         ("register", "1w1 1w2 1r2 1r1 1r1 1r1 1r1 1w3 1R3", "lost"),
@@ -97,6 +98,19 @@ def find_fate(model: str, script: str) -> Fate:
 )
 def test_anomaly(model: str, script: str, anomaly: str) -> None:
     assert find_fate(model, script).anomaly == anomaly
+
+
+def test_loss_is_not_claimed_if_a_concurrent_final_read_has_the_update() -> None:
+    *events, good_end, wrong_start, wrong_end = parse_events("1w1 1w2 1R2 1R1")
+    history = History.from_events(
+        {**event, "i": index} for index, event in enumerate([*events, wrong_start, wrong_end, good_end])
+    )
+    assert check(history, make_model("register")).fate.anomaly is Anomaly.UNDECIDED
+
+
+def test_loss_does_not_deny_an_earlier_final_read_with_the_update() -> None:
+    fate = find_fate("register", "1w1 1w2 1R2 1R1 1R1")
+    assert (fate.anomaly, fate.reason) == (Anomaly.LOST, "The last final reads lack it.")
 
 
 def test_loss_is_not_claimed_if_the_node_that_had_the_update_is_unknown() -> None:
