@@ -347,47 +347,56 @@ class Classifier:
 
     def _classify_unseen(self, case: Case) -> Case:
         """Classifies responses after which no response shows the update."""
-        nodes = _collect_nodes(case.wrong)
-        unasked = case.list_unasked_holders()
-        forks = [fork for fork in case.list_forks() if fork.op.f != "append" or self._is_confirmed(case, fork.op)]
-        is_final = self.is_final(case.wrong[-1])
-        may_lag = nodes <= self._lagging_nodes
-        lasts = self.last_responses[case.key]
-        observed = {str(last.op.node) for last in lasts if last.op.invoked >= case.wrong[0].op.invoked}
-        unobserved = [node for node in unasked if node not in observed]
-        limit = f"; {' and '.join(unobserved)} had it, and served no further read" if unobserved else ""
         if case.miss.disputed.issuperset(case.wrong):
             return case._replace(reason="Two writes were concurrent, and the responses disagree on which came last.")
-        if forks and not is_final and None not in nodes and nodes <= self._diverged_nodes:
+        forks = [fork for fork in case.list_forks() if fork.op.f != "append" or self._is_confirmed(case, fork.op)]
+        if self.is_final(case.wrong[-1]):
+            if not forks and self._has_plausible_final_read(case):
+                return case._replace(reason="Only some final reads lack it. Those nodes still lag, or have diverged.")
+            if not forks and self._comes_and_goes(case):
+                return case._replace(reason="Some final reads have it and others lack it, also at the same node.")
+            if forks or not (case.list_unasked_holders() and self._may_lag(case)):
+                was_read = case.miss.last_sighting is not None and self.is_final(case.miss.last_sighting)
+                reason = "The last final reads lack it" if was_read else "No final read has it"
+                return case.decide(Anomaly.LOST, f"{reason}{self._describe_unobserved_holders(case)}.", is_proved=True)
+        return self._classify_by_forks(case, forks) if forks else self._classify_by_duration(case)
+
+    def _classify_by_forks(self, case: Case, forks: list[Response]) -> Case:
+        nodes = _collect_nodes(case.wrong)
+        if None not in nodes and nodes <= self._diverged_nodes:
             return case.decide(Anomaly.DIVERGED, "The node has gone on without it, as it did for other updates.")
-        if is_final and not forks and self._has_plausible_final_read(case):
-            return case._replace(reason="Only some final reads lack it. Those nodes still lag, or have diverged.")
-        if is_final and not forks and self._comes_and_goes(case):
-            return case._replace(reason="Some final reads have it and others lack it, also at the same node.")
-        if is_final and (forks or not (unasked and may_lag)):
-            was_read = case.miss.last_sighting is not None and self.is_final(case.miss.last_sighting)
-            reason = "The last final reads lack it" if was_read else "No final read has it"
-            return case.decide(Anomaly.LOST, f"{reason}{limit}.", is_proved=True)
-        if forks and (len(case.wrong) > 1 or forks[0].op.f != "read"):
-            reason = f"Later updates were applied to a value without it, and it was never seen again{limit}."
-            return case.decide(Anomaly.LOST, reason, is_proved=True)
-        is_last = case.wrong[-1] is case.trace.responses[-1]
-        if forks and is_last and case.collect_holders() == nodes and None not in nodes:
+        if len(case.wrong) > 1 or forks[0].op.f != "read":
+            reason = "Later updates were applied to a value without it, and it was never seen again"
+            return case.decide(Anomaly.LOST, f"{reason}{self._describe_unobserved_holders(case)}.", is_proved=True)
+        if case.wrong[-1] is case.trace.responses[-1] and case.collect_holders() == nodes and None not in nodes:
             return case.decide(Anomaly.LOST, "The node that last had it went on without it, and it was not seen again.")
-        if forks:
-            return case.decide(Anomaly.DIVERGED, "The response is no earlier state of the key.")
+        return case.decide(Anomaly.DIVERGED, "The response is no earlier state of the key.")
+
+    def _classify_by_duration(self, case: Case) -> Case:
+        unasked = case.list_unasked_holders()
+        is_last = case.wrong[-1] is case.trace.responses[-1]
         if not unasked and self._is_persistent(case, is_last=is_last):
             reason = f"{len(case.wrong):,} responses in a row lack it, and it was never seen again."
             return case.decide(Anomaly.LOST, reason)
-        if may_lag and not is_final and _measure_duration(case) <= _LAG_FACTOR * self._longest_lag:
-            return case.decide(
-                Anomaly.STALE, "It was not seen again, but other responses of this node were stale for about as long."
-            )
+        is_short = _measure_duration(case) <= _LAG_FACTOR * self._longest_lag
+        if is_short and self._may_lag(case) and not self.is_final(case.wrong[-1]):
+            reason = "It was not seen again, but the node served other stale reads, and may have lagged here too."
+            return case.decide(Anomaly.STALE, reason)
         if not is_last:
             return case._replace(reason="Later updates hide whether the store still had it.")
         if unasked:
             return case._replace(reason=f"The key was not read again at {' or '.join(unasked)}, which had it.")
         return case._replace(reason="The key was not read long enough to show whether the store still had it.")
+
+    def _may_lag(self, case: Case) -> bool:
+        return _collect_nodes(case.wrong) <= self._lagging_nodes
+
+    def _describe_unobserved_holders(self, case: Case) -> str:
+        """Returns a clause that limits the claim of a loss, or nothing."""
+        lasts = self.last_responses[case.key]
+        observed = {str(last.op.node) for last in lasts if last.op.invoked >= case.wrong[0].op.invoked}
+        unobserved = [node for node in case.list_unasked_holders() if node not in observed]
+        return f"; {' and '.join(unobserved)} had it, and served no further read" if unobserved else ""
 
     def _has_plausible_final_read(self, case: Case) -> bool:
         lasts = self.last_responses[case.key]

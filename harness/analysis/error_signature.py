@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -31,6 +32,11 @@ LEADING_TIMESTAMP = re.compile(r"^[\s#:=,.-]+")
 JAVA_PACKAGE = re.compile(r"\b(?:[a-z][a-z\d]*\.){2,}(?=[A-Z])")
 
 
+class ErrorSignatures(NamedTuple):
+    current: str
+    earlier: str = ""  # the signature before 1.0, if it was another; stored files still have it
+
+
 def error_signature(message: str, frame: str | None = None) -> str:
     """Removes the parts of an error message that differ between occurrences of the same error.
 
@@ -42,10 +48,10 @@ def error_signature(message: str, frame: str | None = None) -> str:
     return _mask_error(message, frame, (*VARIABLE_PARTS, SHORT_HEX_NUMBER))
 
 
-def compute_earlier_error_signature(message: str, frame: str | None = None, *, was_cut: bool = True) -> str:
-    """Returns what `error_signature` returned before 1.0, or "" if that is the same. Stored files still have it."""
+def compute_error_signatures(message: str, frame: str | None = None, *, was_cut: bool = True) -> ErrorSignatures:
+    current = error_signature(message, frame)
     earlier = _mask_error(message[:EARLIER_MESSAGE_LENGTH] if was_cut else message, frame, VARIABLE_PARTS)
-    return "" if earlier == error_signature(message, frame) else earlier
+    return ErrorSignatures(current, "" if earlier == current else earlier)
 
 
 def _mask_error(message: str, frame: str | None, variable_parts: Sequence[re.Pattern[str]]) -> str:

@@ -17,7 +17,7 @@ from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
     make_finding_for_corrupted_node,
 )
-from splitbrain.harness.analysis.error_signature import compute_earlier_error_signature, error_signature
+from splitbrain.harness.analysis.error_signature import compute_error_signatures
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.logged_errors import find_error_of_unresponsive_node
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
@@ -124,7 +124,7 @@ def _finding_with_logged_error(log: RunLog, node: str, error: str, *, is_proved:
     if not is_proved:
         return Finding(Outcome.INCONCLUSIVE, Check.UNRESPONSIVE_NODE, node=node, evidence=evidence)
     evidence += f"\n{_describe_missing_reads(log)}"
-    part, earlier = error_signature(error), compute_earlier_error_signature(error)
+    part, earlier = compute_error_signatures(error)
     return Finding(
         Outcome.VIOLATION, Check.LIVENESS, "reads", part, node=node, evidence=evidence, earlier_error=earlier
     )

@@ -20,7 +20,7 @@ from collections.abc import Collection, Iterator, Mapping
 import msgspec
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities
-from splitbrain.harness.analysis.error_signature import compute_earlier_error_signature, error_signature
+from splitbrain.harness.analysis.error_signature import compute_error_signatures, error_signature
 from splitbrain.harness.analysis.failure_signature import find_rust_error_kind
 from splitbrain.harness.analysis.fault_history import (
     is_exit_justified_by_fault,
@@ -102,8 +102,7 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> list
         occurrences.setdefault((signature, find_rust_error_kind(signature, logged.error.message)), []).append(logged)
     for finding in reported_exits:
         occurrences.pop((finding.part, find_rust_error_kind(finding.part, finding.evidence)), None)
-    distinct = list(occurrences.items())[:MAX_FINDINGS]
-    return [_logged_error_finding(signature, same_errors) for (signature, _), same_errors in distinct]
+    return [_logged_error_finding(same_errors) for same_errors in list(occurrences.values())[:MAX_FINDINGS]]
 
 
 def _scan_node_log(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpan]) -> Iterator[LoggedError]:
@@ -127,7 +126,7 @@ def _scan_node_log(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpa
                 break
 
 
-def _logged_error_finding(signature: str, occurrences: list[LoggedError]) -> Finding:
+def _logged_error_finding(occurrences: list[LoggedError]) -> Finding:
     first = occurrences[0]
     when = f"at {first.at_ns / SECOND:.1f} s" if first.at_ns >= 0 else "before the load began"
     lines = [f"{first.node} logged an error {when}", f"`{first.error.message}`"]
@@ -141,7 +140,7 @@ def _logged_error_finding(signature: str, occurrences: list[LoggedError]) -> Fin
         f"if this error is harmless, add {suggest_ignore_pattern(first.error)!r} to `log_ignore` in the adapter"
     )
     evidence = "\n".join(lines)
-    earlier = compute_earlier_error_signature(first.error.message, first.error.frame)
+    signature, earlier = compute_error_signatures(first.error.message, first.error.frame)
     return Finding(
         Outcome.VIOLATION,
         Check.LOG,

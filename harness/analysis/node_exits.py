@@ -19,7 +19,7 @@ from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
     make_finding_for_corrupted_node,
 )
-from splitbrain.harness.analysis.error_signature import compute_earlier_error_signature, error_signature
+from splitbrain.harness.analysis.error_signature import ErrorSignatures, compute_error_signatures
 from splitbrain.harness.analysis.fault_history import (
     find_removed_nodes,
     is_exit_justified_by_fault,
@@ -59,7 +59,7 @@ def record_node_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
         # If a node repeatedly fails to start with the same error, record only the first failure. Its time is the best
         # clue to which fault caused the error.
         earlier_exit = log.failed_starts.get(event.node)
-        if earlier_exit is None or _exit_signature(earlier_exit) != _exit_signature(node_exit):
+        if earlier_exit is None or _exit_signatures(earlier_exit).current != _exit_signatures(node_exit).current:
             log.failed_starts[event.node] = node_exit
 
 
@@ -91,44 +91,32 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
         lines += [str(describe_crashes(node, crash.parameters)), *FIRST_START_FACTS]
     if node in find_corrupted_nodes(log, at_ns):
         return make_finding_for_corrupted_node(node, lines, at_ns)
+    signatures = _exit_signatures(node_exit)
     return Finding(
         Outcome.VIOLATION,
         Check.EXIT,
-        part=_exit_signature(node_exit),
+        part=signatures.current,
         node=node,
         evidence="\n".join(lines),
         at_ns=at_ns,
-        earlier_error=_earlier_exit_signature(node_exit),
+        earlier_error=signatures.earlier,
     )
 
 
-def _exit_signature(node_exit: NodeExit) -> str:
-    """Returns a label for the cause of a node's exit. Exits with the same cause get the same label."""
-    code = node_exit.fields.get("code") or 0
-    if (error := _find_exit_error(node_exit)) is None:
-        return f"signal {abs(code) % SHELL_SIGNAL_OFFSET}"
-    return error_signature(*error) or f"status {code}"
-
-
-def _earlier_exit_signature(node_exit: NodeExit) -> str:
-    if (error := _find_exit_error(node_exit)) is None:
-        return ""
-    message, frame = error
-    return compute_earlier_error_signature(message, frame, was_cut=message == node_exit.fields.get("first_error"))
-
-
-def _find_exit_error(node_exit: NodeExit) -> tuple[str, str | None] | None:
-    """Returns the message and the stack frame that identify an exit, or None if its signal does."""
+def _exit_signatures(node_exit: NodeExit) -> ErrorSignatures:
+    """Returns the labels for the cause of a node's exit. Exits with the same cause get the same labels."""
     fields = node_exit.fields
-    error, code = fields.get("first_error"), fields.get("code") or 0
+    first_error, code = fields.get("first_error"), fields.get("code") or 0
+    error, frame = first_error, None
     if error is not None and CRASH_LINE.search(error):
-        return error, fields.get("error_frame")
-    # A process that is killed by a signal cannot log why, so its last log lines would be unrelated.
-    if code < 0 or code in SHELL_SIGNAL_EXIT_CODES:
-        return None
-    if error is None or NETWORK_ERROR.search(error):
+        frame = fields.get("error_frame")
+    elif code < 0 or code in SHELL_SIGNAL_EXIT_CODES:
+        # A process that is killed by a signal cannot log why, so its last log lines would be unrelated.
+        return ErrorSignatures(f"signal {abs(code) % SHELL_SIGNAL_OFFSET}")
+    elif error is None or NETWORK_ERROR.search(error):
         error = next((line for line in reversed(fields.get("last_lines", ())) if line.strip()), "")
-    return error, None
+    current, earlier = compute_error_signatures(error, frame, was_cut=error == first_error)
+    return ErrorSignatures(current or f"status {code}", earlier)
 
 
 def _has_crashed_while_serving(event: NodeEvent) -> bool:

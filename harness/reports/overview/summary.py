@@ -151,7 +151,7 @@ def _summarize_symptoms(run: RunFiles) -> list[str]:
     names = [kind for kind in kinds if kind not in reported]
     if len(names) > MAX_SYMPTOMS:
         names[MAX_SYMPTOMS - 1 :] = [f"{len(names) - MAX_SYMPTOMS + 1} more"]
-    return [f"presumed symptoms (see run.json): {join_with_and(names)}"] if names else []
+    return [f"presumably effects of this violation (see run.json): {join_with_and(names)}"] if names else []
 
 
 def _name_kind(finding: Finding) -> str:

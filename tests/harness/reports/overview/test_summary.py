@@ -104,7 +104,7 @@ def test_symptoms_are_named_and_their_checks_are_explained(tmp_path):
     run.metadata["symptoms"] = [{**common, "rule": rule} for rule in ("lost-write", "wrong-entry", "wrong-entry")]
     verdict = {"workload": "ordered", "verdict": "invalid", "reason": "It listed b.", "per_key": []}
     (run.folder / "checks" / "ordered.json").write_text(json.dumps(verdict))
-    assert build_overview(run).other_violations == ["presumed symptoms (see run.json): wrong-entry"]
+    assert build_overview(run).other_violations == ["presumably effects of this violation (see run.json): wrong-entry"]
     explained, _, other = render_report(run.folder).partition("<b>ordered</b>")
     row = other.partition("</tr>")[0]
     assert "as explained above" in explained
