@@ -6,7 +6,7 @@
 | is at some nodes in the end, and others have gone on without it | diverged |
 | is never seen again, and the final reads miss it, or the store has gone on without it | lost |
 | is never seen again, and the nodes that had it keep missing it for longer than reads ever lagged | lost |
-| anything else | undecided, unless other keys show that the node lagged |
+| anything else, such as one that comes and goes in the final reads | undecided, unless other keys show a lag |
 
 Two findings withdraw such a name. A miss is *overtaken* if its node had already shown a later update of any key, which
 a node that merely lags cannot do: it may have skipped the update. The reads are *frozen* if they show no update from
@@ -41,6 +41,8 @@ _MIN_UPDATES_BEHIND = 20
 """A node that shows none of this many consecutive updates, of any key, has fallen behind as a whole."""
 _MIN_FINAL_LAG = 10
 """A node whose final reads are fewer updates behind may just as well have skipped those."""
+_MIN_READS_AFTER_FLICKER = 10
+"""If an update came and went in the final reads of a node, this many in a row must lack it to show a loss."""
 _MAX_COMPARED_CASES = 8
 """Comparing a case with all other keys takes a pass over the history."""
 _MAX_RECENT_SIGHTINGS = 200
@@ -235,6 +237,9 @@ class Classifier:
             seen = seen._replace(reason="Only some final reads have it. The other nodes still lag, or have diverged.")
         elif is_kept:
             seen = seen.decide(Anomaly.STALE, "A final read has the update, but some nodes still lagged at the end.")
+        elif unseen.wrong:
+            reason = "A later response shows the update. After that it is missing again, and may have been lost."
+            seen = seen.decide(Anomaly.STALE, reason)
         else:
             seen = seen.decide(Anomaly.STALE, "The update was not lost: a later response shows it.")
         return [part for part in (seen, unseen) if part.wrong]
@@ -354,7 +359,7 @@ class Classifier:
             if not forks and self._has_plausible_final_read(case):
                 return case._replace(reason="Only some final reads lack it. Those nodes still lag, or have diverged.")
             if not forks and self._comes_and_goes(case):
-                return case._replace(reason="Some final reads have it and others lack it, also at the same node.")
+                return case._replace(reason="It came and went in the final reads, and the last ones lack it.")
             if forks or not (case.list_unasked_holders() and self._may_lag(case)):
                 was_read = case.miss.last_sighting is not None and self.is_final(case.miss.last_sighting)
                 reason = "The last final reads lack it" if was_read else "No final read has it"
@@ -404,13 +409,14 @@ class Classifier:
 
     def _comes_and_goes(self, case: Case) -> bool:
         """Checks whether the healed node showed the update during its last miss, or between two misses."""
-        sighting, last = case.miss.last_sighting, case.wrong[-1].op
-        if sighting is None or not self.is_final(sighting) or sighting.op.node != last.node:
+        sighting = case.miss.last_sighting
+        if sighting is None or not self.is_final(sighting):
             return False
-        return get_end(sighting.op) > last.invoked or any(
-            self.is_final(wrong) and wrong.op.node == last.node and case.miss.is_seen_after(wrong)
-            for wrong in case.miss.wrong
-        )
+        misses = [wrong for wrong in case.miss.wrong if self.is_final(wrong) and wrong.op.node == sighting.op.node]
+        later = [wrong for wrong in misses if not case.miss.is_seen_after(wrong)]
+        if not later or len(later) >= _MIN_READS_AFTER_FLICKER:
+            return False
+        return len(later) < len(misses) or get_end(sighting.op) > later[-1].op.invoked
 
     def _is_confirmed(self, case: Case, append: Op) -> bool:
         """Checks that more than some replica put an append onto an old value. Only reads tell what an append found."""

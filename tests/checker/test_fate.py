@@ -49,6 +49,8 @@ def find_fate(model: str, script: str) -> Fate:
         ("register", "1w1 1w2 2r1 2r1", "undecided"),  # n1 may still have it.
         ("register", "1w1 1w2 2r1 2R1", "lost"),
         ("register", "1w1 1w2 1R1 1R2 1R1", "stale"),  # The update comes and goes.
+        ("register", "1w1 1w2 2R1 2R2 2R1 1R1", "stale"),
+        ("register", f"1w1 1w2 1R1 1R2 {'1R1 ' * 10}", "lost"),
         ("register", "1w1 1w2 2r1 2r2 1w3 2R2", "stale"),  # Only a node that is known to lag was read.
         ("register", "1w1 1w2 1r1 1r1 1r1 1r2 1w3 1r2 1r2 1r2", "stale"),  # The history just ends.
         ("register", "1w1 1w2 1r2 1r1 1r1 1r1 1r1 1w3 1R3", "lost"),
@@ -106,6 +108,11 @@ def test_loss_is_not_claimed_if_a_concurrent_final_read_has_the_update() -> None
         {**event, "i": index} for index, event in enumerate([*events, wrong_start, wrong_end, good_end])
     )
     assert check(history, make_model("register")).fate.anomaly is Anomaly.UNDECIDED
+
+
+def test_stale_read_does_not_rule_out_a_loss_if_the_update_is_missing_again() -> None:
+    assert find_fate("register", "1w1 1w2 1R1 1R2 1R1").reason.endswith("may have been lost.")
+    assert find_fate("register", "1w1 1w2 1R1 1R2").reason.startswith("The update was not lost")
 
 
 def test_loss_does_not_deny_an_earlier_final_read_with_the_update() -> None:
