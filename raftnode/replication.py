@@ -260,7 +260,9 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
         if progress.snapshot is None:
             _on_rejection(core, progress, message)
         return
-    if progress.probing:
+    # An outdated acknowledgement must not end the probing. If messages are reordered, such acknowledgements alternate
+    # with rejections, and each would make the leader send a whole window again.
+    if progress.probing and message.match >= progress.match:
         progress.probing = progress.probe_sent = False
         core.needs_broadcast = True
     progress.recheck_round = 0
