@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import time
 
 import pytest
 
@@ -19,8 +18,7 @@ from tests.support.source_tree import ROOT
 
 DETECTIONS = read_bug_detection_stats()
 FOUND_BUGS = [pytest.param(row, id=row.bug) for row in DETECTIONS if row.found]
-# The goal is one second per seed. The limit is higher, because the same work takes more CPU time on a busy core.
-MAX_CPU_SECONDS = 3.0
+MAX_EVENTS = 100_000  # Many tests simulate the recorded seeds, so these must be short.
 
 
 def test_table_has_exactly_one_row_for_each_planted_bug() -> None:
@@ -40,10 +38,9 @@ def test_simulator_finds_most_planted_bugs_quickly() -> None:
 def test_recorded_seed_of_each_bug_still_has_the_recorded_failure(row: Detection) -> None:
     """After a change to what seeds generate, `python -m benchmarks.bugs --outdated` records new seeds."""
     assert row.seed is not None
-    started = time.process_time()
     simulation = simulate(generate_scenario(chaos_plan_for_bug(row.bug, row.seed)))
     assert simulation.failure == row.failure, simulation.analysis.findings
-    assert time.process_time() - started < MAX_CPU_SECONDS
+    assert simulation.event_count < MAX_EVENTS
 
 
 @pytest.mark.thorough
