@@ -238,7 +238,7 @@ class Classifier:
         elif is_kept:
             seen = seen.decide(Anomaly.STALE, "A final read has the update, but some nodes still lagged at the end.")
         elif unseen.wrong:
-            reason = "A later response shows the update. After that it is missing again, and may have been lost."
+            reason = "A later response shows the update, but none after the last miss, so it may also have been lost."
             seen = seen.decide(Anomaly.STALE, reason)
         else:
             seen = seen.decide(Anomaly.STALE, "The update was not lost: a later response shows it.")
@@ -414,9 +414,10 @@ class Classifier:
             return False
         misses = [wrong for wrong in case.miss.wrong if self.is_final(wrong) and wrong.op.node == sighting.op.node]
         later = [wrong for wrong in misses if not case.miss.is_seen_after(wrong)]
-        if not later or len(later) >= _MIN_READS_AFTER_FLICKER:
+        if not later:
             return False
-        return len(later) < len(misses) or get_end(sighting.op) > later[-1].op.invoked
+        is_concurrent = get_end(sighting.op) > later[-1].op.invoked
+        return is_concurrent or len(later) < min(len(misses), _MIN_READS_AFTER_FLICKER)
 
     def _is_confirmed(self, case: Case, append: Op) -> bool:
         """Checks that more than some replica put an append onto an old value. Only reads tell what an append found."""

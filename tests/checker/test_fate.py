@@ -102,16 +102,16 @@ def test_anomaly(model: str, script: str, anomaly: str) -> None:
     assert find_fate(model, script).anomaly == anomaly
 
 
-def test_loss_is_not_claimed_if_a_concurrent_final_read_has_the_update() -> None:
-    *events, good_end, wrong_start, wrong_end = parse_events("1w1 1w2 1R2 1R1")
-    history = History.from_events(
-        {**event, "i": index} for index, event in enumerate([*events, wrong_start, wrong_end, good_end])
-    )
+@pytest.mark.parametrize("miss_count", [1, 10])
+def test_loss_is_not_claimed_if_a_concurrent_final_read_has_the_update(miss_count: int) -> None:
+    events = parse_events("1w1 1w2 1R2" + " 1R1" * miss_count)
+    events.append(events.pop(5))  # The read that has the update returns last.
+    history = History.from_events({**event, "i": index} for index, event in enumerate(events))
     assert check(history, make_model("register")).fate.anomaly is Anomaly.UNDECIDED
 
 
 def test_stale_read_does_not_rule_out_a_loss_if_the_update_is_missing_again() -> None:
-    assert find_fate("register", "1w1 1w2 1R1 1R2 1R1").reason.endswith("may have been lost.")
+    assert find_fate("register", "1w1 1w2 1R1 1R2 1R1").reason.endswith("may also have been lost.")
     assert find_fate("register", "1w1 1w2 1R1 1R2").reason.startswith("The update was not lost")
 
 
