@@ -50,6 +50,8 @@ AIMED_FAULTS_NOTE = """\
 To aim a fault at a role or a node, write TYPE:ROLE or TYPE:NODE, and optionally a kind: kill:cache, pause:n2,
 kill:db:leader. partition:app/cache cuts the links between two roles or nodes."""
 
+MIN_TABLE_WIDTH = 160  # In a narrower terminal, the table of measurements would split most of its words.
+
 ListEntry = dict[str, str | list[str]]
 """One item that `splitbrain list` prints. Its keys serve as JSON keys with `--json`, and otherwise as labels."""
 
@@ -94,12 +96,15 @@ def _print_list_entry(entry: ListEntry) -> None:
     labels = Column(style="dim", min_width=9)
     table = Table(labels, "", box=None, show_header=False, pad_edge=False, padding=(0, 2, 0, 0))
     for key, value in entry.items():
-        if key != "name" and value:
+        if key not in {"name", "command"} and value:
             text = ", ".join(value) if isinstance(value, list) else str(value)
             table.add_row(f"  {key.replace('_', ' ')}", escape(text))
     console = make_stdout_console()
     console.print(f"[bold]{entry['name']}[/]")
     console.print(table)
+    if command := entry.get("command"):
+        # The first part of a wrapped command would be a valid command that tests something else.
+        console.print(f"[dim]  command    [/]{escape(str(command))}")
 
 
 def _print_detection_table(*, json: bool) -> None:
@@ -107,12 +112,18 @@ def _print_detection_table(*, json: bool) -> None:
     if json:
         print_json({"bugs": detections})
         return
-    table = Table(*COLUMN_HEADINGS, box=None, pad_edge=False, padding=(0, 2, 0, 0))
-    table.columns[0].no_wrap = True
-    for detection in detections:
-        table.add_row(*map(escape, format_bug_detection_row(detection)))
+    rows = [format_bug_detection_row(detection) for detection in detections]
     console = make_stdout_console()
-    console.print(table)
+    if console.width < MIN_TABLE_WIDTH:
+        for name, *cells in rows:
+            _print_list_entry({"name": name, **dict(zip(COLUMN_HEADINGS[1:], cells, strict=True))})
+    else:
+        columns = [Column(heading, overflow="fold") for heading in COLUMN_HEADINGS]
+        table = Table(*columns, box=None, pad_edge=False, padding=(0, 2, 0, 0))
+        table.columns[0].no_wrap = True
+        for row in rows:
+            table.add_row(*map(escape, row))
+        console.print(table)
     method = "medians of several searches in the simulator, each on one core"
     console.print(f"Measured {format_date_range_and_python_versions(detections)}; {method}.", style="dim")
 

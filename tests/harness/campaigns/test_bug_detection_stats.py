@@ -10,6 +10,7 @@ import pytest
 from benchmarks.bugs import chaos_plan_for_bug
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.campaigns.bug_detection_stats import Detection, read_bug_detection_stats
+from splitbrain.harness.commands.list import MIN_TABLE_WIDTH
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.sim.run import simulate
@@ -69,11 +70,24 @@ def test_documentation_of_planted_bugs_matches_the_table() -> None:
     assert {row.bug for row in DETECTIONS if row.found < row.searches} in sections
 
 
-def test_list_command_prints_the_table(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("COLUMNS", "160")
+def test_list_command_does_not_wrap_commands(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    assert run_command_line(["list", "bugs"]) == 0
+    output = capsys.readouterr().out
+    assert all(bug.command.removeprefix("./splitbrain") in output for bug in BUGS.values())
+
+
+@pytest.mark.parametrize("width", [80, MIN_TABLE_WIDTH])
+def test_list_command_prints_the_table(
+    width: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(width))
     assert run_command_line(["list", "bugs", "--measured"]) == 0
     output = capsys.readouterr().out
     assert all(name in output for name in BUGS)
+    assert "…" not in output
     assert run_command_line(["list", "bugs", "--measured", "--json"]) == 0
     assert [row["bug"] for row in json.loads(capsys.readouterr().out)["bugs"]] == list(BUGS)
     assert run_command_line(["list", "faults", "--measured"]) == 2
