@@ -38,6 +38,7 @@ class Bug:
     number: int  # The bug's number in this project's list of bugs from real systems, or 0 if it is not listed.
     build: Build
     bare: bool  # True if a plain `splitbrain run` finds the bug, without the simulator or extra options.
+    needs_scenario: bool  # True if random runs never trigger the bug, so that it needs a hand-written scenario.
     breaks: str = ""  # The Raft rule that the bug violates, with its section in the Raft paper or thesis.
     caught_by: str = ""  # The workload and faults that expose the bug, or the simulator invariant that detects it.
     source: str = "no known public bug"  # Similar bugs that have been reported in real systems.
@@ -46,6 +47,8 @@ class Bug:
     @property
     def command(self) -> str:
         """Returns the command that demonstrates the bug."""
+        if self.needs_scenario:
+            return f"./splitbrain selftest tests/raftnode/test_bugs.py -k {self.name}"
         command = f"./splitbrain run --build bug:{self.name}"
         if self.workload:
             command += f" --workload {self.workload}"
@@ -61,6 +64,7 @@ def plant_bug(
     limits: Limits = CURRENT.limits,
     *,
     bare: bool = False,
+    needs_scenario: bool = False,
     workload: str = "",
 ) -> Callable[[Callable[P, R]], Bug]:
     """Returns a decorator that turns a faulty function into a deliberately buggy variant of the Raft node.
@@ -76,7 +80,7 @@ def plant_bug(
     def plant(buggy: Callable[P, R]) -> Bug:
         record = replace(getattr(CURRENT, record_name), **{field_name: buggy})
         build = replace(CURRENT, name=f"bug:{name}", limits=limits, **{record_name: record})
-        return Bug(name, number, build, bare, workload=workload)
+        return Bug(name, number, build, bare, needs_scenario, workload=workload)
 
     return plant
 

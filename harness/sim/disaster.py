@@ -96,6 +96,8 @@ def _find_lost_copy(ctx: SimulatedFaultContext, copies: SurvivingCopies) -> Inva
         if leader and _follows_wiped_leader(host, ctx.hosts[leader]):
             message = f"{node}, which has kept its disk, follows {leader}, which it knows to have lost its own"
             return InvariantViolation(RULE, message, node, "follows")
+        if log.base > index:
+            continue  # The node has since committed more, for example after a delayed message, and taken a snapshot.
         if log.last_index < index or log.digest_at(index) != digest:
             message = f"{node} has kept its disk, and lost what was committed up to index {index}"
             return InvariantViolation(RULE, message, node, "lost")

@@ -70,6 +70,10 @@ def test_correct_build_passes_under_chaos(workload: str) -> None:
     assert_passes(workload, 1000)
 
 
+def test_node_that_takes_a_snapshot_after_the_others_lost_their_disks_has_kept_its_copy() -> None:
+    assert_passes("unique-ids", 46)
+
+
 @pytest.mark.thorough
 @pytest.mark.parametrize("workload", SUPPORTED_WORKLOADS)
 def test_correct_build_passes_under_chaos_with_many_seeds(workload: str) -> None:
