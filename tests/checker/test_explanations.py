@@ -242,7 +242,7 @@ def test_claimed_overwrite_holds_in_every_linearization() -> None:
     """If the message says that one value overwrote another, every linearization of the prefix must agree."""
     model = REGISTER
     claim_count = 0
-    for operations, verdict in invalid_cases(model, seeds(2500)):
+    for operations, verdict in invalid_cases(model, seeds(4000)):
         claim = re.search(
             r"(?:write|cas from \S+ to|because|:) (\S+) (?:\([^()]*\) )?had overwritten (\S+?):? ", verdict.explanation
         )

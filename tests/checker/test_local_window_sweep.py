@@ -37,7 +37,7 @@ def test_array_code_finds_the_same_failure_and_states_in_small_histories(monkeyp
         assert actual.first_impossible == expected.first_impossible, operations
         assert actual.prefix_length == len(actual.prefix)
         if actual.possible_states_complete and expected.possible_states_complete:
-            assert actual.possible_states == expected.possible_states, operations
+            assert sorted(actual.possible_states) == sorted(expected.possible_states), operations
         core_indices = {row["invoke_index"] for row in actual.core}
         core = [op for op in operations if op.invoke_index in core_indices]
         assert core, actual.explanation
