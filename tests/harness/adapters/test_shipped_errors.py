@@ -390,7 +390,7 @@ def run_single_node(adapter: Any, node: Node) -> Iterator[None]:
     def has_leader() -> bool:
         try:
             return bool(adapter.is_leader(node))
-        except OSError:
+        except (OSError, NotDone):  # It is NotDone if an earlier test has begun an operation in this thread.
             return False
 
     command = [str(word) for word in adapter.command(node, [node])]
