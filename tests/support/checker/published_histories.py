@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import csv
-import gc
 import statistics
 import sys
 import time
@@ -70,7 +69,6 @@ def parse_label(text: str) -> str | None:
 
 def check_history(path: Path, name: str, model: str, label: str | None, budget: Budget) -> PublishedResult:
     """Checks one history. If the file or the model is rejected, the result has the verdict `REFUSED`."""
-    gc.collect()
     start = time.process_time()
     try:
         history = history_loader.load(path)
