@@ -155,6 +155,10 @@ class Classifier:
         return [*self.traces.values(), *others.values()]
 
     @cached_property
+    def _final_responses(self) -> dict[Hashable, list[Response]]:
+        return {key: list(filter(self.is_final, trace.responses)) for key, trace in self.traces.items()}
+
+    @cached_property
     def _sightings(self) -> list[tuple[Op, Op]]:
         """The responses of all keys, each with the newest update that it shows."""
         responses = (response for trace in self._all_traces for response in trace.responses)
@@ -361,8 +365,7 @@ class Classifier:
             if not forks and self._comes_and_goes(case):
                 return case._replace(reason="It came and went in the final reads, and the last ones lack it.")
             if forks or not (case.list_unasked_holders() and self._may_lag(case)):
-                was_read = case.miss.last_sighting is not None and self.is_final(case.miss.last_sighting)
-                reason = "The last final reads lack it" if was_read else "No final read has it"
+                reason = "The last final reads lack it" if self._list_final_sightings(case) else "No final read has it"
                 return case.decide(Anomaly.LOST, f"{reason}{self._describe_unobserved_holders(case)}.", is_proved=True)
         return self._classify_by_forks(case, forks) if forks else self._classify_by_duration(case)
 
@@ -407,17 +410,20 @@ class Classifier:
         lasts = self.last_responses[case.key]
         return any(self.is_final(last) and last not in self._wrong_responses for last in lasts)
 
+    def _list_final_sightings(self, case: Case) -> list[Op]:
+        finals = self._final_responses[case.key]
+        if case.miss.update is None:  # A sum that is too low may lack any of the adds.
+            finals = [final for final in finals if final not in self._wrong_responses]
+        return [final.op for final in finals if case.trace.is_sighting(final, case.miss)]
+
     def _comes_and_goes(self, case: Case) -> bool:
-        """Checks whether the healed node showed the update during its last miss, or between two misses."""
-        sighting = case.miss.last_sighting
-        if sighting is None or not self.is_final(sighting):
-            return False
-        misses = [wrong for wrong in case.miss.wrong if self.is_final(wrong) and wrong.op.node == sighting.op.node]
-        later = [wrong for wrong in misses if not case.miss.is_seen_after(wrong)]
-        if not later:
-            return False
-        is_concurrent = get_end(sighting.op) > later[-1].op.invoked
-        return is_concurrent or len(later) < min(len(misses), _MIN_READS_AFTER_FLICKER)
+        """Checks whether any healed node showed the update during its last miss, or between two misses."""
+        wrong = self._wrong_responses if case.miss.update is None else set(case.miss.wrong)
+        misses = [final.op for final in self._final_responses[case.key] if final in wrong]
+        last_sightings = {sighting.node: sighting for sighting in self._list_final_sightings(case)}
+        return any(
+            _is_flicker(sighting, [op for op in misses if op.node == node]) for node, sighting in last_sightings.items()
+        )
 
     def _is_confirmed(self, case: Case, append: Op) -> bool:
         """Checks that more than some replica put an append onto an old value. Only reads tell what an append found."""
@@ -489,6 +495,14 @@ def has_enough_readers(readers: Collection[int | str], all_readers: Iterable[int
 
 def is_delete(update: Op | None) -> bool:
     return update is not None and update.f in {*DELETES, "remove"}
+
+
+def _is_flicker(sighting: Op, misses: list[Op]) -> bool:
+    """Checks whether a node's last sighting overlaps its last miss, or has earlier misses and few later ones."""
+    later = [miss for miss in misses if get_end(miss) >= sighting.invoked]
+    if not later:
+        return False
+    return get_end(sighting) > later[-1].invoked or len(later) < min(len(misses), _MIN_READS_AFTER_FLICKER)
 
 
 def _mark_possible_skips(cases: list[Case]) -> list[Case]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from itertools import combinations_with_replacement
 from pathlib import Path
 from typing import Any
 
@@ -51,6 +52,7 @@ def find_fate(model: str, script: str) -> Fate:
         ("register", "1w1 1w2 1R1 1R2 1R1", "stale"),  # The update comes and goes.
         ("register", "1w1 1w2 2R1 2R2 2R1 1R1", "stale"),
         ("register", f"1w1 1w2 1R1 1R2 {'1R1 ' * 10}", "lost"),
+        ("counter", "1i1 1i2 1i4 1R3 1R3 1R1", "lost"),  # No read has all adds.
         ("register", "1w1 1w2 2r1 2r2 1w3 2R2", "stale"),  # Only a node that is known to lag was read.
         ("register", "1w1 1w2 1r1 1r1 1r1 1r2 1w3 1r2 1r2 1r2", "stale"),  # The history just ends.
         ("register", "1w1 1w2 1r2 1r1 1r1 1r1 1r1 1w3 1R3", "lost"),
@@ -110,13 +112,26 @@ def test_loss_is_not_claimed_if_a_concurrent_final_read_has_the_update(miss_coun
     assert check(history, make_model("register")).fate.anomaly is Anomaly.UNDECIDED
 
 
+@pytest.mark.parametrize(
+    "model, updates, old, new",
+    [("register", "1w1 1w2", "1", "2"), ("append", "1a1 1a2", "[1]", "[1,2]"), ("counter", "1i1 1i2", "1", "3")],
+)
+@pytest.mark.parametrize("last_misses, anomaly", [(1, Anomaly.STALE), (10, Anomaly.LOST)])
+def test_flicker_at_one_node_counts_whenever_another_node_is_read(model, updates, old, new, last_misses, anomaly):
+    flicker = [f"1R{old}", f"1R{new}", f"1R{old} " * last_misses]
+    for first, second in combinations_with_replacement(range(len(flicker) + 1), 2):
+        reads = [*flicker[:first], f"2R{new}", *flicker[first:second], f"2R{old}", *flicker[second:]]
+        assert find_fate(model, " ".join([updates, *reads])).anomaly is anomaly, reads
+
+
 def test_stale_read_does_not_rule_out_a_loss_if_the_update_is_missing_again() -> None:
     assert find_fate("register", "1w1 1w2 1R1 1R2 1R1").reason.endswith("may also have been lost.")
     assert find_fate("register", "1w1 1w2 1R1 1R2").reason.startswith("The update was not lost")
 
 
-def test_loss_does_not_deny_an_earlier_final_read_with_the_update() -> None:
-    fate = find_fate("register", "1w1 1w2 1R2 1R1 1R1")
+@pytest.mark.parametrize("model, script", [("register", "1w1 1w2 1R2 1R1 1R1"), ("counter", "1i1 1i2 1R3 1R1 1R1")])
+def test_loss_does_not_deny_an_earlier_final_read_with_the_update(model: str, script: str) -> None:
+    fate = find_fate(model, script)
     assert (fate.anomaly, fate.reason) == (Anomaly.LOST, "The last final reads lack it.")
 
 
