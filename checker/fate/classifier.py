@@ -255,7 +255,13 @@ class Classifier:
         if not self.is_final(last):
             return has_gap and case.trace.is_ordered
         # What a node showed before the heal proves nothing: it may have restarted since, and still be catching up.
-        return has_gap or self._newest_seen_since_heal[last.op.invoked] > case.miss.since
+        has_later_update = self._newest_seen_since_heal[last.op.invoked] > case.miss.since
+        return has_gap or (has_later_update and not self._has_shown_overwrite(case, last.op.node))
+
+    def _has_shown_overwrite(self, case: Case, node: str | None) -> bool:
+        """Checks whether a final read at the node had a later value of the register. The node then went back."""
+        sources = (final.source for final in self._final_responses[case.key] if final.op.node == node)
+        return isinstance(case.trace, RegisterTrace) and any(op and op.invoked > case.miss.since for op in sources)
 
     def _may_have_moved_on(self, case: Case, final: Response) -> bool:
         """A counter's sum never shows whether a node has later adds, and registers show only some of their writes."""
@@ -402,7 +408,12 @@ class Classifier:
     def _describe_unobserved_holders(self, case: Case) -> str:
         """Returns a clause that limits the claim of a loss, or nothing."""
         lasts = self.last_responses[case.key]
-        observed = {str(last.op.node) for last in lasts if last.op.invoked >= case.wrong[0].op.invoked}
+        observed = {
+            str(last.op.node)
+            for last in lasts
+            if last.op.invoked >= case.wrong[0].op.invoked
+            or (last.op.invoked > case.miss.since and last in self._wrong_responses)
+        }
         unobserved = [node for node in case.list_unasked_holders() if node not in observed]
         return f"; {' and '.join(unobserved)} had it, and served no further read" if unobserved else ""
 
@@ -410,17 +421,20 @@ class Classifier:
         lasts = self.last_responses[case.key]
         return any(self.is_final(last) and last not in self._wrong_responses for last in lasts)
 
-    def _list_final_sightings(self, case: Case) -> list[Op]:
+    def _list_final_sightings(self, case: Case) -> list[Response]:
         finals = self._final_responses[case.key]
-        if case.miss.update is None:  # A sum that is too low may lack any of the adds.
-            finals = [final for final in finals if final not in self._wrong_responses]
-        return [final.op for final in finals if case.trace.is_sighting(final, case.miss)]
+        if case.miss.update is None:  # A sum does not say which adds it has, so it counts unless it is too low.
+            plausible = (final for final in finals if final not in self._wrong_responses)
+            return [final for final in plausible if final.op.invoked > case.miss.since]
+        return [final for final in finals if case.trace.is_sighting(final, case.miss)]
 
     def _comes_and_goes(self, case: Case) -> bool:
         """Checks whether any healed node showed the update during its last miss, or between two misses."""
-        wrong = self._wrong_responses if case.miss.update is None else set(case.miss.wrong)
-        misses = [final.op for final in self._final_responses[case.key] if final in wrong]
-        last_sightings = {sighting.node: sighting for sighting in self._list_final_sightings(case)}
+        sightings = self._list_final_sightings(case)
+        # A response that lacks several updates may belong to the miss of only one of them.
+        lacking = self._wrong_responses.intersection(self._final_responses[case.key]).difference(sightings)
+        misses = [final.op for final in self._final_responses[case.key] if final in lacking]
+        last_sightings = {sighting.op.node: sighting.op for sighting in sightings}
         return any(
             _is_flicker(sighting, [op for op in misses if op.node == node]) for node, sighting in last_sightings.items()
         )

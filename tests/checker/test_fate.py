@@ -124,6 +124,22 @@ def test_flicker_at_one_node_counts_whenever_another_node_is_read(model, updates
         assert find_fate(model, " ".join([updates, *reads])).anomaly is anomaly, reads
 
 
+@pytest.mark.parametrize(
+    "model, script",
+    [
+        ("counter", "1i1 1i2 1i4? 1R1 1R3 1R1"),
+        ("register", "1w1 1w2 1w3 1R1 1R3 1R1 2R2"),
+        ("register", "1w1 1w2 1w3 1R1 1R3 2R2 1R1"),
+    ],
+)
+def test_other_updates_do_not_hide_a_flicker(model: str, script: str) -> None:
+    assert find_fate(model, script).anomaly in {Anomaly.STALE, Anomaly.UNDECIDED}
+
+
+def test_loss_does_not_deny_a_later_read_that_missed_an_earlier_write_too() -> None:
+    assert find_fate("register", "1w1 1w2 1w3 1R3 1R1 2R2").reason == "The last final reads lack it."
+
+
 def test_stale_read_does_not_rule_out_a_loss_if_the_update_is_missing_again() -> None:
     assert find_fate("register", "1w1 1w2 1R1 1R2 1R1").reason.endswith("may also have been lost.")
     assert find_fate("register", "1w1 1w2 1R1 1R2").reason.startswith("The update was not lost")
