@@ -483,8 +483,8 @@ def keep_configuration_of_truncated_entry(
     "a node that has lost its disk has forgotten its votes and acknowledgements, so it must not vote (paper figure 2)"
 )
 @document_how_detected(
-    "prevote-quorum: a node loses its disk, comes back with the same id, and helps to elect a leader that lacks "
-    "committed entries"
+    "copy-kept, prevote-quorum: a node loses its disk, comes back with the same id, and helps to elect a leader that "
+    "lacks committed entries"
 )
 @cite_real_world_bugs("rethinkdb/rethinkdb#5289, etcd-io/raft: an id is used only once")
 @plant_bug("wiped-node-votes", 63, RAFT.has_same_data_directory, needs_scenario=True)

@@ -38,7 +38,7 @@ class Bug:
     number: int  # The bug's number in this project's list of bugs from real systems, or 0 if it is not listed.
     build: Build
     bare: bool  # True if a plain `splitbrain run` finds the bug, without the simulator or extra options.
-    needs_scenario: bool  # True if random runs never trigger the bug, so that it needs a hand-written scenario.
+    needs_scenario: bool  # True if random runs trigger the bug so rarely that a fixed scenario is the way to show it.
     breaks: str = ""  # The Raft rule that the bug violates, with its section in the Raft paper or thesis.
     caught_by: str = ""  # The workload and faults that expose the bug, or the simulator invariant that detects it.
     source: str = "no known public bug"  # Similar bugs that have been reported in real systems.
