@@ -20,10 +20,10 @@ from multiprocessing import get_context
 import msgspec
 
 from benchmarks.figures import describe_revision
-from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.campaigns.bug_detection_stats import MEASUREMENTS_FILE, Detection, read_bug_detection_stats
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.units import SECOND
@@ -43,7 +43,7 @@ class SearchResult(msgspec.Struct):
     seeds: int
     simulated_seconds: float
     cpu_seconds: float
-    failure: Failure | None = None
+    failure: FailedCheck | None = None
     seed: int = 0
     events: int = 0
     strategy: str = ""

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from benchmarks.releases import Origin, Release
-from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.raftnode.bugs import BUGS
 
 BLACK_BOX_ADAPTER = str(Path(__file__).with_name("black_box_store.py"))

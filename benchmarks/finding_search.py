@@ -19,7 +19,7 @@ import msgspec
 
 from benchmarks.black_box_store import BUILD_VARIABLE
 from benchmarks.finding_cases import Case
-from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.diagnosis.findings import Finding
 
 USAGE_EXIT_STATUS = 2
 OVERTIME_SECONDS = 900  # a command that runs this much longer than its budget hangs

@@ -17,13 +17,13 @@ import msgspec
 
 from benchmarks.bugs import chaos_plan_for_bug, write_detections
 from benchmarks.figures import ROOT, describe_revision, scratch_folder
-from splitbrain.harness.analysis.findings import convert_violations_to_failure_records
 from splitbrain.harness.campaigns.bug_detection_stats import (
     REAL_CLUSTERS,
     RealClusterReplays,
     ShrunkFailureStats,
     read_bug_detection_stats,
 )
+from splitbrain.harness.diagnosis.findings import convert_violations_to_failure_records
 from splitbrain.harness.driver.scenario import (
     Scenario,
     build_replay_scenario,

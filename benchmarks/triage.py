@@ -17,11 +17,11 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.figures import ROOT, Figure, format_heading, format_table
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.jobs import count_violations_in_retimed_reruns
 from splitbrain.harness.campaigns.tallies import group_failures_by_similar_symptoms
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.sim.run import simulate

@@ -10,7 +10,7 @@ import pytest
 from benchmarks import finding_power, releases
 from benchmarks.finding_cases import select_cases
 from benchmarks.releases import InstallError
-from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.diagnosis.findings import Finding
 
 # Stands in for `splitbrain run --json`. Each search takes the next entry of script.json as its only run.
 FAKE_SPLITBRAIN = """\

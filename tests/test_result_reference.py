@@ -8,7 +8,7 @@ import pandas as pd
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.runner.run_metadata import RunMetadata
 from splitbrain.runs import run, runs

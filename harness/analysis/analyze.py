@@ -35,14 +35,6 @@ from splitbrain.harness.analysis.corrupted_nodes import (
 from splitbrain.harness.analysis.crash_losses import mark_losses_after_crash
 from splitbrain.harness.analysis.durability import evaluate_durability_criteria, make_notes_about_disk_model
 from splitbrain.harness.analysis.excused_crashes import ExcusedCrash, merge_excused_crashes
-from splitbrain.harness.analysis.failure_signature import compute_finding_signature
-from splitbrain.harness.analysis.findings import (
-    Failure,
-    Finding,
-    convert_violations_to_failure_records,
-    sort_root_causes_first,
-    worst_outcome,
-)
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings, correct_responding_nodes
 from splitbrain.harness.analysis.liveness import check_down_members, check_liveness
 from splitbrain.harness.analysis.logged_errors import find_logged_errors
@@ -73,6 +65,14 @@ from splitbrain.harness.analysis.run_log import (
     list_started_faults,
 )
 from splitbrain.harness.analysis.symptoms import separate_symptoms
+from splitbrain.harness.diagnosis.findings import (
+    FailedCheck,
+    Finding,
+    convert_violations_to_failure_records,
+    sort_root_causes_first,
+    worst_outcome,
+)
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.storage.power import UNSYNCED_NAMES
@@ -99,7 +99,7 @@ class RunAnalysis(msgspec.Struct):
     resources: ResourceCheck | None = None  # The check for resource leaks, or None if the run was too short for it.
     caveats: list[str] = []
     symptoms: list[Finding] = []  # the violations that `findings` explain
-    failures: list[Failure] = []  # of findings and symptoms alike; scenarios record the first one
+    failures: list[FailedCheck] = []  # of findings and symptoms alike; scenarios record the first one
     excused_crashes: list[ExcusedCrash] = []
 
     @property

@@ -14,10 +14,11 @@ from msgspec.structs import replace
 from splitbrain.checker import rules
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY, PERMANENT_KEY_GONE
 from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK
-from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, compute_finding_signature
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.stale_read_roles import RESTARTED, NodeRoles
+from splitbrain.harness.analysis.stale_read_roles import NodeRoles
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.node_roles import RESTARTED
+from splitbrain.harness.diagnosis.signatures import AFTER_CRASH, compute_finding_signature
 from splitbrain.harness.util.units import NEVER_NS
 
 

@@ -14,8 +14,8 @@ from splitbrain.checker import rules
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY
 from splitbrain.checker.ordered.anomalies import OF_ONE_RESPONSE, REVISION_REUSED
 from splitbrain.checker.watches import anomalies as watch
-from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations
-from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.signatures import common_name_for_related_violations
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.units import NEVER_NS
 from splitbrain.workloads.watch import WATCH_GUARANTEES

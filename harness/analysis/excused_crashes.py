@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.error_signature import error_signature
+from splitbrain.harness.diagnosis.error_signature import error_signature
 from splitbrain.harness.nodes.crash_kinds import CrashKind
 from splitbrain.harness.util.units import SECOND
 

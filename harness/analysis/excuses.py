@@ -12,9 +12,9 @@ from collections.abc import Sequence
 import msgspec
 
 from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
-from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
+from splitbrain.harness.diagnosis.error_signature import error_signature
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.reconfiguration import LEAVING
 from splitbrain.harness.faults.catalog import FAULT_TYPES

@@ -32,16 +32,17 @@ from splitbrain.harness.analysis.consistency import (
     make_workload_model,
 )
 from splitbrain.harness.analysis.crash_losses import rename_if_due_to_crashes
-from splitbrain.harness.analysis.failure_signature import (
+from splitbrain.harness.analysis.final_state import LATE_UPDATE, drop_reads_before_heal
+from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.analysis.stale_read_roles import NodeRoles
+from splitbrain.harness.diagnosis.findings import MISSED_UPDATE, Finding
+from splitbrain.harness.diagnosis.node_roles import DEPOSED_LEADER, NEW_LEADER, UP_TO_DATE
+from splitbrain.harness.diagnosis.signatures import (
     REMOVED_TWICE,
     common_name_for_related_violations,
     mask_run_specific_values,
 )
-from splitbrain.harness.analysis.final_state import LATE_UPDATE, drop_reads_before_heal
-from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding
-from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
-from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.stale_read_roles import DEPOSED_LEADER, NEW_LEADER, UP_TO_DATE, NodeRoles
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS

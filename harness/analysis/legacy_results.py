@@ -16,8 +16,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.failure_signature import OTHER_NAMES_OF_LOSS
-from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
+from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
+from splitbrain.harness.diagnosis.signatures import OTHER_NAMES_OF_LOSS
 from splitbrain.harness.outcome import Check, Outcome
 
 # Each row holds a phrase from an old release's failure message, that release's label for the failure, and the current

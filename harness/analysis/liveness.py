@@ -17,8 +17,6 @@ from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
     make_finding_for_corrupted_node,
 )
-from splitbrain.harness.analysis.error_signature import compute_error_signatures
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.logged_errors import find_error_of_unresponsive_node
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
 from splitbrain.harness.analysis.recovery import (
@@ -29,6 +27,8 @@ from splitbrain.harness.analysis.recovery import (
 )
 from splitbrain.harness.analysis.run_log import RunLog, list_started_faults
 from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
+from splitbrain.harness.diagnosis.error_signature import compute_error_signatures
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and

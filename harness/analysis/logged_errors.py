@@ -13,12 +13,12 @@ from collections.abc import Collection, Iterator, Mapping
 import msgspec
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities
-from splitbrain.harness.analysis.error_signature import compute_error_signatures, error_signature
 from splitbrain.harness.analysis.excused_crashes import ExcusedCrash
 from splitbrain.harness.analysis.excuses import EXCUSE_GRACE_NS, EXCUSES_WITHOUT_FAULT, Crash, find_excuse
-from splitbrain.harness.analysis.failure_signature import compute_finding_signature, find_rust_error_kind
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import NodeLogs, RunLog
+from splitbrain.harness.diagnosis.error_signature import compute_error_signatures, error_signature
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature, find_rust_error_kind
 from splitbrain.harness.nodes.crash_kinds import classify_logged_error
 from splitbrain.harness.nodes.log_patterns import REDIS_REPORT
 from splitbrain.harness.nodes.log_scanner import LogError, scan_log

@@ -20,13 +20,13 @@ from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
     make_finding_for_corrupted_node,
 )
-from splitbrain.harness.analysis.error_signature import ErrorSignatures, compute_error_signatures
 from splitbrain.harness.analysis.excused_crashes import ExcusedCrash
 from splitbrain.harness.analysis.excuses import Crash, find_excuse, find_removed_nodes
-from splitbrain.harness.analysis.failure_signature import compute_finding_signature
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import CRASH_LOOP_EXITS, NodeExit, RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import NodeEvent
+from splitbrain.harness.diagnosis.error_signature import ErrorSignatures, compute_error_signatures
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS, describe_crashes, is_first_start_crash
 from splitbrain.harness.nodes.crash_kinds import (

@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog, is_membership_restored
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND

@@ -19,10 +19,10 @@ import msgspec
 
 from splitbrain.harness.analysis.client_errors import FailedOperation
 from splitbrain.harness.analysis.excused_crashes import ExcusedCrash
-from splitbrain.harness.analysis.findings import NODE_FAILURE_CHECKS, Finding
 from splitbrain.harness.analysis.raft.event_logs import EventSource
 from splitbrain.harness.cluster import ClusterCapabilities, Fault, FaultProgress, Trigger, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, Finding
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSummary
 from splitbrain.harness.disk.disk_fault_interface import DiskObservations
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase

@@ -3,49 +3,30 @@
 The roles are: leader, newly elected leader, deposed leader, follower, and recently restarted node. Stale reads from
 different roles usually come from different bugs, so they are reported separately. This works for any store whose
 leaders are known.
-
-One bug can affect several roles, though. For example, if followers serve reads from their local state, then so do
-deposed leaders and restarted nodes. `EXPLAINED_ROLES` lists these cases.
 """
 
 from __future__ import annotations
 
 from bisect import bisect
-from collections import Counter
-from collections.abc import Iterable
 from functools import cached_property
 
 from splitbrain.harness.analysis.run_log import RunLog, is_node_killing_fault
+from splitbrain.harness.diagnosis.node_roles import (
+    DEPOSED_LEADER,
+    FOLLOWER,
+    LEADER,
+    NEW_LEADER,
+    RESTARTED,
+    UNKNOWN_ROLE,
+)
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
-
-# These role names are stored in failure signatures, as in `stale-read/follower`, and in lists of known failures.
-LEADER = "leader"
-NEW_LEADER = "new-leader"
-DEPOSED_LEADER = "deposed-leader"
-RESTARTED = "restarted"
-FOLLOWER = "follower"
-UNKNOWN_ROLE = ""
-UP_TO_DATE = "up-to-date"  # It showed later updates of other keys, so no stale read explains it.
 
 # The longest expected delay between an election and the time that is recorded for it. The delay arises because, for
 # some stores, the harness detects elections only by polling the nodes.
 ELECTION_REPORT_DELAY_NS = 500 * MILLISECOND
 CATCH_UP_AFTER_RESTART_NS = 2 * SECOND
-EXPLAINED_ROLES = {
-    UNKNOWN_ROLE: {RESTARTED},
-    # A bug that lets followers serve stale reads also explains a stale read from a newly elected leader: when that node
-    # served the read, it may still have been a follower, or still catching up. The bug does not explain a stale read
-    # from an established leader (LEADER).
-    FOLLOWER: {DEPOSED_LEADER, RESTARTED, NEW_LEADER},
-    RESTARTED: {DEPOSED_LEADER},
-    LEADER: {NEW_LEADER},
-}
-"""Maps a node's role to the other roles whose stale reads can come from the same bug.
-
-For example, a bug that lets followers serve stale reads also explains stale reads from a deposed leader.
-"""
 
 
 class NodeRoles:
@@ -145,15 +126,3 @@ def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, ti
     """
     margin_ns = ELECTION_REPORT_DELAY_NS * time_scale
     return elected_ns > 0 and start_ns - margin_ns < elected_ns <= end_ns + margin_ns
-
-
-def merge_node_roles_with_same_likely_bug(roles: Iterable[str]) -> list[str]:
-    """Groups stale reads by their likely bug, and returns one node role for each bug, the most frequent role first.
-
-    `roles` has one entry per stale read: the role of the node that served the read. For example, ["follower",
-    "deposed-leader"] gives just ["follower"]. One bug explains both reads: if followers serve reads without asking the
-    leader, deposed leaders will do so too.
-    """
-    counts = Counter(roles)
-    explained = {other for role in counts for other in EXPLAINED_ROLES.get(role, ())}
-    return [role for role, _ in counts.most_common() if role not in explained]

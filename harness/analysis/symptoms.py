@@ -37,15 +37,16 @@ from splitbrain.checker.ordered.anomalies import (
     REVISION_WENT_BACK,
 )
 from splitbrain.harness.analysis.divergence import INDEPENDENT_RULES, Divergence, name_divergence
-from splitbrain.harness.analysis.failure_signature import (
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.analysis.stale_read_roles import NodeRoles
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.node_roles import merge_node_roles_with_same_likely_bug
+from splitbrain.harness.diagnosis.signature_groups import CAS_REQUESTS, SIGNS_OF_IGNORED_CONDITION
+from splitbrain.harness.diagnosis.signatures import (
     REMOVED_TWICE,
     common_name_for_related_violations,
     compute_finding_signature,
 )
-from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.signature_groups import CAS_REQUESTS, SIGNS_OF_IGNORED_CONDITION
-from splitbrain.harness.analysis.stale_read_roles import NodeRoles, merge_node_roles_with_same_likely_bug
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 from splitbrain.workloads.watch import WATCH_GUARANTEES

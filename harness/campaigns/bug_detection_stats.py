@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import Failure
+from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.util.text import format_count
 
 MEASUREMENTS_FILE = Path(__file__).with_name("measured.json")
@@ -84,7 +84,7 @@ class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # How often each strategy for generating faults, such as `storm`, produced the run that exposed the planted bug.
     strategies: dict[str, int]
     seed: int | None  # Of all seeds that exposed the bug, the one with the shortest simulation, measured in events.
-    failure: Failure | None  # This is the failure that `seed` produces.
+    failure: FailedCheck | None  # This is the failure that `seed` produces.
     revision: str
     date: str
     python: str

@@ -22,7 +22,6 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT, hash_source_files
 from splitbrain.harness.adapters.catalog import fingerprint_code_under_test
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
 from splitbrain.harness.campaigns.campaign_folder import create_or_resume_campaign_folder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
@@ -51,6 +50,7 @@ from splitbrain.harness.campaigns.retention import delete_expired_runs
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import hide_plan_secrets
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
 from splitbrain.harness.runner.run_result import RunResult

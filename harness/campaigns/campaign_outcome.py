@@ -10,8 +10,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from splitbrain.harness.analysis.failure_signature import matches_known_failure_entry
-from splitbrain.harness.analysis.findings import worst_outcome
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison
 from splitbrain.harness.campaigns.excused_groups import ExcusedGroup, group_excused_crashes
 from splitbrain.harness.campaigns.failure_groups import (
@@ -27,6 +25,8 @@ from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStat
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureExample, FailureGroup
+from splitbrain.harness.diagnosis.findings import worst_outcome
+from splitbrain.harness.diagnosis.signatures import matches_known_failure_entry
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
 from splitbrain.harness.outcome import Outcome

@@ -17,8 +17,6 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
-from splitbrain.harness.analysis.findings import Finding, format_outcome_counts
 from splitbrain.harness.campaigns.seed_search import (
     compute_overall_outcome,
     is_inconclusive_from_low_activity,
@@ -27,6 +25,8 @@ from splitbrain.harness.campaigns.seed_search import (
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
+from splitbrain.harness.diagnosis.findings import Finding, format_outcome_counts
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.outcome import Outcome

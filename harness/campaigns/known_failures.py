@@ -17,9 +17,9 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, matches_known_failure_entry
-from splitbrain.harness.analysis.findings import MISSED_UPDATE
 from splitbrain.harness.analysis.legacy_results import RECOVERY_STEPS, migrate_legacy_failure_signatures
+from splitbrain.harness.diagnosis.findings import MISSED_UPDATE
+from splitbrain.harness.diagnosis.signatures import AFTER_CRASH, matches_known_failure_entry
 from splitbrain.harness.reports.text.findings import NODE_ROLE_PHRASES, RULE_PHRASES
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS
 from splitbrain.harness.util.errors import UsageError

@@ -12,7 +12,6 @@ from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.excused_crashes import (
     ExcusedCrash,
 )
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.analysis.role_faults import FaultsByRole
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
@@ -28,6 +27,7 @@ from splitbrain.harness.campaigns.scheduler import make_job_for_test_matrix_cell
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase

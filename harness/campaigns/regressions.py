@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.checker.terminal_escaping import escape_single_line
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
 from splitbrain.harness.campaigns.progress_journal import read_campaign_metadata
 from splitbrain.harness.campaigns.recovery import read_stored_run
 from splitbrain.harness.config.node_counts import parse_node_counts
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.outcome import Outcome

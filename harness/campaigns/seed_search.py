@@ -23,9 +23,9 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, format_outcome_counts, worst_outcome
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_run_command
+from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding, format_outcome_counts, worst_outcome
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.simulation_process_pool import create_worker_pool
 from splitbrain.harness.outcome import Check, Outcome

@@ -19,12 +19,12 @@ from scipy.spatial.distance import pdist
 
 from splitbrain.checker import rules
 from splitbrain.harness.adapters.catalog import BUILTIN
-from splitbrain.harness.analysis.failure_signature import compute_earlier_finding_signature, compute_finding_signature
-from splitbrain.harness.analysis.findings import worst_outcome
-from splitbrain.harness.analysis.signature_groups import find_group_signature
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.diagnosis.findings import worst_outcome
+from splitbrain.harness.diagnosis.signature_groups import find_group_signature
+from splitbrain.harness.diagnosis.signatures import compute_earlier_finding_signature, compute_finding_signature
 from splitbrain.harness.failures.other_violations import OTHER_VIOLATIONS_FOLDER
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Outcome

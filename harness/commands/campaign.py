@@ -10,7 +10,6 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.analysis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.config import parse_duration_seconds, read_campaign
@@ -32,6 +31,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_lines_with_label,
     print_verdict,
 )
+from splitbrain.harness.diagnosis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_headline
 from splitbrain.harness.run_dir import ResultsWriteError, relative_to_cwd

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from rich.markup import escape
 from rich.table import Column, Table
 
-from splitbrain.harness.analysis.findings import EXIT_STATUS
 from splitbrain.harness.campaigns.compare.comparison_result import METRIC_KEYS, Comparison, format_comparison_table
 from splitbrain.harness.campaigns.compare.paired_runs import (
     DEFAULT_SEEDS,
@@ -53,6 +52,7 @@ from splitbrain.harness.config.plan import (
     parse_seed_range,
     record_settings_given_by_user,
 )
+from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError

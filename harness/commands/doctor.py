@@ -21,10 +21,10 @@ from splitbrain.harness.adapters.catalog import (
     find_and_set_up_adapter,
     find_missing_programs,
 )
-from splitbrain.harness.analysis.findings import EXIT_STATUS
 from splitbrain.harness.cluster import Cluster, ClusterError
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.ledger import temp_folder_prefix

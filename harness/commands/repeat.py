@@ -21,7 +21,6 @@ import typer
 from rich.markup import escape
 
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_missing_programs
-from splitbrain.harness.analysis.findings import EXIT_STATUS
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.run_options import ClusterOption, SeedsOption, SetOption
 from splitbrain.harness.commands.terminal_output import (
@@ -32,6 +31,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_plain,
 )
 from splitbrain.harness.config.plan import parse_seed_range
+from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process import pdeathsig
 from splitbrain.harness.run_dir import relative_to_cwd

@@ -14,13 +14,13 @@ import typer
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
-from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
-from splitbrain.harness.analysis.findings import EXIT_STATUS
 from splitbrain.harness.commands.run_options import SetOption, SkipAdapterCheckOption
 from splitbrain.harness.commands.run_output import exit_status_for_runs, print_run_result
 from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, print_json, print_plain
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.plan import parse_cluster_type
+from splitbrain.harness.diagnosis.findings import EXIT_STATUS
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.failures.recurrence import Recurrence, replay_until_failure_recurs
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,

@@ -15,7 +15,6 @@ from rich.markup import escape
 
 from splitbrain.harness.adapters.clients.results import OPENING_BALANCE
 from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
-from splitbrain.harness.analysis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.campaigns.seed_search import keep_violation_if_rerun_passed, search_for_failing_seed
 from splitbrain.harness.commands.run_options import (
     DEFAULT_FAULTS,
@@ -82,6 +81,7 @@ from splitbrain.harness.config.plan import (
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
+from splitbrain.harness.diagnosis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.outcome import Outcome

@@ -12,12 +12,6 @@ from rich.table import Column, Table
 from splitbrain.harness.analysis.excused_crashes import (
     summarize_excused_crashes,
 )
-from splitbrain.harness.analysis.findings import (
-    EXIT_STATUS,
-    Finding,
-    sort_root_causes_first,
-    worst_outcome,
-)
 from splitbrain.harness.analysis.role_faults import describe_roles_missed_by_faults
 from splitbrain.harness.commands.terminal_output import (
     make_stdout_console,
@@ -27,6 +21,12 @@ from splitbrain.harness.commands.terminal_output import (
     print_verdict,
 )
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING
+from splitbrain.harness.diagnosis.findings import (
+    EXIT_STATUS,
+    Finding,
+    sort_root_causes_first,
+    worst_outcome,
+)
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
 from splitbrain.harness.reports.overview.picture_text import format_picture

@@ -26,11 +26,11 @@ from splitbrain.harness.analysis.consistency import (
     check_workload_history,
     get_required_consistency_model,
 )
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
 from splitbrain.harness.commands.history_checker_options import CheckSettings
 from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.util.errors import UsageError, require_known_name

@@ -11,10 +11,10 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
-from splitbrain.harness.analysis.findings import sort_root_causes_first
-from splitbrain.harness.analysis.signature_groups import find_group_signature
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import sort_root_causes_first
+from splitbrain.harness.diagnosis.signature_groups import find_group_signature
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.failures.experiment import EXPERIMENT_BUDGET_SHARE, can_experiment_with, run_experiment
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import Experiment, read_experiment, read_other_violations

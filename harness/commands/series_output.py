@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from splitbrain.harness.analysis.findings import format_outcome_counts, worst_outcome
 from splitbrain.harness.commands.run_output import print_limits_of_passes, print_run_result
 from splitbrain.harness.commands.seed_series import group_runs_by_violation_type, summarize_groups
 from splitbrain.harness.commands.terminal_output import print_lines_with_label, print_plain, print_verdict
+from splitbrain.harness.diagnosis.findings import format_outcome_counts, worst_outcome
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
 from splitbrain.harness.reports.text.findings import describe_failure_signature

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from splitbrain.harness.analysis.failover import find_leader_isolation_period
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.cluster import NodeEvent
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.outcome import Check, Outcome

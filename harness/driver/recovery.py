@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.cluster import Introspection
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.fault_injection import end_or_cancel_remaining_faults
 from splitbrain.harness.driver.loop_state import (
     FINAL_ATTEMPT_TIMEOUT_MS,

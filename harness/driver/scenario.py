@@ -11,11 +11,11 @@ from typing import Annotated, Any
 import msgspec
 
 from splitbrain.harness.adapters.builtin.builds import get_simulator_overrides_for_bug
-from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.analysis.run_log import RunLog, build_fault_schedule_for_replay
 from splitbrain.harness.cluster import Fault, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.config.random_sim_run import generate_random_sim_run
+from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.faults.admin.members import MEMBERS
 from splitbrain.harness.faults.admin.replace import REPLACE
 from splitbrain.harness.faults.admin.snapshot import SHORT_LOG_LIMITS, SNAPSHOT
@@ -51,7 +51,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     salt: int = 0
     # If `black_box` is set, the checks use only the history and the nodes' events, and not the nodes' internal state.
     black_box: bool = msgspec.field(default=False, name="by_lines")
-    failure: Failure | None = None  # `failure` is the failure that this scenario is known to produce.
+    failure: FailedCheck | None = None  # `failure` is the failure that this scenario is known to produce.
     # How reliably the scenario fails: (3, 5) means that 3 of 5 reruns failed. The reruns take place after shrinking has
     # finished. Runs during shrinking would inflate the rate, because the shrinker keeps the scenarios that happened to
     # fail.
@@ -138,7 +138,7 @@ def default_simulator_parameters(plan: Plan) -> Conditions:
     return Conditions(limits=limits, host=HostConditions(incarnations=REPLACE.name in fault_types))
 
 
-def build_replay_scenario(scenario: Scenario, log: RunLog, failure: Failure | None) -> Scenario:
+def build_replay_scenario(scenario: Scenario, log: RunLog, failure: FailedCheck | None) -> Scenario:
     """Returns a scenario that replays a finished run, with the same operations and the expected failure.
 
     The scenario describes what actually happened. If the run was extended beyond its planned end, the extra time and

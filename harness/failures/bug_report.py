@@ -10,10 +10,10 @@ from pathlib import Path
 
 from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
-from splitbrain.harness.analysis.failure_signature import compute_finding_signature
-from splitbrain.harness.analysis.findings import Finding, find_primary_violation
 from splitbrain.harness.config.load_variation import list_enabled_requests
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, Plan
+from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay import render_html_report_if_missing
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE

@@ -20,9 +20,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.findings import NODE_FAILURE_CHECKS, Finding, find_primary_violation
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, Finding, find_primary_violation
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario

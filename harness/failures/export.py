@@ -18,8 +18,8 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
+from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events, simulate_and_summarize_failure
 from splitbrain.harness.failures.shrink.metrics import FailureRate
@@ -123,7 +123,7 @@ def make_simulation_resemble_real_cluster(scenario: Scenario, cluster: str, faul
 
 
 def _choose_best_triggers(
-    scenario: Scenario, variants_per_fault: list[list[Fault]], failure: Failure, progress: ProgressReporter
+    scenario: Scenario, variants_per_fault: list[list[Fault]], failure: FailedCheck, progress: ProgressReporter
 ) -> tuple[Scenario, FailureRate]:
     """Returns the scenario with the fault timings that reproduce the failure best, and its failure rate.
 
@@ -144,7 +144,7 @@ def _choose_best_triggers(
     return best, best_rate
 
 
-def _find_failing_salt(scenario: Scenario, failure: Failure) -> Scenario | None:
+def _find_failing_salt(scenario: Scenario, failure: FailedCheck) -> Scenario | None:
     """Searches for a seed for the simulator's random timing that makes the scenario reproduce its expected failure.
 
     Returns the scenario with that seed (`salt`) and a summary of the failure, or None if no seed works.
@@ -158,7 +158,7 @@ def _find_failing_salt(scenario: Scenario, failure: Failure) -> Scenario | None:
     return None
 
 
-def measure_failure_rate(scenario: Scenario, failure: Failure) -> FailureRate:
+def measure_failure_rate(scenario: Scenario, failure: FailedCheck) -> FailureRate:
     """Simulates the scenario repeatedly with different random timing, and counts the runs that reproduce the failure.
 
     Some failures can be seen only inside the simulator. So a run also counts if it shows what the same bug would cause
@@ -169,7 +169,7 @@ def measure_failure_rate(scenario: Scenario, failure: Failure) -> FailureRate:
     return FailureRate(failed, len(MEASUREMENT_SALTS))
 
 
-def _simulate_for_failures(scenario: Scenario) -> list[Failure]:
+def _simulate_for_failures(scenario: Scenario) -> list[FailedCheck]:
     try:
         run = simulate(scenario)
     except Exception:  # noqa: BLE001 - The cluster may never elect a leader, or a buggy node may raise any exception.

@@ -6,8 +6,8 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from splitbrain.harness.analysis.failure_signature import compute_finding_signature, compute_violation_signatures
-from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.failures.same_failure import UNDECIDED_ANOMALIES, is_repeat, may_be_repeat
 from splitbrain.harness.reports.causes.experiment import OtherViolation
 from splitbrain.harness.reports.run_loader import RunFiles

@@ -20,9 +20,9 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import Failure, Finding, convert_violations_to_failure_records
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck, Finding, convert_violations_to_failure_records
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures.replay_scenario_loader import (
@@ -80,7 +80,7 @@ class SimulatedReplay(msgspec.Struct, frozen=True):
     """
 
     outcome: Outcome
-    expected: Failure | None
+    expected: FailedCheck | None
     same_failure: bool | None
     same_trace: bool | None
     differences: list[str] = msgspec.field(name="differs")
@@ -111,7 +111,7 @@ class ReplayStatistics(msgspec.Struct, frozen=True):
     """
 
     cluster: str
-    expected: Failure | None
+    expected: FailedCheck | None
     times: int
     same: int
     another: int
@@ -290,7 +290,7 @@ def format_command_to_repeat_run(plan: Plan, run_folder: Path, original_command:
     return shlex.join(command)
 
 
-def has_expected_failure(expected: Failure | None, result: RunResult) -> bool:
+def has_expected_failure(expected: FailedCheck | None, result: RunResult) -> bool:
     """Returns whether a replay has failed as its scenario says. If `expected` is None, any failure counts.
 
     An error that made a node exit is listed both as an exit and as a logged error. The original run may have shown the
@@ -299,14 +299,14 @@ def has_expected_failure(expected: Failure | None, result: RunResult) -> bool:
     error_signatures = filter(None, map(node_error_signature, result.findings))
     failures = [
         *convert_violations_to_failure_records([*result.findings, *result.symptoms]),
-        *(Failure(Check.LOG, signature) for signature in error_signatures),
+        *(FailedCheck(Check.LOG, signature) for signature in error_signatures),
     ]
     return is_failure_reproduced(expected, failures)
 
 
 def compute_replay_statistics(
     cluster: str,
-    expected: Failure | None,
+    expected: FailedCheck | None,
     results: list[RunResult],
     schedule: TranslatedSchedule,
     is_same: Callable[[RunResult], bool],

@@ -8,9 +8,9 @@ from typing import Any, TypeVar
 import msgspec
 
 from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
-from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan, hide_plan_secrets
+from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.scenario_paths import rebase_plan_paths
@@ -123,7 +123,7 @@ def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Sc
     """
     try:
         plan = msgspec.convert(metadata["plan"], Plan)
-        failure = msgspec.convert(metadata.get("failure"), Failure | None)
+        failure = msgspec.convert(metadata.get("failure"), FailedCheck | None)
         history = read_json_lines(run_folder / "history.jsonl")
     except (KeyError, msgspec.DecodeError) as error:
         raise UsageError(f"{run_folder} cannot be replayed: {error}") from error

@@ -9,9 +9,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.failure_signature import compute_finding_signature, find_rust_error_kind
-from splitbrain.harness.analysis.findings import Finding, find_primary_violation
-from splitbrain.harness.analysis.stale_read_roles import EXPLAINED_ROLES
+from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
+from splitbrain.harness.diagnosis.node_roles import EXPLAINED_ROLES
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature, find_rust_error_kind
 from splitbrain.harness.failures.sim_to_real import node_error_signature
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.runner.run_result import RunResult

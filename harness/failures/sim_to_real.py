@@ -14,8 +14,8 @@ from collections.abc import Sequence
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.cluster import Fault, Trigger
+from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.outcome import Check, Outcome
 
@@ -113,7 +113,7 @@ def _format_reasons_with_ids(ids_by_reason: dict[str, list[str]]) -> tuple[str, 
     return tuple(lines)
 
 
-def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Failure]) -> bool:
+def is_failure_reproduced(expected: FailedCheck | None, actual_failures: Sequence[FailedCheck]) -> bool:
     """Returns whether a run has reproduced the expected failure. If `expected` is None, any failure counts.
 
     The symptom may differ. For example, a bug that breaks a Raft invariant in the simulator may appear as an invalid

@@ -17,9 +17,9 @@ from urllib.parse import quote
 import msgspec
 import pandas as pd
 
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
-from splitbrain.harness.analysis.findings import worst_outcome
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
+from splitbrain.harness.diagnosis.findings import worst_outcome
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.reports.text.outcome import OUTCOME_LABELS, format_root_cause

@@ -17,9 +17,9 @@ from splitbrain.harness.analysis.client_errors import ClientError
 from splitbrain.harness.analysis.excused_crashes import (
     ExcusedCrash,
 )
-from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.analysis.legacy_results import load_stored_findings, parse_legacy_failure_messages
 from splitbrain.harness.analysis.role_faults import FaultsByRole
+from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase

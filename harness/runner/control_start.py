@@ -10,9 +10,9 @@ import shutil
 from collections.abc import Callable
 from dataclasses import replace
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE
 from splitbrain.harness.clusters.first_start import FirstStart
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.first_leader import await_first_leader
 from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
 from splitbrain.harness.outcome import Check, Outcome

@@ -16,7 +16,7 @@ import msgspec
 
 from splitbrain.checker import HistoryError, Verdict
 from splitbrain.checker.formats.convert import convert, load_json_serializable_events
-from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_index import write_run_index_page

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.clusters.capacity_monitor import STORE_FULL_RULE, StoreFullError
 from splitbrain.harness.clusters.external_cluster import ExternalCluster, open_external_cluster
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.cluster_session import SessionInputs

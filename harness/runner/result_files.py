@@ -14,9 +14,9 @@ import msgspec
 
 from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
 from splitbrain.harness.analysis.analyze import RunAnalysis, summarize_consensus_properties
-from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, worst_outcome
 from splitbrain.harness.analysis.raft.consensus_properties import PROPERTIES_FILE, ConsensusProperty
 from splitbrain.harness.analysis.run_log import RunLog, build_fault_schedule_for_replay
+from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding, worst_outcome
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.outcome import Check, Outcome

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.findings import CHECKS_WITH_MULTILINE_EVIDENCE, Finding
+from splitbrain.harness.diagnosis.findings import CHECKS_WITH_MULTILINE_EVIDENCE, Finding
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.secrets.masking import mask_secrets
 

@@ -17,11 +17,6 @@ from splitbrain.harness.analysis.examined_keys import ExaminedKey, list_examined
 from splitbrain.harness.analysis.excused_crashes import (
     ExcusedCrash,
 )
-from splitbrain.harness.analysis.findings import (
-    INTERRUPTED_MESSAGE,
-    Failure,
-    Finding,
-)
 from splitbrain.harness.analysis.raft.consensus_properties import ConsensusProperty
 from splitbrain.harness.analysis.role_faults import (
     FaultsByRole,
@@ -30,6 +25,12 @@ from splitbrain.harness.analysis.role_faults import (
 )
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.config.plan import OMISSION_REASON, Plan
+from splitbrain.harness.diagnosis.findings import (
+    INTERRUPTED_MESSAGE,
+    FailedCheck,
+    Finding,
+)
+from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
@@ -66,7 +67,7 @@ class RunResult(msgspec.Struct):
     simulated_seconds: float | None = None  # This field and `trace_hash` are set only for simulated runs.
     trace_hash: str | None = None
     # Identifies how the run failed, or is None. A replay uses this to check that it has reproduced the same failure.
-    failure: Failure | None = None
+    failure: FailedCheck | None = None
     # The guarantees of the consensus protocol. Each entry says whether the guarantee held in this run, was broken, or
     # was never exercised.
     promises: list[ConsensusProperty] = []
@@ -88,6 +89,7 @@ class RunResult(msgspec.Struct):
     roles: list[RoleLayout] = []
     faults_by_role: FaultsByRole = {}
     omitted_requests: list[str] = []  # the kinds of request that the search left out in this run
+    observation: Observation | None = None  # None for simulated runs, and for those of earlier releases
 
     @property
     def is_interrupted(self) -> bool:

@@ -10,6 +10,7 @@ from typing import Literal
 
 import msgspec
 
+from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, CrashAttempt, DamagedFile, NodePhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 
@@ -98,6 +99,7 @@ class SearchHistory(msgspec.Struct):
     crash_points: CoverageRecord = msgspec.field(default_factory=CoverageRecord)
     failed_points: list[FailedCrashPoint] = []
     requests: dict[str, RequestKindStats] = {}
+    observations: list[Observation] = []  # of the latest runs, the oldest first
 
     def add_run(self, run: SearchRunRecord) -> None:
         if run.fingerprint != self.fingerprint:

@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
-from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
+from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.recorder import MemoryRecording
@@ -38,7 +38,7 @@ class SimulatedRun(msgspec.Struct, frozen=True):
         return self.analysis.outcome
 
     @property
-    def failure(self) -> Failure | None:
+    def failure(self) -> FailedCheck | None:
         """Returns the run's first failure, which a replay must reproduce, or None if there was no violation."""
         return next(iter(self.analysis.failures), None)
 

@@ -12,11 +12,11 @@ from splitbrain.checker import Verdict
 from splitbrain.harness.adapters.declarations.consistency_levels import explain_why_workload_is_unsupported
 from splitbrain.harness.analysis.consistency import check_history_with_step_budget, check_workload_history
 from splitbrain.harness.analysis.excuses import is_clock_fault
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import REAL_TIME, Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.clock_faults import measure_seconds_since_clock_fault
 from splitbrain.harness.driver.loop import _create_generated_load
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import STATUS_OK, STATUS_REJECTED, Fault, OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.outcome import Check, Outcome

@@ -16,11 +16,11 @@ import msgspec
 
 from splitbrain.checker import rules as anomalies
 from splitbrain.harness.adapters.api import LINEARIZABLE
-from splitbrain.harness.analysis.failure_signature import REMOVED_TWICE
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Edge, Fault
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.signatures import REMOVED_TWICE
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.members import MEMBERS
 from splitbrain.harness.faults.catalog import FAULT_TYPES

@@ -47,10 +47,10 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.checker.verdict import INVALID, UNKNOWN, VALID
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft.event_checks import CHECKS_BY_EVENT_KIND
 from splitbrain.harness.analysis.raft.event_logs import EventSource, ReportedCommits, merge_events_by_time
 from splitbrain.harness.analysis.raft.reconstructed_cluster_state import RaftEventMarker, ReplayedCluster
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.event_kinds import EventKind
 
 RULES_PROVED_BY_TWO_EVENTS = frozenset({"election-safety", "one-vote-a-term", "log-matching"})

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft.event_logs import UNKNOWN, ReportedCommits
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 
 VoterGroups = tuple[tuple[str, ...], ...]

@@ -13,9 +13,9 @@ from urllib.parse import quote
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import label_broken_guarantees
 from splitbrain.harness.campaigns.compare.confidence_intervals import ALPHA, Ratio, estimate_paired_ratio
 from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
+from splitbrain.harness.diagnosis.findings import label_broken_guarantees
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.templates import render_html_page, render_markdown_document
 from splitbrain.harness.runner.run_result import RunResult

@@ -11,7 +11,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from statistics import fmean
 
-from splitbrain.harness.analysis.findings import worst_outcome
 from splitbrain.harness.campaigns.compare.comparison_result import (
     MIN_PAIRS,
     PRIMARY_METRIC,
@@ -29,6 +28,7 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
 )
 from splitbrain.harness.campaigns.compare.confidence_intervals import Ratio, estimate_geometric_mean
 from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
+from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value, wilson_interval
 from splitbrain.harness.util.text import format_count, join_with_and

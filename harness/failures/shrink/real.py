@@ -18,10 +18,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
-from splitbrain.harness.analysis.findings import find_primary_violation
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.load_variation import describe_varied_load, list_enabled_requests, list_optional_requests
+from splitbrain.harness.diagnosis.findings import find_primary_violation
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.episodes import Episode

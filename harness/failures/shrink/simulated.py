@@ -27,7 +27,7 @@ from typing import NamedTuple, Self, TypeVar
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import Failure
+from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events, simulate_and_summarize_failure
 from splitbrain.harness.failures.scenario_validation import explain_unsurvivable_faults
@@ -111,7 +111,7 @@ class ShrinkResult(msgspec.Struct):
         return self.rate.share < FRAGILE_BELOW_SHARE
 
 
-def reproduces_failure(scenario: Scenario, failure: Failure, timing_seed: int | None = None) -> bool:
+def reproduces_failure(scenario: Scenario, failure: FailedCheck, timing_seed: int | None = None) -> bool:
     """Simulates the scenario once, and returns whether it ends in exactly this failure.
 
     If `timing_seed` is given, it replaces the random seed that decides the scenario's timing.
@@ -124,12 +124,14 @@ def reproduces_failure(scenario: Scenario, failure: Failure, timing_seed: int | 
         return False
 
 
-def check_reproduction_per_timing_seed(scenario: Scenario, failure: Failure, timing_seeds: Sequence[int]) -> list[bool]:
+def check_reproduction_per_timing_seed(
+    scenario: Scenario, failure: FailedCheck, timing_seeds: Sequence[int]
+) -> list[bool]:
     """Simulates the scenario once per timing seed, and returns whether each run reproduced `failure`."""
     return [reproduces_failure(scenario, failure, salt) for salt in timing_seeds]
 
 
-def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool] | None:
+def _simulate_with_all_salts(scenario: Scenario, failure: FailedCheck) -> list[bool] | None:
     """Simulates the scenario with many random seeds, and returns for each seed whether the failure occurred.
 
     As a quick test, the seed that is stored in the scenario is tried first. If the failure does not occur with that
@@ -230,7 +232,7 @@ class _SimulationPool:
             if wait([future], timeout=PROGRESS_INTERVAL_SECONDS, return_when=FIRST_COMPLETED).done:
                 return future.result()
 
-    def measure_failure_rate(self, scenario: Scenario, failure: Failure, salts: Sequence[int]) -> FailureRate:
+    def measure_failure_rate(self, scenario: Scenario, failure: FailedCheck, salts: Sequence[int]) -> FailureRate:
         """Counts how many simulations of the scenario reproduce the failure.
 
         `salts` holds one random seed for each simulation. The time limit for shrinking does not apply here.
@@ -258,7 +260,7 @@ class _PendingCandidate(NamedTuple):
 class _SimulatedShrinker:
     """Shrinks a failing simulated scenario step by step, and remembers the smallest version that still fails."""
 
-    def __init__(self, original: Scenario, failure: Failure, pool: _SimulationPool) -> None:
+    def __init__(self, original: Scenario, failure: FailedCheck, pool: _SimulationPool) -> None:
         self.best = original
         self.required_rates: tuple[FailureRate, ...] = ()
         self.candidate_count = 0

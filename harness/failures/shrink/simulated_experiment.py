@@ -7,7 +7,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, compute_violation_signatures
+from splitbrain.harness.diagnosis.signatures import AFTER_CRASH, compute_violation_signatures
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.shrink.simulated import HELD_OUT_SALTS, ShrinkEnd, ShrinkResult

@@ -11,9 +11,9 @@ from splitbrain.checker.fate.record import Anomaly, Event, Fate
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
 from splitbrain.harness.analysis.divergence import is_ambiguous_revision
-from splitbrain.harness.analysis.findings import Finding, find_primary_violation
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE
 from splitbrain.harness.analysis.symptoms import SAME_TIME_NS
+from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.counterexample import find_violating_operation, list_counterexample_operations

@@ -8,12 +8,12 @@ from itertools import takewhile
 import msgspec
 
 from splitbrain.checker.fate.record import Fate
-from splitbrain.harness.analysis.failure_signature import (
+from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation, sort_root_causes_first
+from splitbrain.harness.diagnosis.signatures import (
     REMOVED_TWICE,
     common_name_for_related_violations,
     compute_finding_signature,
 )
-from splitbrain.harness.analysis.findings import Finding, find_primary_violation, sort_root_causes_first
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.reports.causes.story import Story, tell_story

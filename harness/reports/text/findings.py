@@ -13,9 +13,9 @@ import msgspec
 from splitbrain.checker import rules
 from splitbrain.checker.leases.anomalies import NEVER_EXPIRED
 from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
-from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, REMOVED_TWICE
-from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE, SLOW_RULE
+from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
+from splitbrain.harness.diagnosis.signatures import AFTER_CRASH, REMOVED_TWICE
 from splitbrain.harness.faults.storage.power import POWER, UNSYNCED_NAMES
 from splitbrain.harness.faults.storage.rot import BIT_ROT
 from splitbrain.harness.outcome import Check, Outcome

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
+from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.counterexample import is_user_invariant_violation
 from splitbrain.harness.reports.run_loader import RunFiles

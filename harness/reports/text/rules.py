@@ -13,8 +13,8 @@ from collections.abc import Sequence
 import msgspec
 
 from splitbrain.checker import rules as history_rules
-from splitbrain.harness.analysis.failure_signature import common_name_for_related_violations
-from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding, find_primary_violation
+from splitbrain.harness.diagnosis.findings import MISSED_UPDATE, Finding, find_primary_violation
+from splitbrain.harness.diagnosis.signatures import common_name_for_related_violations
 from splitbrain.harness.outcome import Check
 from splitbrain.workloads.leases.workload import TIMELY_EXPIRY
 from splitbrain.workloads.watch import WATCH_GUARANTEES

@@ -21,8 +21,8 @@ from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.clients.threads import ClientGroup
 from splitbrain.harness.adapters.clients.watch_streams import WatchContractError, WatcherGroup, WatchRequest
 from splitbrain.harness.adapters.stores.etcd import parse_watch_responses
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.systems import Change, ClientProgram, Compacted, Node, Progress, System
 from splitbrain.workloads.watch import check_watches

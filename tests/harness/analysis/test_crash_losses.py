@@ -6,14 +6,14 @@ from benchmarks.ordered_histories import WITH_REVISIONS, MemoryStore, Simulation
 from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 from splitbrain.harness.adapters.watch_api import Compacted
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings
 from splitbrain.harness.analysis.run_log import create_empty_run_log
-from splitbrain.harness.analysis.signature_groups import find_group_signature
 from splitbrain.harness.analysis.symptoms import separate_symptoms
 from splitbrain.harness.cluster import FaultProgress
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.signature_groups import find_group_signature
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from splitbrain.harness.analysis.findings import worst_outcome
+from splitbrain.harness.diagnosis.findings import worst_outcome
 from tests.support.harness import dying_store
 from tests.support.harness.scripted_run import NIL, PANIC, ScriptedRun
 from tests.support.source_tree import ROOT

@@ -10,11 +10,11 @@ from splitbrain.checker import Verdict, check
 from splitbrain.harness.analysis import history_findings
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.consistency import check_workload_history
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
-from splitbrain.harness.analysis.findings import sort_root_causes_first
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import sort_root_causes_first
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.storage.file_damage import REFUSED_START
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS, find_violated_rule

@@ -9,13 +9,13 @@ from itertools import combinations
 import pytest
 
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures, matches_known_failure_entry
-from splitbrain.harness.analysis.findings import Failure, Finding, convert_violations_to_failure_records
 from splitbrain.harness.analysis.legacy_results import (
     load_stored_findings,
     migrate_legacy_failure_signature,
     parse_legacy_failure_messages,
 )
+from splitbrain.harness.diagnosis.findings import FailedCheck, Finding, convert_violations_to_failure_records
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures, matches_known_failure_entry
 from splitbrain.harness.sim.invariants.root_causes import STATE_PART_DESCRIPTIONS
 
 STALE_READ_REASON = (
@@ -273,20 +273,20 @@ def test_assertion_signature_does_not_depend_on_the_values_in_its_message(messag
 @pytest.mark.parametrize(
     "reason, failure",
     [
-        ("safety: append is not linearizable: Read of ...", Failure("history", "append")),
-        ("safety: log-matching: n1 has ...", Failure("invariant", "log-matching")),
-        ("liveness: after all faults ...", Failure("liveness", "reads")),
-        ("liveness: commit: after all faults ...", Failure("liveness", "commit")),
-        ("safety: exit: n1 died ...", Failure("exit")),
-        ("safety: n1 died without having been killed (exit 70)", Failure("assertion")),
+        ("safety: append is not linearizable: Read of ...", FailedCheck("history", "append")),
+        ("safety: log-matching: n1 has ...", FailedCheck("invariant", "log-matching")),
+        ("liveness: after all faults ...", FailedCheck("liveness", "reads")),
+        ("liveness: commit: after all faults ...", FailedCheck("liveness", "commit")),
+        ("safety: exit: n1 died ...", FailedCheck("exit")),
+        ("safety: n1 died without having been killed (exit 70)", FailedCheck("assertion")),
         (
             "safety: n2 died (exit 70); its last lines: a / assertion failed: term 7 falls",
-            Failure("assertion", "term # falls"),
+            FailedCheck("assertion", "term # falls"),
         ),
         ("not earned: ...", None),
     ],
 )
-def test_old_reason_converts_to_a_failure_with_check_and_kind(reason: str, failure: Failure | None) -> None:
+def test_old_reason_converts_to_a_failure_with_check_and_kind(reason: str, failure: FailedCheck | None) -> None:
     assert next(iter(convert_violations_to_failure_records(parse_legacy_failure_messages([reason]))), None) == failure
 
 

@@ -3,16 +3,16 @@
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.error_signature import error_signature
-from splitbrain.harness.analysis.failure_signature import (
-    compute_earlier_finding_signature,
-    compute_violation_signatures,
-)
 from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_failure_triage_status
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.error_signature import error_signature
+from splitbrain.harness.diagnosis.signatures import (
+    compute_earlier_finding_signature,
+    compute_violation_signatures,
+)
 from splitbrain.harness.failures.same_failure import is_same_violation
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.reports.text.findings import format_finding_as_line, format_finding_for_terminal

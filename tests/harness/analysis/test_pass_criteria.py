@@ -11,13 +11,13 @@ import pytest
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis import analyze
 from splitbrain.harness.analysis.client_errors import FailedOperation
-from splitbrain.harness.analysis.findings import OUTCOMES, Finding, label_broken_guarantees, worst_outcome
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog, has_live_leader, is_membership_restored
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt, Trigger
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import OUTCOMES, Finding, label_broken_guarantees, worst_outcome
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.faults.scheduling.schedule import generate_schedule
 from splitbrain.harness.reports.text.findings import format_findings_as_lines

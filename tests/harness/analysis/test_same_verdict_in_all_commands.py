@@ -11,9 +11,9 @@ import pytest
 
 from benchmarks.ordered_histories import Simulation
 from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
-from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.campaigns import seed_search
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures import export, replay
@@ -169,7 +169,7 @@ def test_all_commands_give_a_history_the_same_verdict(
     monkeypatch.setattr(sim_run, "drive_simulated_run", record_history)
     monkeypatch.setattr(simulated_cluster_session, "drive_simulated_run", record_history)
     plan = msgspec.structs.replace(make_plan(workload), out=str(tmp_path))
-    scenario, failure = generate_scenario(plan), Failure("history", workload)
+    scenario, failure = generate_scenario(plan), FailedCheck("history", workload)
     result = run_scenario(scenario, SilentProgress())
     check_result = splitbrain("check", result.run, "--json")
     assert {

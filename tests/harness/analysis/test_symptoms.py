@@ -7,12 +7,12 @@ from itertools import combinations
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import create_empty_run_log
-from splitbrain.harness.analysis.signature_groups import find_group_signature
 from splitbrain.harness.analysis.symptoms import separate_symptoms
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.signature_groups import find_group_signature
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 

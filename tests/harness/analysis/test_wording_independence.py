@@ -11,9 +11,13 @@ import pytest
 
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis import analyze, consistency
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
-from splitbrain.harness.analysis.findings import Finding, convert_violations_to_failure_records, label_broken_guarantees
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import (
+    Finding,
+    convert_violations_to_failure_records,
+    label_broken_guarantees,
+)
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.reports.text import findings as findings_module
 from splitbrain.harness.sim.invariants import shadow_state

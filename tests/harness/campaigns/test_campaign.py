@@ -9,7 +9,6 @@ import pandas as pd
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
@@ -21,6 +20,7 @@ from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
 from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner import real_cluster_session
 from splitbrain.harness.runner.run_result import RunResult

@@ -8,7 +8,6 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign, Matrix
@@ -17,6 +16,7 @@ from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.campaigns.recovery import recover_runs_missing_from_journal
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.util.errors import UsageError

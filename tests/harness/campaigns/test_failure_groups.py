@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import campaign_outcome as report_module
 from splitbrain.harness.campaigns.campaign_outcome import (
     CampaignReport,
@@ -20,6 +19,7 @@ from splitbrain.harness.campaigns.failure_groups import GroupStatus, read_campai
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, write_known_failures
 from splitbrain.harness.campaigns.tallies import FailureExample, group_failures_by_similar_symptoms
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.findings import format_finding_as_line

@@ -9,13 +9,13 @@ import pandas as pd
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import campaign_folder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
 from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.findings import format_finding_as_line

@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.campaigns import seed_search
 from splitbrain.harness.campaigns.seed_search import (
     SeedSearchResult,
@@ -22,6 +21,7 @@ from splitbrain.harness.campaigns.seed_search import (
     simulate_seed,
 )
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
@@ -145,7 +145,7 @@ def test_violation_found_in_memory_recurs_in_a_run_with_a_folder(tmp_path: Path)
     violation = search_with_two_processes(range(seed, seed + 1), build="bug:commits-older-term").violation
     plan = replace(CHAOS_PLAN, seed=violation.seed, build="bug:commits-older-term", out=str(tmp_path))
     record = run_plan(plan, SilentProgress(), report=False)
-    assert violation.failure == record.failure == Failure(Check.INVARIANT, "commit-on-quorum")
+    assert violation.failure == record.failure == FailedCheck(Check.INVARIANT, "commit-on-quorum")
     stored_failure = json.loads((Path(record.run) / "run.json").read_text())["failure"]
     assert stored_failure == {"check": "invariant", "kind": "commit-on-quorum"}
 
@@ -171,7 +171,9 @@ def test_killed_worker_process_is_an_infrastructure_error_and_earlier_results_re
 
 
 def test_violation_remains_even_if_its_rerun_passes() -> None:
-    original = replace(make_result_with_findings(CHAOS_PLAN, GENERIC_VIOLATION), failure=Failure(Check.INVARIANT, "x"))
+    original = replace(
+        make_result_with_findings(CHAOS_PLAN, GENERIC_VIOLATION), failure=FailedCheck(Check.INVARIANT, "x")
+    )
     result = keep_violation_if_rerun_passed(original, make_result_with_findings(CHAOS_PLAN))
     assert (result.outcome, result.failure) == (Outcome.VIOLATION, original.failure)
     assert result.reasons[0] == original.reasons[0]

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.adapters.catalog import REQUIRED_PACKAGES
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import repeat
 from splitbrain.harness.commands.repeat import PUBLISHED_REPORTS_FOLDER, read_published_bug_report
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.reports.text.findings import RULE_PHRASES
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.util.errors import UsageError

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
@@ -21,6 +20,7 @@ from splitbrain.harness.campaigns.known_failures import (
 )
 from splitbrain.harness.commands import triage
 from splitbrain.harness.commands.triage import find_campaign_folder
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.fake_campaign import (

@@ -11,12 +11,12 @@ import pytest
 
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.analysis.consistency import check_history_with_step_budget, check_workload_history
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.failures.bug_report import ISSUE_FILE
 from splitbrain.harness.reports.run_loader import read_run

@@ -7,9 +7,9 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.findings import Finding, worst_outcome
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding, worst_outcome
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 from splitbrain.harness.failures import experiment, other_violations
 from splitbrain.harness.failures.episode_names import name_faults

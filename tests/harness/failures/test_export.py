@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures import export
 from splitbrain.harness.failures.export import (
@@ -122,7 +122,7 @@ def test_exported_scenario_fails_under_the_conditions_of_a_real_cluster(second_e
         NetworkConditions(),
     )
     assert exported.plan.seconds == original.plan.seconds + EXTRA_RUN_SECONDS["docker"]
-    assert exported.failure == Failure(Check.INVARIANT, "promise-kept")
+    assert exported.failure == FailedCheck(Check.INVARIANT, "promise-kept")
     assert simulate(decode_scenario(encode_scenario(exported))).failure == exported.failure
     assert "promise-kept" in exported.summary[-1]
     assert result.changed == ("cut-1: what the cut held back until its end is dropped",)
@@ -175,7 +175,7 @@ def test_black_box_run_misses_a_violation_that_only_the_simulator_can_see() -> N
         cluster="sim", faults=("chaos",), seed=get_recorded_seed("next-below-match"), build="bug:next-below-match"
     )
     generated = generate_scenario(plan)
-    assert simulate(generated).failure == Failure(Check.INVARIANT, "match-is-true")
+    assert simulate(generated).failure == FailedCheck(Check.INVARIANT, "match-is-true")
     assert simulate(replace_scenario_fields(generated, black_box=True)).failure is None
 
 

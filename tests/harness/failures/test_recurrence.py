@@ -7,10 +7,10 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures import incident_load, recurrence
 from splitbrain.harness.failures.episodes import build_repeating_scenario
@@ -55,7 +55,7 @@ SCENARIO = Scenario(PLAN, Conditions(), FAULTS)
 def write_run(folder, faults):
     """Writes a run in which n5 leads, and exits at 22 s."""
     folder.mkdir()
-    metadata = {"plan": PLAN, "outcome": "violation", "findings": [EXIT], "failure": Failure(Check.EXIT)}
+    metadata = {"plan": PLAN, "outcome": "violation", "findings": [EXIT], "failure": FailedCheck(Check.EXIT)}
     (folder / "run.json").write_bytes(msgspec.json.encode(metadata))
     (folder / "schedule.json").write_bytes(msgspec.json.encode(faults))
     with (folder / "faults.jsonl").open("w") as file:
@@ -85,7 +85,7 @@ def replay(tmp_path, monkeypatch, capsys):
             findings = find(scenario)
             result = make_run_result(scenario.plan, findings[0].outcome if findings else Outcome.PASS, ["why"])
             folder = write_run(tmp_path / str(len(tried)), unroll_rounds(scenario).faults)
-            failure = Failure(Check.EXIT) if result.outcome == Outcome.VIOLATION else None
+            failure = FailedCheck(Check.EXIT) if result.outcome == Outcome.VIOLATION else None
             return replace(result, run=str(folder), findings=findings, failure=failure)
 
         monkeypatch.setattr(recurrence, "run_scenario", run_scenario)

@@ -16,12 +16,12 @@ from splitbrain.harness.adapters.builtin.builds import (
     hash_simulator_sources,
     resolve_build,
 )
-from splitbrain.harness.analysis.findings import Failure, Finding, convert_violations_to_failure_records
 from splitbrain.harness.campaigns.seed_search import simulate_seed
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
 from splitbrain.harness.commands.replay import _format_recurrence
 from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck, Finding, convert_violations_to_failure_records
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, generate_scenario
 from splitbrain.harness.failures.replay import compute_replay_statistics, has_expected_failure, replay_in_simulator
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
@@ -316,35 +316,35 @@ def test_revision_without_support_for_limits_raises_an_error(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     "expected, actual_failures, is_reproduced",
     [
-        (Failure(Check.INVARIANT, "log-matching"), [Failure(Check.INVARIANT, "log-matching")], True),
-        (Failure(Check.INVARIANT, "log-matching"), [Failure(Check.HISTORY, "append")], True),
-        (Failure(Check.INVARIANT, "log-matching"), [Failure(Check.INVARIANT, "one-vote-a-term")], False),
-        (Failure(Check.INVARIANT, "match-is-true"), [Failure(Check.INVARIANT, "commit-on-quorum")], True),
-        (Failure(Check.INVARIANT, "commit-not-late"), [Failure(Check.HISTORY, "append")], False),
-        (Failure(Check.INVARIANT, "log-matching"), [Failure(Check.LIVENESS, "reads")], False),
-        (Failure(Check.HISTORY, "append"), [Failure(Check.HISTORY, "register")], True),
-        (Failure(Check.HISTORY, "append"), [Failure(Check.INVARIANT, "promise-kept")], False),
+        (FailedCheck(Check.INVARIANT, "log-matching"), [FailedCheck(Check.INVARIANT, "log-matching")], True),
+        (FailedCheck(Check.INVARIANT, "log-matching"), [FailedCheck(Check.HISTORY, "append")], True),
+        (FailedCheck(Check.INVARIANT, "log-matching"), [FailedCheck(Check.INVARIANT, "one-vote-a-term")], False),
+        (FailedCheck(Check.INVARIANT, "match-is-true"), [FailedCheck(Check.INVARIANT, "commit-on-quorum")], True),
+        (FailedCheck(Check.INVARIANT, "commit-not-late"), [FailedCheck(Check.HISTORY, "append")], False),
+        (FailedCheck(Check.INVARIANT, "log-matching"), [FailedCheck(Check.LIVENESS, "reads")], False),
+        (FailedCheck(Check.HISTORY, "append"), [FailedCheck(Check.HISTORY, "register")], True),
+        (FailedCheck(Check.HISTORY, "append"), [FailedCheck(Check.INVARIANT, "promise-kept")], False),
         (
-            Failure(Check.HISTORY, "append"),
-            [Failure(Check.INVARIANT, "promise-kept"), Failure(Check.HISTORY, "append")],
+            FailedCheck(Check.HISTORY, "append"),
+            [FailedCheck(Check.INVARIANT, "promise-kept"), FailedCheck(Check.HISTORY, "append")],
             True,
         ),
-        (Failure(Check.LIVENESS, "commit"), [Failure(Check.LIVENESS, "reads")], True),
-        (Failure(Check.ASSERTION, "no such command"), [Failure(Check.ASSERTION, "no such command")], True),
-        (Failure(Check.ASSERTION, "no such command"), [Failure(Check.ASSERTION, "term # falls")], False),
-        (Failure(Check.LIVENESS, "commit"), [], False),
-        (None, [Failure(Check.HISTORY, "append")], True),
+        (FailedCheck(Check.LIVENESS, "commit"), [FailedCheck(Check.LIVENESS, "reads")], True),
+        (FailedCheck(Check.ASSERTION, "no such command"), [FailedCheck(Check.ASSERTION, "no such command")], True),
+        (FailedCheck(Check.ASSERTION, "no such command"), [FailedCheck(Check.ASSERTION, "term # falls")], False),
+        (FailedCheck(Check.LIVENESS, "commit"), [], False),
+        (None, [FailedCheck(Check.HISTORY, "append")], True),
         (None, [], False),
     ],
 )
 def test_failure_is_reproduced_only_by_itself_or_its_real_counterpart(
-    expected: Failure | None, actual_failures: list[Failure], is_reproduced: object
+    expected: FailedCheck | None, actual_failures: list[FailedCheck], is_reproduced: object
 ) -> None:
     assert is_failure_reproduced(expected, actual_failures) is is_reproduced
 
 
 def test_statistics_count_same_other_passed_and_broken_runs_separately(original_run: RunResult) -> None:
-    expected = Failure(Check.INVARIANT, "log-matching")
+    expected = FailedCheck(Check.INVARIANT, "log-matching")
 
     def make_result(outcome: Outcome, reason: str, *findings: Finding) -> RunResult:
         failure = next(iter(convert_violations_to_failure_records(findings)), None)

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures.scenario_validation import (
     explain_unsurvivable_faults,
@@ -30,7 +30,7 @@ ORDER = ("n1", "n2", "n3")
 PLAN = Plan(cluster="sim", nodes=3, seconds=3.0, concurrency=3, faults=("chaos",))
 KILL = Fault("k", "kill", "kill", ("leader",), {"order": ORDER}, Trigger(on="leader-elected"), 2 * 10**9)
 WRITE = PlannedOp(5, 0, "register", "write", "r1", 7)
-VALID_SCENARIO = Scenario(PLAN, Conditions(), (KILL,), (WRITE,), failure=Failure("history", "register"))
+VALID_SCENARIO = Scenario(PLAN, Conditions(), (KILL,), (WRITE,), failure=FailedCheck("history", "register"))
 
 
 def with_plan(**changes: object) -> Scenario:

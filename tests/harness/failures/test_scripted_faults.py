@@ -10,8 +10,6 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.analysis.failure_signature import compute_finding_signature
-from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.jobs import JobResult, summarize_run_for_campaign
 from splitbrain.harness.campaigns.known_failures import (
@@ -25,6 +23,8 @@ from splitbrain.harness.campaigns.regressions import save_failure_as_regression_
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario, unroll_rounds
 from splitbrain.harness.failures import replay
 from splitbrain.harness.failures.bug_report import write_bug_report
@@ -252,11 +252,11 @@ def test_a_replay_counts_an_exit_with_the_logged_error_as_the_same_failure(faile
 
     def run_scenario(scenario, *_, **__):
         run_result = make_run_result(scenario.plan, Outcome.VIOLATION, ["n1 ended"])
-        return replace(run_result, findings=[next(findings)], failure=Failure(Check.EXIT))
+        return replace(run_result, findings=[next(findings)], failure=FailedCheck(Check.EXIT))
 
     monkeypatch.setattr(replay, "run_scenario", run_scenario)
     source = load_run_or_scenario_to_replay(failed_run, str(failed_run))
-    scenario = replace(source.scenario, failure=Failure(Check.LOG, ERROR))
+    scenario = replace(source.scenario, failure=FailedCheck(Check.LOG, ERROR))
     source = replace(source, scenario_path=tmp_path / "shrunk.json", scenario=scenario)
     recurrence = replay.replay_on_real_cluster(source, "local", 2, tmp_path, "", SilentProgress(), [])
     assert (recurrence.same, recurrence.another) == (1, 1)
@@ -270,7 +270,7 @@ def test_long_error_with_control_characters_works_in_reports_regressions_and_kno
     run = shutil.copytree(failed_run, tmp_path / "run")
     metadata = json.loads((run / "run.json").read_text()) | {
         "findings": [LOGGED_ERROR],
-        "failure": Failure(Check.LOG, ERROR),
+        "failure": FailedCheck(Check.LOG, ERROR),
     }
     (run / "run.json").write_bytes(msgspec.json.encode(metadata))
     folder = write_bug_report(load_run_or_scenario_to_replay(run, str(run)).scenario, run, None)

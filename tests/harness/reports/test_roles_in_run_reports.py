@@ -7,8 +7,8 @@ import re
 import msgspec
 import pytest
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import show
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.animation.chapters import build_step_by_step_animation
 from splitbrain.harness.reports.animation.page import write_run_animation_page

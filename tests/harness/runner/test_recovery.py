@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.cluster import Completion, Fault, OperationAttempt
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.runner import real_cluster_session

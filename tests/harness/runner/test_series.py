@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.runner.series import open_series

@@ -8,10 +8,10 @@ import pytest
 from splitbrain.checker import Budget, History, check
 from splitbrain.checker.models.catalog import make_model
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.suspect_fault import find_suspect_fault
 from tests.support.harness.black_box_run import write_black_box_run

@@ -11,11 +11,11 @@ import typer
 from typer.testing import CliRunner
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import run as run_command
 from splitbrain.harness.commands import seed_series
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import OtherViolation, Trial, conclude_experiment, write_experiment
 from splitbrain.harness.runner.run import run_plan

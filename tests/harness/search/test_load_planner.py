@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.history import RequestKindStats, SearchHistory, SearchRunRecord, SearchTotals

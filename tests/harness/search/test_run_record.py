@@ -1,10 +1,10 @@
 """Tests which faults and crash points of a run the search's memory counts and blames."""
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, CrashCoverage, NodePhase
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.sim.run import simulate
@@ -14,7 +14,7 @@ from splitbrain.harness.simenv.environment_parameters import Conditions, HostCon
 PLAN = Plan(cluster="sim", nodes=3, faults=(), workloads=("append",), seconds=2.0, rate=20.0, concurrency=3)
 
 
-def find_failure_after_disk_loss(build: str, lost_disks: int) -> Failure | None:
+def find_failure_after_disk_loss(build: str, lost_disks: int) -> FailedCheck | None:
     conditions = Conditions(host=HostConditions(incarnations=True), lost_disks=lost_disks)
     return simulate(Scenario(msgspec.structs.replace(PLAN, build=build), conditions, ())).failure
 
@@ -25,7 +25,7 @@ def test_correct_node_keeps_the_last_copy() -> None:
 
 def test_node_that_follows_a_wiped_leader_violates_copy_kept() -> None:
     build = "bug:follows-wiped-leader"
-    assert find_failure_after_disk_loss(build, lost_disks=2) == Failure(Check.INVARIANT, "copy-kept")
+    assert find_failure_after_disk_loss(build, lost_disks=2) == FailedCheck(Check.INVARIANT, "copy-kept")
     assert find_failure_after_disk_loss(build, lost_disks=0) is None
 
 

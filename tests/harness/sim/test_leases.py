@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.random_sim_run import generate_random_sim_run
+from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.scenario_validation import explain_unsurvivable_faults
 from splitbrain.harness.outcome import Check
@@ -48,10 +48,10 @@ def make_slow_leader_scenario(lease_drift: int, seed: int) -> Scenario:
 
 def test_clock_beyond_the_drift_bound_violates_the_lease_and_causes_stale_reads() -> None:
     scenarios = [make_slow_leader_scenario(INSUFFICIENT_DRIFT_BOUND_PPM, seed) for seed in range(5)]
-    assert Failure(Check.INVARIANT, "lease-kept") in (simulate(scenario).failure for scenario in scenarios)
+    assert FailedCheck(Check.INVARIANT, "lease-kept") in (simulate(scenario).failure for scenario in scenarios)
     # The invariant fails at the vote, before any client reads. Only a black-box run continues up to the stale read.
     black_box_scenarios = [msgspec.structs.replace(scenario, black_box=True) for scenario in scenarios]
-    assert Failure(Check.HISTORY, "register") in (simulate(scenario).failure for scenario in black_box_scenarios)
+    assert FailedCheck(Check.HISTORY, "register") in (simulate(scenario).failure for scenario in black_box_scenarios)
 
 
 def test_clock_within_the_drift_bound_keeps_lease_reads_safe() -> None:

@@ -7,10 +7,10 @@ from dataclasses import dataclass, replace
 import pytest
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.findings import Failure, convert_violations_to_failure_records
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck, convert_violations_to_failure_records
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.recorder import MemoryRecording
@@ -66,7 +66,7 @@ def run_on_fake_cluster(
     return log, recording
 
 
-def find_first_failure(log: RunLog) -> Failure | None:
+def find_first_failure(log: RunLog) -> FailedCheck | None:
     return next(iter(convert_violations_to_failure_records(analyze_run(log).findings)), None)
 
 
@@ -87,14 +87,14 @@ def test_cluster_that_converges_after_a_while_passes_with_one_recovery_write() -
 
 def test_cluster_without_a_leader_fails_liveness_at_the_election() -> None:
     log, _ = run_on_fake_cluster(FakeCluster(), FakeIntrospection(leader=""))
-    assert find_first_failure(log) == Failure(Check.LIVENESS, "election")
+    assert find_first_failure(log) == FailedCheck(Check.LIVENESS, "election")
 
 
 def test_cluster_that_serves_only_reads_fails_liveness_at_the_commit() -> None:
     cluster = FakeCluster()
     cluster.respond = time_out_recovery_writes
     log, recording = run_on_fake_cluster(cluster, FakeIntrospection())
-    assert find_first_failure(log) == Failure(Check.LIVENESS, "commit")
+    assert find_first_failure(log) == FailedCheck(Check.LIVENESS, "commit")
     # A write that timed out may still take effect, so each retry must write a new value.
     invocations = [event for event in recording.events if event["type"] == "invoke"]
     values = [event["value"] for event in invocations if event["key"] == RECOVERY_PROBE_KEY]
@@ -103,7 +103,7 @@ def test_cluster_that_serves_only_reads_fails_liveness_at_the_commit() -> None:
 
 def test_node_that_never_catches_up_fails_liveness_at_the_convergence() -> None:
     log, _ = run_on_fake_cluster(FakeCluster(), FakeIntrospection(lagging_polls=float("inf")))
-    assert find_first_failure(log) == Failure(Check.LIVENESS, "converge")
+    assert find_first_failure(log) == FailedCheck(Check.LIVENESS, "converge")
     assert LAGGING_NODE in log.findings[0].evidence
 
 
@@ -114,7 +114,7 @@ def test_cluster_without_introspection_is_checked_only_by_its_final_reads() -> N
     assert analyze_run(log).outcome == Outcome.PASS
     assert not any(event["key"] == RECOVERY_PROBE_KEY for event in recording.events)
     log.unread_keys = ["r1"]
-    assert find_first_failure(log) == Failure(Check.LIVENESS, "reads")
+    assert find_first_failure(log) == FailedCheck(Check.LIVENESS, "reads")
 
 
 def test_liveness_is_not_required_if_a_majority_refuses_to_start_after_bit_rot() -> None:
@@ -128,7 +128,7 @@ def test_simulated_cluster_that_never_elects_a_leader_fails_liveness(monkeypatch
     monkeypatch.setattr(cluster_factory, "look_up_node_build_by_name", lambda _name: build)
     run = simulate(Scenario(PLAN, Conditions(), ()), observer=StepObserver())
     assert run.outcome == Outcome.VIOLATION
-    assert run.failure == Failure(Check.LIVENESS, "election")
+    assert run.failure == FailedCheck(Check.LIVENESS, "election")
 
 
 def test_partitioned_follower_is_unconverged_until_it_has_caught_up() -> None:

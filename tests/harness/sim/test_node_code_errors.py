@@ -10,8 +10,8 @@ from typing import Any, NoReturn
 import msgspec
 import pytest
 
-from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.sim import cluster_factory
@@ -60,7 +60,7 @@ def test_exception_anywhere_in_node_code_is_an_assertion_failure(
         build = replace(build, limits=msgspec.structs.replace(build.limits, request_timeout=1))
     run = simulate_build(monkeypatch, build)
     assert run.outcome == Outcome.VIOLATION
-    assert run.failure == Failure(Check.ASSERTION, "KeyError('n#') in raise_planted_error")
+    assert run.failure == FailedCheck(Check.ASSERTION, "KeyError('n#') in raise_planted_error")
 
 
 @pytest.mark.parametrize(
@@ -75,19 +75,19 @@ def test_assertion_failure_is_identified_by_its_message_without_numbers(
     monkeypatch: pytest.MonkeyPatch, arguments: tuple[str, ...], failure_kind: str
 ) -> None:
     build = make_raising_build("machine", "execute_command", lambda: AssertionError(*arguments))
-    assert simulate_build(monkeypatch, build).failure == Failure(Check.ASSERTION, failure_kind)
+    assert simulate_build(monkeypatch, build).failure == FailedCheck(Check.ASSERTION, failure_kind)
 
 
 def test_node_that_exits_without_a_fault_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     run = simulate_build(monkeypatch, make_raising_build("machine", "execute_command", lambda: SystemExit(3)))
     assert run.outcome == Outcome.VIOLATION
-    assert run.failure == Failure(Check.EXIT)
+    assert run.failure == FailedCheck(Check.EXIT)
     assert "(exit 3)" in run.analysis.findings[0].evidence
 
 
 def test_disk_error_without_a_disk_fault_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     build = make_raising_build("storage", "split_into_records", lambda: OSError("the disk looks odd"))
-    assert simulate_build(monkeypatch, build).failure == Failure(Check.EXIT)
+    assert simulate_build(monkeypatch, build).failure == FailedCheck(Check.EXIT)
 
 
 @pytest.mark.parametrize("owner, name", [(file_system._SimulatedInode, "append"), (pending_requests, "answer_for")])
@@ -106,4 +106,4 @@ def test_message_to_an_unknown_node_is_an_assertion_failure_of_the_sender(monkey
         return [msgspec.structs.replace(effect, to="n99") if type(effect) is Send else effect for effect in effects]
 
     monkeypatch.setattr(host, "step", step_with_wrong_receiver)
-    assert simulate_build(monkeypatch).failure == Failure(Check.ASSERTION, "sends to n#, which is no other node")
+    assert simulate_build(monkeypatch).failure == FailedCheck(Check.ASSERTION, "sends to n#, which is no other node")

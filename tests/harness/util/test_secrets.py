@@ -8,7 +8,7 @@ from urllib.parse import quote
 import pytest
 
 from splitbrain.harness.adapters.declarations.settings import hide_secrets_in_settings
-from splitbrain.harness.analysis.error_signature import error_signature
+from splitbrain.harness.diagnosis.error_signature import error_signature
 from splitbrain.harness.nodes.output import NodeOutput, summarize_node_output
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_in_files, mask_secrets_in_run_names

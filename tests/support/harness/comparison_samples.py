@@ -8,11 +8,11 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison, PairedRuns
 from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from tests.support.harness.fake_campaign import make_result_with_findings
 
 BUGGY_BUILD = "bug:no-dedup"

@@ -13,7 +13,6 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.builtin.builds import hash_source_files
-from splitbrain.harness.analysis.findings import Finding, worst_outcome
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign, Matrix
@@ -21,6 +20,7 @@ from splitbrain.harness.campaigns.jobs import PlanRunner, run_job
 from splitbrain.harness.campaigns.matrix import Cell, expand_campaign
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
+from splitbrain.harness.diagnosis.findings import Finding, worst_outcome
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.runner.run_result import RunResult, make_run_result

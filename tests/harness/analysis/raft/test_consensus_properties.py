@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft.consensus_properties import MINORITY_WRITE_RULE, evaluate_consensus_properties
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.analysis.findings import Failure, convert_violations_to_failure_records
 from splitbrain.harness.analysis.raft.invariants import RaftCheck, check_raft_events, find_event_files
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck, convert_violations_to_failure_records
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.sim.run import simulate
@@ -285,7 +285,7 @@ def test_violating_events_are_reported_with_rule_and_message(case: str, tmp_path
     result = check_event_sequence(tmp_path, *HEALTHY_START, *events)
     assert result.verdict == "invalid"
     assert message in result.messages
-    assert Failure(Check.INVARIANT, message.split(":")[0]) in convert_violations_to_failure_records(result.findings)
+    assert FailedCheck(Check.INVARIANT, message.split(":")[0]) in convert_violations_to_failure_records(result.findings)
 
 
 # These events after HEALTHY_START may look suspicious, but a correct cluster can produce them.

@@ -16,12 +16,12 @@ from msgspec.structs import replace
 
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.adapters import skeleton
-from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.campaigns.regressions import save_failure_as_regression_test
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 from splitbrain.harness.failures import replay
 from splitbrain.harness.failures.bug_report import write_bug_report
@@ -53,7 +53,7 @@ SCHEDULE = tuple(
     for name, family, kind, _, start, end, _ in FAULTS
 )
 PLAN = Plan(seconds=14.0, rate=60.0, concurrency=20, workloads=("register", "append"))
-SCENARIO = Scenario(PLAN, Conditions(), SCHEDULE, (), failure=Failure(Check.HISTORY, "register"))
+SCENARIO = Scenario(PLAN, Conditions(), SCHEDULE, (), failure=FailedCheck(Check.HISTORY, "register"))
 FailurePredicate = Callable[[Scenario], bool]
 
 
@@ -292,7 +292,7 @@ def make_example_store_scenario(folder: Path, **changes: Any) -> Scenario:
     shutil.copyfile(skeleton_folder / "store.py", folder / "store.py")
     plan = Plan(nodes=3, seconds=3.0, concurrency=6, workloads=("read-write",), faults=(), has_leader=False)
     plan = replace(plan, **{"system": "my_store.py", **changes})
-    return Scenario(plan, Conditions(), (), None, failure=Failure(Check.HISTORY, "read-write"), recurrence=(8, 8))
+    return Scenario(plan, Conditions(), (), None, failure=FailedCheck(Check.HISTORY, "read-write"), recurrence=(8, 8))
 
 
 @pytest.mark.thorough

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.shrink import simulated_experiment
 from splitbrain.harness.failures.shrink.simulated import ShrinkEnd

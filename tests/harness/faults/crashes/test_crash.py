@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase

@@ -10,11 +10,12 @@ from splitbrain.harness.adapters.declarations.roles import Role
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
 from splitbrain.harness.analysis.role_faults import count_faults_by_role, describe_roles_missed_by_faults
 from splitbrain.harness.analysis.run_log import create_empty_run_log, has_live_leader
-from splitbrain.harness.analysis.stale_read_roles import LEADER, NodeRoles
+from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.cluster import FaultProgress
 from splitbrain.harness.config.named_faults import build_fault_from_name
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.diagnosis.node_roles import LEADER
 from splitbrain.harness.disk.crash_point_coverage import (
     CoverageRecord,
     CrashAttempt,

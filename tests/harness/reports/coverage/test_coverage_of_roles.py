@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.role_faults import count_faults_by_role
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.campaigns.campaign import run_campaign
@@ -18,6 +17,7 @@ from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.commands.series_output import print_results_of_runs
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, NodePhase, PointSummary
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome

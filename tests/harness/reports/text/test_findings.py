@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.findings import (
     describe_failure_signature,

@@ -7,9 +7,9 @@ from types import ModuleType
 
 import pytest
 
-from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft import invariants as raft_invariants
 from splitbrain.harness.campaigns.bug_detection_stats import read_bug_detection_stats
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.sim.invariants import invariant_checker

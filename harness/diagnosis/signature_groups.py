@@ -7,8 +7,8 @@ from collections.abc import Collection
 
 from splitbrain.checker import rules
 from splitbrain.checker.ordered.anomalies import CONDITION_IGNORED, REVISION_REUSED, REVISION_WENT_BACK
-from splitbrain.harness.analysis.failure_signature import AFTER_CRASH, REMOVED_TWICE, matches_known_failure_entry
-from splitbrain.harness.analysis.stale_read_roles import RESTARTED
+from splitbrain.harness.diagnosis.node_roles import RESTARTED
+from splitbrain.harness.diagnosis.signatures import AFTER_CRASH, REMOVED_TWICE, matches_known_failure_entry
 
 SIGNS_OF_LOSS = (
     # This is all that shows of a rollback if each of its keys is overwritten before it is read.

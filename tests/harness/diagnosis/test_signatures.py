@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from splitbrain.harness.analysis.failure_signature import compute_violation_signatures, matches_known_failure_entry
-from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures, matches_known_failure_entry
 
 STALE = Finding(
     "violation", "history", "stale-read", "follower", "register", "linearizable", "n3", "Read by process 4 ..."

@@ -110,7 +110,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
         return [self.evidence]
 
 
-class Failure(msgspec.Struct, frozen=True):
+class FailedCheck(msgspec.Struct, frozen=True):
     """A coarse description of a failure, used to decide whether another run has failed in the same way.
 
     `check` names the check that found the failure. `kind` adds one detail, which depends on the check:
@@ -142,10 +142,10 @@ def format_outcome_counts(outcomes: Iterable[str]) -> str:
     return ", ".join(f"{counts[outcome]} {outcome}" for outcome in Outcome if counts[outcome])
 
 
-def convert_violations_to_failure_records(findings: Iterable[Finding]) -> list[Failure]:
-    """Returns a `Failure` for each violation among the findings, in the same order."""
+def convert_violations_to_failure_records(findings: Iterable[Finding]) -> list[FailedCheck]:
+    """Returns a `FailedCheck` for each violation among the findings, in the same order."""
     return [
-        Failure(str(finding.check), finding.subject if finding.check == Check.HISTORY else finding.rule)
+        FailedCheck(str(finding.check), finding.subject if finding.check == Check.HISTORY else finding.rule)
         for finding in findings
         if finding.is_store_failure
     ]

@@ -13,7 +13,7 @@ import re
 from collections.abc import Sequence
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding, sort_root_causes_first
+from splitbrain.harness.diagnosis.findings import MISSED_UPDATE, Finding, sort_root_causes_first
 from splitbrain.harness.outcome import Check
 
 ANTI_DEPENDENCY_CYCLES = ("G-single", "G-nonadjacent", "G2-item")

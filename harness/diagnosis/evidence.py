@@ -1,0 +1,135 @@
+"""Learns from runs which conditions a failure needs.
+
+A *candidate* is a condition that came before every sighting of the failure: one sighting without it refutes it. A
+*control* is a complete run that lacked the candidate, and had the next wider condition. So only runs with plain kills
+can show that a power cut is needed. A candidate is *needed* if it is unlikely that the failure has spared all controls
+by chance (Fisher's exact test).
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from splitbrain.harness.diagnosis.conditions import ANY_FAULT, KILL, POWER, Condition, ConditionKind, ConditionSet
+from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
+from splitbrain.harness.diagnosis.observation import Observation
+from splitbrain.harness.util.text import format_count
+
+# Below the usual 5 %, because the test is repeated after each run. 4 failures in 4 runs against 0 in 3 reach it.
+SIGNIFICANCE_LEVEL = 0.03
+MIN_RUNS = 3  # of failures, and of controls
+# An experiment tries only a few faults. It can show that the failure needs them, or needs their harsher form, but not
+# that no other type of fault would do as well.
+FAULTS_THAT_TRIALS_DECIDE = (ANY_FAULT, KILL, POWER)
+
+
+class Support(msgspec.Struct, frozen=True):
+    """The evidence for one candidate."""
+
+    condition: Condition
+    failed: int
+    runs: int  # those with the condition
+    controls: int
+    suspected: int  # the sightings that had it among their suspects
+    # The chance of such counts if the condition does not matter. Unless it was mostly a suspect, this is multiplied by
+    # the number of candidates of its kind, of which some fit by luck.
+    chance: float
+
+    @property
+    def is_significant(self) -> bool:
+        return self.chance <= SIGNIFICANCE_LEVEL and min(self.failed, self.controls) >= MIN_RUNS
+
+    def describe(self) -> str:
+        counts = f"{self.failed} of {format_count(self.runs, 'run')} with, 0 of {self.controls} without"
+        return f"needs {self.condition.describe()}: {counts}"
+
+
+class Evidence(msgspec.Struct, frozen=True):
+    needed: tuple[Support, ...] = ()
+    undecided: tuple[Support, ...] = ()  # the other candidates, the most promising first
+
+    @property
+    def conditions(self) -> ConditionSet:
+        return ConditionSet.of(support.condition for support in self.needed)
+
+
+class _Run(NamedTuple):
+    conditions: frozenset[Condition]
+    suspects: frozenset[Condition]
+    has_failed: bool
+    experiment: str
+
+
+def learn_conditions(signatures: Collection[str], observations: Iterable[Observation]) -> Evidence:
+    """Weighs the candidates of the failure that has these signatures. They have no prefix for the store."""
+    runs = list(_select_runs_with_verdict(signatures, observations))
+    sighted = [run.conditions for run in runs if run.has_failed]
+    candidates = frozenset.intersection(*sighted) if sighted else frozenset()
+    needed: list[Support] = []
+    while True:
+        ranked = _rank_candidates(candidates, runs)
+        best = next((support for support in ranked if support.is_significant), None)
+        if best is None or _has_rival(best, ranked, runs):
+            return Evidence(tuple(needed), tuple(ranked))
+        implied = best.condition.list_implied()
+        needed = [*(support for support in needed if support.condition not in implied), best]
+        candidates = candidates.difference(implied)
+        runs = [run for run in runs if best.condition in run.conditions]
+
+
+def _select_runs_with_verdict(signatures: Collection[str], observations: Iterable[Observation]) -> Iterator[_Run]:
+    """A run that has other failures still counts, unless one of them may be this failure in another form."""
+    for observation in observations:
+        matches = [
+            (sighting, match_failure(Failure(signature), sighting.failure))
+            for sighting in observation.sightings
+            for signature in signatures
+        ]
+        own = [sighting for sighting, match in matches if match is Match.SAME and not sighting.is_symptom]
+        if own:
+            conditions = frozenset.intersection(*(sighting.failure.conditions.expand() for sighting in own))
+            suspects = frozenset.union(*(sighting.suspects.expand() for sighting in own))
+            yield _Run(conditions, suspects, has_failed=True, experiment=observation.experiment)
+        elif observation.is_complete and all(match is Match.DIFFERENT for _, match in matches):
+            conditions = observation.conditions.expand()
+            yield _Run(conditions, frozenset(), has_failed=False, experiment=observation.experiment)
+
+
+def _rank_candidates(candidates: Collection[Condition], runs: Sequence[_Run]) -> list[Support]:
+    """Among equals, the narrowest comes first, since doing without it costs least."""
+    varying = Counter(each.kind for each in candidates if any(each not in run.conditions for run in runs))
+    supports = [_weigh(each, runs, max(1, varying[each.kind])) for each in sorted(candidates)]
+    return sorted(supports, key=lambda each: (each.chance, -each.suspected, -len(each.condition.list_implied())))
+
+
+def _weigh(condition: Condition, runs: Sequence[_Run], candidate_count: int) -> Support:
+    if condition.kind == ConditionKind.FAULT:
+        runs = [run for run in runs if condition.name in FAULTS_THAT_TRIALS_DECIDE or not run.experiment]
+    if wider := condition.wider:
+        runs = [run for run in runs if wider in run.conditions]
+    total = Counter(run.experiment for run in runs)
+    exposed = Counter(run.experiment for run in runs if condition in run.conditions)
+    failed = Counter(run.experiment for run in runs if run.has_failed)
+    chance = math.prod(
+        math.comb(exposed[name], count) / math.comb(total[name], count) for name, count in failed.items()
+    )
+    suspected = sum(condition in run.suspects for run in runs)
+    if 2 * suspected <= failed.total():
+        chance *= candidate_count
+    return Support(condition, failed.total(), exposed.total(), len(runs) - exposed.total(), suspected, chance)
+
+
+def _has_rival(best: Support, ranked: Sequence[Support], runs: Sequence[_Run]) -> bool:
+    """Returns whether an equally suspect candidate was absent from all the same runs, and may be the needed one."""
+    controls = [run for run in runs if best.condition not in run.conditions]
+    return any(
+        other.suspected >= best.suspected
+        and best.condition not in other.condition.list_implied()
+        and not any(other.condition in run.conditions for run in controls)
+        for other in ranked
+    )

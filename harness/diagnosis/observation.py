@@ -1,0 +1,27 @@
+"""Defines what one run on real nodes tells about failures and their conditions."""
+
+from __future__ import annotations
+
+import msgspec
+
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.failure import Failure
+
+
+class Sighting(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The first violation of a run with one signature."""
+
+    failure: Failure  # with every condition that the run had until then, so its causes are among them
+    suspects: ConditionSet = ConditionSet()  # those that were close to it: a guess at what to vary first
+    is_symptom: bool = False
+
+
+class Observation(msgspec.Struct, frozen=True, omit_defaults=True):
+    run: str  # the name of its folder
+    conditions: ConditionSet  # of the whole run; its settings include defaults and varied ones
+    sightings: tuple[Sighting, ...] = ()
+    # False if the run ended early or was not checked to its end. It is then no evidence that a failure stays away.
+    is_complete: bool = True
+    # The name of the failed run, if this run is a trial of the experiment on it. Trials repeat a few faults many times,
+    # so they are compared only with each other.
+    experiment: str = ""
