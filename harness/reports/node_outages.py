@@ -7,10 +7,10 @@ from collections.abc import Iterable
 import msgspec
 
 from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.faults.step import Effect, FaultStep
 from splitbrain.harness.reports.records import NodeInterval
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
-from splitbrain.harness.reports.steps.step import Effect, FaultStep
 
 
 def list_downtimes(run: RunFiles) -> list[NodeInterval]:

@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Any
 
 from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.faults.step import Effect, FaultStep, format_clause
 from splitbrain.harness.reports.animation.steps import EntryLabels, VisualiserEvent, make_animation_event_from_text
 from splitbrain.harness.reports.jsonl_files import iter_jsonl_records, read_gzipped_jsonl
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.reports.steps.reader import list_fault_steps
-from splitbrain.harness.reports.steps.step import Effect, FaultStep, format_clause
 
 ENTRY_LABELS_FILE = "log.jsonl.gz"
 REPLICATION_EVENT_PATTERN = re.compile(rb'"kind":"(appended|committed|durable)"')

@@ -16,13 +16,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from splitbrain.harness.faults.step import FaultStep
 from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR
 from splitbrain.harness.nodes.log_times import read_timestamped_lines
 from splitbrain.harness.reports.causes.incident import Incident
 from splitbrain.harness.reports.counterexample import list_counterexample_operations
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
-from splitbrain.harness.reports.steps.step import FaultStep
 from splitbrain.harness.reports.text.operations import ELLIPSIS, format_value_without_quotes
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 from splitbrain.harness.util.units import MILLISECOND, SECOND

@@ -12,9 +12,9 @@ from typing import NamedTuple
 from splitbrain.harness.cluster import Edge
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.scenario_scripting_api import parse_script_step
+from splitbrain.harness.faults.step import Effect, FaultStep, find_most_affected_nodes, format_clause
 from splitbrain.harness.faults.targets import list_links_to_or_from_nodes
 from splitbrain.harness.reports.records import RecordedFault
-from splitbrain.harness.reports.steps.step import Effect, FaultStep, find_most_affected_nodes, format_clause
 from splitbrain.harness.util.units import SECOND
 
 

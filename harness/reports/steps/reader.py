@@ -15,12 +15,12 @@ from splitbrain.harness.faults.crashes.records import (
     encode_crashes_as_fault_parameters,
     parse_crashes_from_fault_parameters,
 )
+from splitbrain.harness.faults.step import Effect, FaultStep, format_clause
 from splitbrain.harness.faults.storage.records import parse_losses
 from splitbrain.harness.reports.records import RecordedFault
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.compound import read_script_steps
 from splitbrain.harness.reports.steps.simple import read_simple_steps
-from splitbrain.harness.reports.steps.step import Effect, FaultStep, format_clause
 
 REPORTED_ACTIONS = {"killed": (Effect.KILL, "started"), "paused": (Effect.PAUSE, "resumed")}
 EFFECT_BY_CRASH_KIND = {"power": Effect.POWER_CUT, "error": Effect.POWER_CUT, "stall": Effect.SLOWDOWN}

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_MECHANISM
 from splitbrain.harness.faults.network.request import describe_faulty_requests
+from splitbrain.harness.faults.step import Effect, FaultStep, find_most_affected_nodes, format_clause
 from splitbrain.harness.reports.records import RecordedFault
-from splitbrain.harness.reports.steps.step import Effect, FaultStep, find_most_affected_nodes, format_clause
 from splitbrain.harness.reports.text.faults import format_fault_targets
 from splitbrain.harness.util.text import join_with_and
 

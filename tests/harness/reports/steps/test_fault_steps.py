@@ -7,9 +7,9 @@ import pytest
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.reports.leader_history import list_claimed_leaderships, list_current_leader_over_time
 from splitbrain.harness.reports.steps.reader import list_fault_steps
-from splitbrain.harness.reports.steps.step import Effect
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.recorded_faults import crash, make_fault, make_run, node_fault, step
 

@@ -1,0 +1,81 @@
+"""Defines a step: one thing that a fault did to some nodes or links, from its start until it was undone.
+
+A partition is one step. A crash or a compound fault has several, such as "n3 was killed" and "n1 was paused". What a
+fault only observed, such as a new leader, is no step.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import StrEnum
+
+import msgspec
+
+from splitbrain.harness.cluster import Edge
+from splitbrain.harness.util.text import join_with_and
+
+
+class Effect(StrEnum):
+    """What a step does. The values serve as labels."""
+
+    KILL = "killed"
+    POWER_CUT = "power cut"
+    RESTARTS = "restarts"  # several, at times that were not recorded
+    PAUSE = "paused"
+    CUT_OFF = "cut off"
+    BAD_LINKS = "bad links"  # Messages are delayed, duplicated, or lost at times.
+    BAD_REQUESTS = "request faults"
+    DISK_ERROR = "disk errors"
+    SLOWDOWN = "slowed"  # the disk or the CPU
+    DAMAGE = "files damaged"
+    CLOCK = "clock skew"
+    ADMIN = "admin request"
+    CUSTOM = "custom fault"
+
+
+class FaultStep(msgspec.Struct, frozen=True):
+    fault_id: str
+    effect: Effect
+    nodes: tuple[str, ...]  # for a step in the network, the nodes with the most affected links
+    start_ns: int
+    end_ns: int | None  # when the nodes were started, resumed or reconnected; None if they never were
+    text: str  # a clause, such as "n1 and n2 lost power"
+    links: tuple[Edge, ...] = ()
+    # The files that lost data, by node. A node is left out if its losses were not recorded.
+    lost_files: dict[str, list[str]] = {}
+    crash_point: str | None = None
+    is_graceful: bool = False  # for KILL and RESTARTS: the nodes were asked to stop, and none had to be killed
+
+    @property
+    def takes_nodes_down(self) -> bool:
+        return self.effect in {Effect.KILL, Effect.POWER_CUT}
+
+    @property
+    def has_lost_data(self) -> bool:
+        return any(self.lost_files.values())
+
+    def overlaps(self, start_ns: int, end_ns: int) -> bool:
+        return self.start_ns <= end_ns and (self.end_ns is None or self.end_ns >= start_ns)
+
+    def spans(self, start_ns: int, end_ns: int) -> bool:
+        return self.start_ns <= start_ns and (self.end_ns is None or self.end_ns >= end_ns)
+
+    def list_affected_peers(self, node: str) -> list[str]:
+        return sorted({peer for link in self.links if node in link for peer in link} - {node})
+
+
+def format_clause(nodes: Sequence[str], predicate: str) -> str:
+    """Turns (["n1", "n2"], "was killed") into "n1 and n2 were killed"."""
+    if len(nodes) > 1 and predicate.startswith("was "):
+        predicate = predicate.replace("was", "were", 1)
+    return f"{join_with_and(sorted(nodes) or ['a node'])} {predicate}"
+
+
+def find_most_affected_nodes(links: Sequence[Edge]) -> tuple[str, ...]:
+    """Returns the nodes with the most affected peers, such as the minority of a partition."""
+    peers: dict[str, set[str]] = {}
+    for source, target in links:
+        peers.setdefault(source, set()).add(target)
+        peers.setdefault(target, set()).add(source)
+    most = max(map(len, peers.values()), default=0)
+    return tuple(sorted(node for node in peers if len(peers[node]) == most))
