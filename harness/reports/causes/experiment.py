@@ -12,7 +12,9 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.util.files import JSON_READ_ERRORS, write_atomically
 from splitbrain.harness.util.stats import fisher_exact_p_value
 from splitbrain.harness.util.text import format_count
@@ -47,6 +49,7 @@ class OtherViolation(msgspec.Struct, frozen=True):
     run: str  # the run's folder
     finding: Finding
     is_primary: bool  # whether that run's report is about it
+    conditions: ConditionSet | None = None  # all that came before it; earlier releases did not record them
 
 
 class Experiment(msgspec.Struct, frozen=True):
@@ -58,6 +61,7 @@ class Experiment(msgspec.Struct, frozen=True):
     trials: tuple[Trial, ...]  # the strongest evidence first
     other_violations: tuple[OtherViolation, ...] = ()
     wall_seconds: float = 0.0
+    observations: tuple[Observation, ...] = ()  # one for each of its runs
 
     @property
     def sufficient_fault_ids(self) -> tuple[str, ...]:
