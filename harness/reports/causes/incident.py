@@ -77,6 +77,12 @@ def find_incident(run: RunFiles) -> Incident | None:
     return None
 
 
+def focus_on_finding(run: RunFiles, finding: Finding) -> RunFiles:
+    """Returns the run as if `finding` were its only violation."""
+    metadata = {**run.metadata, "findings": msgspec.to_builtins([finding])}
+    return msgspec.structs.replace(run, metadata=metadata, checks=run.checks if finding.check == Check.HISTORY else [])
+
+
 def find_onset(run: RunFiles, incident: Incident) -> Incident | None:
     """Returns the earlier moment at which the revisions of diverged replicas first disagreed, if there is one."""
     symptoms = run.symptoms

@@ -19,10 +19,17 @@ from typing import NamedTuple
 
 from splitbrain.checker.fate.record import Anomaly
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_backend_nodes, list_unreachable_required_peers
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
-from splitbrain.harness.reports.causes.incident import Incident, Symptom, list_possible_forwarders
+from splitbrain.harness.reports.causes.incident import (
+    Incident,
+    Symptom,
+    find_incident,
+    focus_on_finding,
+    list_possible_forwarders,
+)
 from splitbrain.harness.reports.leader_history import find_latest_election
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.reports.steps.step import Effect, FaultStep
@@ -68,6 +75,13 @@ class Reason(IntEnum):
 class Suspect(NamedTuple):
     step: FaultStep
     reason: Reason
+
+
+def list_suspect_steps(run: RunFiles, finding: Finding, steps: Sequence[FaultStep]) -> list[FaultStep]:
+    """Returns the steps in the window of any violation of the run, the most suspect first."""
+    incident = find_incident(focus_on_finding(run, finding))
+    suspects = rank_suspects(run, incident, steps) if incident else []
+    return [step for step, reason in suspects if reason is not Reason.EARLIER]
 
 
 def rank_suspects(run: RunFiles, incident: Incident, steps: Sequence[FaultStep]) -> list[Suspect]:
