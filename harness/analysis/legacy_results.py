@@ -16,8 +16,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import rules
-from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
-from splitbrain.harness.diagnosis.signatures import OTHER_NAMES_OF_LOSS
+from splitbrain.harness.diagnosis.anomalies import MISSED_UPDATE
+from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding
+from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.outcome import Check, Outcome
 
 # Each row holds a phrase from an old release's failure message, that release's label for the failure, and the current
@@ -227,10 +228,9 @@ def migrate_legacy_failure_signature(signature: str) -> str:
     if signature in RULE_BY_OLD_SIGNATURE:
         return RULE_BY_OLD_SIGNATURE[signature]
     prefix, colon, rest = signature.partition(": ")
-    if signature in OTHER_NAMES_OF_LOSS:
-        return rules.LOST
-    if rest in OTHER_NAMES_OF_LOSS and "/" not in prefix:
-        return f"{prefix}: {rules.LOST}"
+    parsed = parse_signature(signature)
+    if parsed.anomaly.signed_as == rules.LOST and not parsed.detail:
+        return str(parsed.rename(rules.LOST))
     if rest in RULE_BY_OLD_SIGNATURE or rest.startswith(("liveness: ", OLD_ASSERTION_SIGNATURE_PREFIX)):
         return f"{prefix}: {migrate_legacy_failure_signature(rest)}"  # The prefix is the name of the store.
     if signature.startswith(OLD_ASSERTION_SIGNATURE_PREFIX):

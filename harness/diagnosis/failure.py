@@ -1,13 +1,30 @@
-"""Defines a failure, which is an anomaly together with its conditions, and decides whether two are the same."""
+"""Defines a failure, which is an anomaly together with its conditions, and decides whether two are the same.
+
+A signature *covers* itself and its special cases: `stale-read` covers `stale-read/follower`. Two signatures are
+*related* if one bug can give both, although neither need cover the other.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from enum import Enum, auto
+from functools import lru_cache
 
 import msgspec
 
+from splitbrain.checker import rules
+from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
 from splitbrain.harness.diagnosis.conditions import ConditionSet
-from splitbrain.harness.diagnosis.signatures import matches_known_failure_entry
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.node_roles import EXPLAINED_ROLES, FOLLOWER
+from splitbrain.harness.diagnosis.signatures import (
+    READ_OPTIONS,
+    TRAILING_FRAME,
+    Signature,
+    compute_finding_signature,
+    is_cut_short,
+    parse_signature,
+)
 
 
 class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -18,14 +35,97 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Match(Enum):
+    """The closest comes first."""
+
     SAME = auto()
     POSSIBLE = auto()  # One bug can give both anomalies, as when one of them is undecided. So can two bugs.
     OUTSIDE = auto()  # the same anomaly, but without a condition that the expected failure needs
     DIFFERENT = auto()
 
 
+def identify(finding: Finding) -> Failure:
+    """Returns the failure without conditions, which only the whole run can tell."""
+    return Failure(compute_finding_signature(finding))
+
+
 def match_failure(expected: Failure, seen: Failure) -> Match:
     """Both signatures have the prefix of their store, such as `etcd: `, or neither has."""
-    if not matches_known_failure_entry(expected.signature, seen.signature):
-        return Match.DIFFERENT
-    return Match.OUTSIDE if expected.conditions.find_unmet(seen.conditions) else Match.SAME
+    match = _match_signatures(expected.signature, seen.signature)
+    if match is not Match.DIFFERENT and expected.conditions and expected.conditions.find_unmet(seen.conditions):
+        return Match.OUTSIDE if match is Match.SAME else Match.DIFFERENT
+    return match
+
+
+def needs_conditions(signature: str) -> bool:
+    """A crash's own message or stack frame identifies its bug. The error of a node that runs on may be routine."""
+    parsed = parse_signature(signature)
+    return not parsed.error or parsed.rule == "liveness"
+
+
+def list_other_forms(signature: str) -> list[str]:
+    """Returns what the same bug also gives by chance, and the signature does not cover. None of it is worse."""
+    own = parse_signature(signature)
+    names = [anomaly.name for anomaly in ANOMALY_TYPES.values() if own.plain.name in anomaly.sign_of]
+    names += [f"{own.name}:{option}" for option in READ_OPTIONS.get(own.detail, ())]
+    names += [f"{own.rule}/{role}" for role in sorted(_list_explained_roles(own))]
+    return [str(form) for form in map(own.rename, names) if not _covers(own, form)]
+
+
+def find_group_signature(signature: str, all_signatures: Collection[str]) -> str:
+    """Returns the signature whose group this one joins in a report, or else itself.
+
+    A special case joins its plain form. A sign joins what it is a sign of, unless the runs offer another explanation.
+    """
+    own = parse_signature(signature)
+    if own.plain != own and str(own.plain) in all_signatures:
+        return str(own.plain)
+    if not own.anomaly.sign_of:
+        return signature
+    others = sorted(map(parse_signature, all_signatures))
+    if any(_covers(own.rename(name), other) for name in own.anomaly.may_be for other in others):
+        return signature
+    groups = (other for name in own.anomaly.sign_of for other in others if other.plain == own.rename(name))
+    return str(next(groups, own))
+
+
+@lru_cache(maxsize=16384)
+def _match_signatures(expected_text: str, seen_text: str) -> Match:
+    expected, seen = parse_signature(expected_text), parse_signature(seen_text)
+    if _covers(expected, seen):
+        return Match.SAME
+    pairs = ((one, other) for one in _list_readings(expected) for other in _list_readings(seen))
+    if expected.store == seen.store and any(_may_give(one, other) or _may_give(other, one) for one, other in pairs):
+        return Match.POSSIBLE
+    return Match.DIFFERENT
+
+
+def _covers(wide: Signature, narrow: Signature) -> bool:
+    return wide.store == narrow.store and (
+        _is_prefix(wide.name, narrow.name)
+        or _is_prefix(wide.error, narrow.error)
+        or (wide.rule == narrow.rule and wide.detail == FOLLOWER and narrow.detail in _list_explained_roles(wide))
+        or is_cut_short(wide.name, narrow.name)
+    )
+
+
+def _list_readings(signature: Signature) -> list[Signature]:
+    """Returns all that the anomaly may turn out to be."""
+    own = signature if signature.rule == rules.STALE else signature.plain  # Roles have their own relation.
+    return [own, *map(signature.rename, (*signature.anomaly.sign_of, *signature.anomaly.may_be))]
+
+
+def _may_give(one: Signature, other: Signature) -> bool:
+    return (
+        _covers(one, other)
+        or (one.rule == other.rule and other.detail in _list_explained_roles(one))
+        or (one.anomaly.is_damage and other.anomaly.is_damage)  # It is chance whether a replica keeps a lost update.
+        or _is_prefix(one.error, TRAILING_FRAME.sub("", other.error))
+    )
+
+
+def _list_explained_roles(signature: Signature) -> Collection[str]:
+    return EXPLAINED_ROLES.get(signature.detail, ()) if signature.rule == rules.STALE else ()
+
+
+def _is_prefix(start: str, path: str) -> bool:
+    return bool(start) and f"{path}/".startswith(f"{start}/")

@@ -18,6 +18,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from splitbrain.checker import rules
+from splitbrain.harness.diagnosis.anomalies import MISSED_UPDATE, get_anomaly_type  # noqa: F401
 from splitbrain.harness.outcome import Check, Outcome
 
 OUTCOMES = tuple(Outcome)  # The outcomes are ordered from worst to best.
@@ -28,10 +29,6 @@ EXIT_STATUS: dict[str, int] = {
     Outcome.INFRASTRUCTURE: 4,
 }
 INTERRUPTED_MESSAGE = "interrupted before the end"
-# The name of the anomaly in which two transactions read the same version of a key and both update it, so that one
-# misses the other's update. The Elle checker calls this a "lost update", but Splitbrain reserves that name for data
-# that the store has lost.
-MISSED_UPDATE = "missed-update"
 
 # Violations of these invariants are reported after all others, because they are only symptoms of an earlier mistake.
 # For example, two leaders in one term may result from a node that voted twice, so the double vote is reported first.
@@ -177,8 +174,7 @@ def rank_violation(finding: Finding) -> tuple[int, int]:
             return 1, DOWNSTREAM_INVARIANTS.index(finding.rule)
         return 0, 0
     if finding.check == Check.HISTORY:
-        # The checker ranks a divergence low, because it reveals no cause. But it is lasting damage.
-        return 2, rules.severity(rules.INVENTED if finding.rule == rules.DIVERGED else finding.rule)
+        return 2, get_anomaly_type(finding.rule).severity
     return 3, 0
 
 

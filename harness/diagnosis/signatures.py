@@ -11,26 +11,21 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from functools import lru_cache
+from typing import NamedTuple
 
-from splitbrain.checker import rules
-from splitbrain.harness.diagnosis.findings import MISSED_UPDATE, Finding, sort_root_causes_first
+from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, REMOVED_TWICE, AnomalyType, get_anomaly_type  # noqa: F401
+from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
+from splitbrain.harness.diagnosis.node_roles import RESTARTED
 from splitbrain.harness.outcome import Check
 
-ANTI_DEPENDENCY_CYCLES = ("G-single", "G-nonadjacent", "G2-item")
-OTHER_NAMES_OF_LOSS = (rules.LOST_WRITE, "lost")  # in transactions and logs; in sets and queues
-AFTER_CRASH = "after-crash"  # the cause of a loss, if a node went down between the update and the wrong response
-REMOVED_TWICE = "or-lost-removal"  # the cause of an element that came out of a queue twice
-CANONICAL_RULES = {
-    **dict.fromkeys(OTHER_NAMES_OF_LOSS, rules.LOST),
-    "prevote-quorum": "vote-quorum",
-    **dict.fromkeys(ANTI_DEPENDENCY_CYCLES, MISSED_UPDATE),
-    **{f"{cycle}-{order}": rules.STALE for cycle in ANTI_DEPENDENCY_CYCLES for order in ("process", "realtime")},
+READ_OPTIONS = {
+    "get": ("old",),
+    "scan": ("after", "count", "delimiter", "keys-only", "limit", "old", "paged", "prefix", "range", "reverse"),
 }
-"""Maps the name of a violated rule to the name that is used for it in failure labels (signatures).
-
-One bug can violate a different rule in each run. Giving such rules the same name puts those failures in one group.
-"""
-
+# The details that a failure may have by chance: an earlier crash, or an option of a read.
+CIRCUMSTANCE = re.compile(rf"/(?:{RESTARTED}|{AFTER_CRASH})$|(?:(?<=/get)|(?<=/scan)):[a-z-]+$")
+NODE_ERROR = re.compile(r"(?:exit(?:/(?:signal|status) -?\d+)?|log|assertion|liveness/reads)(?:/(.*))?", re.DOTALL)
 RUST_OS_ERROR = re.compile(r"\bOs \{ code: \d+, kind: (\w+)")
 # An entry that may have been cut short: a long error with a masked value. Shorter ones would cover unrelated errors.
 LONG_ERROR_ENTRY = re.compile(r"(?:[^/]*: )?(?:exit|log|liveness/reads)/(?=.*#).{80,}")
@@ -46,6 +41,45 @@ VALUE_PATTERNS = (
     # list.
     re.compile(r"(?:#(?:,? and |, | )?)+(?=\W|$)|nobody"),
 )
+
+
+class Signature(NamedTuple):
+    store: str  # with its separator, as in "etcd: ", or empty
+    name: str  # such as "stale-read/follower"
+
+    def __str__(self) -> str:
+        return self.store + self.name
+
+    @property
+    def rule(self) -> str:
+        return self.name.partition("/")[0]
+
+    @property
+    def detail(self) -> str:
+        return self.name.partition("/")[2]
+
+    @property
+    def anomaly(self) -> AnomalyType:
+        return get_anomaly_type(self.name)
+
+    @property
+    def error(self) -> str:
+        """Returns a node's message and stack frame, wherever they were noticed. A signal alone is no message."""
+        match = NODE_ERROR.fullmatch(self.name)
+        return (match[1] or "") if match else ""
+
+    @property
+    def plain(self) -> Signature:
+        return self.rename(CIRCUMSTANCE.sub("", self.name))
+
+    def rename(self, name: str) -> Signature:
+        return Signature(self.store, name)
+
+
+@lru_cache(maxsize=4096)
+def parse_signature(text: str) -> Signature:
+    store, colon, _ = text.partition("/")[0].rpartition(": ")
+    return Signature(store + colon, text.removeprefix(store + colon))
 
 
 def compute_violation_signatures(findings: Sequence[Finding]) -> tuple[str, ...]:
@@ -93,7 +127,7 @@ def common_name_for_related_violations(rule: str) -> str:
     For example, a bug in counting votes may break "prevote-quorum" in one run and "vote-quorum" in the next. Both
     become "vote-quorum".
     """
-    return CANONICAL_RULES.get(rule, rule)
+    return get_anomaly_type(rule).signed_as or rule
 
 
 def mask_run_specific_values(message: str) -> str:
@@ -113,10 +147,10 @@ def matches_known_failure_entry(entry: str, signature: str) -> bool:
 
     For example, the entries "stale-read" and "stale-read/follower" both cover "stale-read/follower".
     """
-    return signature == entry or signature.startswith(f"{entry}/") or _is_cut_short(entry, signature)
+    return signature == entry or signature.startswith(f"{entry}/") or is_cut_short(entry, signature)
 
 
-def _is_cut_short(entry: str, signature: str) -> bool:
+def is_cut_short(entry: str, signature: str) -> bool:
     """Earlier releases cut an error at a place that depended on the length of its paths, and then added the frame.
 
     Only a cut inside a word can be told from a complete error, which must not cover longer ones.
