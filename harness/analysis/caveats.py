@@ -14,6 +14,7 @@ from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
 from splitbrain.harness.analysis.pass_criteria import describe_unread_nodes
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.diagnosis.conditions import ConditionKind, ConditionSet
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.crashes.crash import CRASH
@@ -79,6 +80,8 @@ def _describe_failing_operations(log: RunLog) -> Iterator[str]:
 def _describe_missing_faults(log: RunLog) -> Iterator[str]:
     if log.unsupported_fault_types:
         yield f"not tested: {join_with_and(log.unsupported_fault_types)} faults, which do not work here"
+    if avoided := ConditionSet(faults=tuple(name for kind, name in log.plan.avoided if kind == ConditionKind.FAULT)):
+        yield f"not tested, to get past earlier failures: {avoided.describe()}"
     if not log.plan.scheduled_faults:
         return  # A generated schedule has spare faults, and the coverage says which ones were tried.
     if missed := [fault.id for fault in log.schedule if not _has_taken_effect(log, fault)]:

@@ -77,6 +77,8 @@ FIELDS_SET_BY_ADAPTER = (
     "unsupported_requests",
     "omitted_requests",
     "load_periods",
+    "avoided",
+    "kept_faults",
 )
 FIELDS_SET_BY_ROLES = ("nodes", "rate", "concurrency")
 
@@ -179,6 +181,9 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     omitted_requests: tuple[str, ...] = ()
     # Empty if the load is steady.
     load_periods: tuple[LoadPeriod, ...] = ()
+    # (kind, name) of the conditions of earlier failures that chaos does without in this run (`search/avoidance.py`).
+    avoided: tuple[tuple[str, str], ...] = ()
+    kept_faults: tuple[str, ...] = ()  # Chaos includes these because of earlier failures.
 
     @property
     def opening_seconds(self) -> float:

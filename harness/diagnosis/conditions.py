@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
+from functools import lru_cache
 from typing import NamedTuple
 
 import msgspec
@@ -81,7 +82,7 @@ class ConditionSet(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def expand(self) -> frozenset[Condition]:
         """Returns the conditions with all that they imply."""
-        return frozenset(implied for condition in self for implied in condition.list_implied())
+        return _expand(self)
 
     def find_unmet(self, present: ConditionSet) -> ConditionSet:
         met = present.expand()
@@ -101,6 +102,11 @@ class ConditionSet(msgspec.Struct, frozen=True, omit_defaults=True):
         settings = [" or ".join(_select_settings(self.settings, {name})) for name in names]
         others = [condition.describe() for condition in self if condition.kind != ConditionKind.SETTING]
         return join_with_and([*settings, *others]) if self else "no conditions"
+
+
+@lru_cache(maxsize=1024)
+def _expand(conditions: ConditionSet) -> frozenset[Condition]:
+    return frozenset(implied for condition in conditions for implied in condition.list_implied())
 
 
 def _name_settings(settings: Iterable[str]) -> set[str]:

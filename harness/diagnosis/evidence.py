@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgspec
 
 from splitbrain.harness.diagnosis.conditions import ANY_FAULT, KILL, POWER, Condition, ConditionKind, ConditionSet
-from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
+from splitbrain.harness.diagnosis.failure import Failure, Match, find_group_signature, match_failure
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.util.text import format_count
 
@@ -37,8 +37,12 @@ class Support(msgspec.Struct, frozen=True):
     controls: int
     suspected: int  # the sightings that had it among their suspects
     # The chance of such counts if the condition does not matter. Unless it was mostly a suspect, this is multiplied by
-    # the number of candidates of its kind, of which some fit by luck.
+    # the number of conditions of its kind that the runs differ in, of which some fit by luck.
     chance: float
+
+    @property
+    def is_suspect(self) -> bool:
+        return 2 * self.suspected > self.failed
 
     @property
     def is_significant(self) -> bool:
@@ -58,7 +62,16 @@ class Evidence(msgspec.Struct, frozen=True):
         return ConditionSet.of(support.condition for support in self.needed)
 
 
+class LearnedFailure(msgspec.Struct, frozen=True):
+    signature: str  # the one that names its group
+    sightings: dict[str, Failure]  # by the name of the run, the oldest first
+    evidence: Evidence
+    # What earlier failures with this anomaly need, and this one does not.
+    came_without: ConditionSet = ConditionSet()
+
+
 class _Run(NamedTuple):
+    name: str
     conditions: frozenset[Condition]
     suspects: frozenset[Condition]
     has_failed: bool
@@ -67,7 +80,46 @@ class _Run(NamedTuple):
 
 def learn_conditions(signatures: Collection[str], observations: Iterable[Observation]) -> Evidence:
     """Weighs the candidates of the failure that has these signatures. They have no prefix for the store."""
-    runs = list(_select_runs_with_verdict(signatures, observations))
+    return _learn(list(_select_runs_with_verdict(signatures, observations)))
+
+
+def has_failure(signatures: Collection[str], observation: Observation) -> bool | None:
+    """Returns None if the run has no verdict on this failure."""
+    return next((run.has_failed for run in _select_runs_with_verdict(signatures, [observation])), None)
+
+
+def learn_failures(observations: Sequence[Observation]) -> Iterator[LearnedFailure]:
+    """Groups the sightings. One that lacks a condition which had been shown to be needed begins another failure."""
+    seen = dict.fromkeys(
+        sighting.failure.signature for each in observations for sighting in each.sightings if not sighting.is_symptom
+    )
+    groups: dict[str, list[str]] = {}
+    for signature in seen:
+        groups.setdefault(find_group_signature(signature, seen), []).append(signature)
+    for name, signatures in groups.items():
+        runs = list(_select_runs_with_verdict(signatures, observations))
+        came_without: frozenset[Condition] = frozenset()
+        while any(run.has_failed for run in runs):
+            needed = _find_contradicted_conditions(runs)
+            own = [run for run in runs if not run.has_failed or needed <= run.conditions]
+            sightings = {run.name: Failure(name, ConditionSet.of(run.conditions)) for run in own if run.has_failed}
+            yield LearnedFailure(name, sightings, _learn(own), ConditionSet.of(came_without))
+            runs = [run for run in runs if run.name not in sightings]
+            came_without |= needed
+
+
+def _find_contradicted_conditions(runs: Sequence[_Run]) -> frozenset[Condition]:
+    """Returns the first conditions that the runs showed to be needed, and that a later sighting lacked."""
+    candidates = next(run.conditions for run in runs if run.has_failed)
+    for index, run in enumerate(runs):
+        if run.has_failed and not candidates <= run.conditions:
+            if lacking := frozenset(_learn(runs[:index]).conditions) - run.conditions:
+                return lacking
+            candidates &= run.conditions
+    return frozenset()
+
+
+def _learn(runs: Sequence[_Run]) -> Evidence:
     sighted = [run.conditions for run in runs if run.has_failed]
     candidates = frozenset.intersection(*sighted) if sighted else frozenset()
     needed: list[Support] = []
@@ -94,15 +146,16 @@ def _select_runs_with_verdict(signatures: Collection[str], observations: Iterabl
         if own:
             conditions = frozenset.intersection(*(sighting.failure.conditions.expand() for sighting in own))
             suspects = frozenset.union(*(sighting.suspects.expand() for sighting in own))
-            yield _Run(conditions, suspects, has_failed=True, experiment=observation.experiment)
+            yield _Run(observation.run, conditions, suspects, has_failed=True, experiment=observation.experiment)
         elif observation.is_complete and all(match is Match.DIFFERENT for _, match in matches):
             conditions = observation.conditions.expand()
-            yield _Run(conditions, frozenset(), has_failed=False, experiment=observation.experiment)
+            yield _Run(observation.run, conditions, frozenset(), has_failed=False, experiment=observation.experiment)
 
 
 def _rank_candidates(candidates: Collection[Condition], runs: Sequence[_Run]) -> list[Support]:
     """Among equals, the narrowest comes first, since doing without it costs least."""
-    varying = Counter(each.kind for each in candidates if any(each not in run.conditions for run in runs))
+    run_counts = Counter(condition for run in runs for condition in run.conditions)
+    varying = Counter(condition.kind for condition, count in run_counts.items() if count < len(runs))
     supports = [_weigh(each, runs, max(1, varying[each.kind])) for each in sorted(candidates)]
     return sorted(supports, key=lambda each: (each.chance, -each.suspected, -len(each.condition.list_implied())))
 

@@ -39,7 +39,7 @@ from splitbrain.harness.runner.real_cluster_session import (
     start_local_or_docker_cluster,
 )
 from splitbrain.harness.runner.simulated_cluster_session import SimulatedClusterSession
-from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
+from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, list_avoided_fault_types
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.util.progress import ProgressReporter
@@ -189,7 +189,8 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
     is_spared = capabilities.uses_first_start or log.plan.roles or not capabilities.survives_first_start_crash
     if search_history is None or is_spared:
         return plan_crash_during_first_boot(log, None)
-    may_crash_nodes = "crash:kill" in allowed_variants_by_fault_type(log.plan).get("crash", ())
+    allowed = allowed_variants_by_fault_type(log.plan, list_avoided_fault_types(log.plan))
+    may_crash_nodes = "crash:kill" in allowed.get("crash", ())
     return plan_crash_during_first_boot(log, search_history.crash_points if may_crash_nodes else None)
 
 

@@ -17,6 +17,7 @@ from splitbrain.harness.analysis.analyze import RunAnalysis, summarize_consensus
 from splitbrain.harness.analysis.raft.consensus_properties import PROPERTIES_FILE, ConsensusProperty
 from splitbrain.harness.analysis.run_log import RunLog, build_fault_schedule_for_replay
 from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding, worst_outcome
+from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.outcome import Check, Outcome
@@ -52,6 +53,7 @@ def write_results(
     *,
     with_report: bool = True,
     coverage: SearchCoverage | None = None,
+    observation: Observation | None = None,
 ) -> RunResult:
     """Writes a run's result files and returns its `RunResult`. A write error never hides a violation."""
     result = make_run_result_from_analysis(scenario, log, analysis, metadata["command"])
@@ -59,6 +61,7 @@ def write_results(
     result.wall_seconds = round(folder.age_seconds(), 3)
     result.promises = summarize_consensus_properties(log, analysis)
     result.coverage = coverage
+    result.observation = observation
     if not result.adapter_check_skipped:
         result.adapter_warnings = (metadata.get("trial") or {}).get("warnings", [])
     run_json = {

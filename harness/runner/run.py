@@ -9,32 +9,34 @@ the cluster runs.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Literal
 
 import msgspec
 
 from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
-from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
+from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.output_masking import postpone_masking
-from splitbrain.harness.config.load_variation import describe_varied_load, list_optional_requests
+from splitbrain.harness.config.load_variation import describe_varied_load
 from splitbrain.harness.config.node_counts import parse_node_count_per_role
 from splitbrain.harness.config.plan import Plan, hide_plan_secrets
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
-from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
+from splitbrain.harness.diagnosis.conditions import ConditionKind
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, count_crashes_per_crash_point
 from splitbrain.harness.driver.recorder import load_history_into_run_log
 from splitbrain.harness.driver.scenario import Scenario, default_simulator_parameters, generate_scenario, unroll_rounds
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
+from splitbrain.harness.runner.observer import observe_run
 from splitbrain.harness.runner.protocol_setup import probe_server
 from splitbrain.harness.runner.result_files import write_results
 from splitbrain.harness.runner.result_masking import mask_analysis
@@ -42,15 +44,14 @@ from splitbrain.harness.runner.revision_simulator import (
     needs_subprocess_for_git_revision,
     run_plan_with_git_revision,
 )
-from splitbrain.harness.runner.run_metadata import RunMetadata, collect_run_metadata, fingerprint_tested_store
+from splitbrain.harness.runner.run_metadata import collect_run_metadata, fingerprint_tested_store
 from splitbrain.harness.runner.run_result import RunResult
-from splitbrain.harness.runner.suspect_fault import find_suspect_fault
 from splitbrain.harness.search import history_file
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
+from splitbrain.harness.search.avoidance import list_avoided, steer_plan
 from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
-from splitbrain.harness.search.history import SearchHistory
+from splitbrain.harness.search.history import SearchHistory, SearchRunRecord
 from splitbrain.harness.search.load_planner import choose_load_variation, plan_varied_load
-from splitbrain.harness.search.request_coverage import RunRequests, rate_repeating_requests
 from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.topology import generate_node_names
@@ -72,14 +73,15 @@ def run_plan(
     report: ReportPolicy = True,
     use_search_memory: bool = True,
     earlier_results: Sequence[RunResult] = (),
+    known: Sequence[Failure] = (),
 ) -> RunResult:
     """Performs and analyzes one run, and stores everything in a new run folder.
 
     `command` is recorded as the command that repeats the run. By default it is derived from the plan.
 
     If `use_search_memory` is true, `--faults chaos` on real nodes prefers the faults that earlier runs have tried
-    least, and records its own faults for later runs. If it is false, the faults depend only on the seed. The kinds
-    of request behind the failures in `earlier_results` are drawn less often.
+    least, mostly avoids the failures that are `known` or keep coming back, and records its own faults for later runs.
+    If it is false, the faults depend only on the seed. `earlier_results` are those of the same series.
 
     Raises:
         UsageError: The plan is invalid, or its build does not exist.
@@ -90,12 +92,12 @@ def run_plan(
     plan = validate_plan(resolve_plan(hide_plan_secrets(plan)))
     if needs_subprocess_for_git_revision(plan):
         return run_plan_with_git_revision(plan, command)
-    adapter = _prepare_plan_adapter(plan, default_simulator_parameters(plan), progress, is_new_run=True)
+    adapter = prepare_plan_adapter(plan, default_simulator_parameters(plan), progress, is_new_run=True)
     plan = hide_plan_secrets(plan)  # restores declared choices
     # With the same settings, these messages would repeat those of the series' first run.
     setup_progress = SilentProgress() if earlier_results and not adapter.capabilities.varied_options else progress
     adapter = probe_server(plan, adapter, setup_progress)
-    plan = fit_plan_to_adapter(plan, adapter.capabilities, setup_progress.print_message)
+    requested, plan = plan, fit_plan_to_adapter(plan, adapter.capabilities, setup_progress.print_message)
     search_history = None
     if use_search_memory and should_track_faults_across_runs(plan):
         search_history = history_file.load_tried_fault_counts(plan)
@@ -103,10 +105,14 @@ def run_plan(
     # `generate_scenario`, which picks random settings for a simulated run with `--faults chaos`. The command line would
     # reject some of those, such as a duration of three seconds.
     command = command or format_run_command(plan)
+    if search_history and plan.varies_settings:
+        drawn = plan.varied_options
+        plan, adapter = _avoid_earlier_failures(plan, adapter, search_history, known, requested)
+        command += "".join(f" --set {shlex.quote(option)}" for option in plan.varied_options if option not in drawn)
     if plan.vary_load:
         plan = plan_varied_load(plan, plan.vary_load)
     elif plan.varies_settings and not plan.side:
-        avoided = rate_repeating_requests(list(_list_run_requests(earlier_results)), list_optional_requests(plan))
+        avoided = [name for kind, name in plan.avoided if kind == ConditionKind.REQUEST]
         words = choose_load_variation(plan, search_history or SearchHistory(), avoided)
         plan = plan_varied_load(plan, words)
         command += f" --vary-load {shlex.quote(','.join(words))}"
@@ -116,13 +122,18 @@ def run_plan(
     return run_scenario(scenario, progress, argv, command, adapter, report=report, search_history=search_history)
 
 
-def _list_run_requests(results: Sequence[RunResult]) -> Iterator[RunRequests]:
-    for result in results:
-        if coverage := result.coverage:
-            tried = frozenset(summary.kind for summary in coverage.requests if summary.tries)
-            yield RunRequests(
-                tried, frozenset(coverage.suspect_requests), compute_violation_signatures(result.findings)
-            )
+def _avoid_earlier_failures(
+    plan: Plan, adapter: PreparedAdapter, search_history: SearchHistory, known: Sequence[Failure], requested: Plan
+) -> tuple[Plan, PreparedAdapter]:
+    steered = steer_plan(plan, search_history, known, adapter.capabilities.varied)
+    if steered.varied_options == plan.varied_options:
+        return steered, adapter
+    # What the store supports may depend on its settings.
+    plan = msgspec.structs.replace(requested, varied_options=steered.varied_options)
+    adapter = prepare_plan_adapter(plan, default_simulator_parameters(plan), SilentProgress())
+    adapter = probe_server(plan, adapter, SilentProgress())
+    plan = fit_plan_to_adapter(plan, adapter.capabilities)
+    return msgspec.structs.replace(plan, avoided=steered.avoided, kept_faults=steered.kept_faults), adapter
 
 
 def run_scenario(
@@ -142,7 +153,7 @@ def run_scenario(
     """
     scenario = unroll_rounds(scenario)
     plan = scenario.plan
-    adapter = adapter or _prepare_plan_adapter(plan, scenario.conditions, progress)
+    adapter = adapter or prepare_plan_adapter(plan, scenario.conditions, progress)
     plan = hide_plan_secrets(plan)  # restores declared choices
     scenario = msgspec.structs.replace(scenario, plan=plan)
     _require_same_nodes(plan, adapter)
@@ -175,9 +186,12 @@ def run_scenario(
         # interrupted. Otherwise, later runs would count its faults as tested, and choose them less often.
         log.interrupted = True
 
+    observation, suspect = observe_run(folder, log, analysis, adapter.metadata.get("settings", {}))
     coverage = None
     if search_history is not None and (log.fault_steps or log.completions):
-        search_history, coverage = _add_run_to_search(log, analysis, metadata, search_history, folder, progress)
+        record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata), suspect)
+        record = msgspec.structs.replace(record, observation=observation, avoided=_describe_avoided(plan))
+        search_history, coverage = _add_run_to_search(log, record, search_history, folder, progress)
         # The results show how often the harness has crashed a node at each file system call, over all runs. So take the
         # counts from the record of all runs (`search_history`), which was just updated. This run's crashes count only
         # if the run finished its final checks or found a violation.
@@ -185,10 +199,20 @@ def run_scenario(
     log.crash_points = count_crashes_per_crash_point(crash_points, log.crash_visits)
     if report == "unless-pass":
         report = analysis.outcome != Outcome.PASS
-    return write_results(scenario, folder, metadata, log, analysis, progress, with_report=report, coverage=coverage)
+    return write_results(
+        scenario,
+        folder,
+        metadata,
+        log,
+        analysis,
+        progress,
+        with_report=report,
+        coverage=coverage,
+        observation=observation,
+    )
 
 
-def _prepare_plan_adapter(
+def prepare_plan_adapter(
     plan: Plan, conditions: Conditions, progress: ProgressReporter, *, is_new_run: bool = False
 ) -> PreparedAdapter:
     """Loads the adapter for the store under test, and prepares each version of the store that the run needs.
@@ -240,13 +264,18 @@ def _create_run_folder(plan: Plan, progress: ProgressReporter) -> RunFolder:
         progress.print_message(f"varied load: {description}")
     if plan.omitted_requests:
         progress.print_message(f"omitted requests: {', '.join(plan.omitted_requests)}")
+    if plan.avoided:
+        progress.print_message(f"avoided, to get past earlier failures: {', '.join(_describe_avoided(plan))}")
     return folder
+
+
+def _describe_avoided(plan: Plan) -> list[str]:
+    return [condition.describe() for condition in list_avoided(plan)]
 
 
 def _add_run_to_search(
     log: RunLog,
-    analysis: RunAnalysis,
-    metadata: RunMetadata,
+    record: SearchRunRecord,
     search_history: SearchHistory,
     folder: RunFolder,
     progress: ProgressReporter,
@@ -256,8 +285,6 @@ def _add_run_to_search(
     Returns the updated history, and a summary of how much has been tried. A failure to save the file is only printed,
     because it does not affect the outcome of this run.
     """
-    suspect = find_suspect_fault(folder, log, analysis)
-    record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata), suspect)
     try:
         folder.write_json(history_file.RUN_RECORD_FILE, record)
         search_history = history_file.add_run_to_tried_fault_counts(log.plan, record)

@@ -10,6 +10,7 @@ from collections.abc import Collection, Sequence
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.diagnosis.conditions import Condition, ConditionKind
 from splitbrain.harness.faults.admin.version import VERSION
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
@@ -32,6 +33,7 @@ from splitbrain.harness.faults.scheduling.aims import (
 )
 from splitbrain.harness.faults.scheduling.cluster_size import fault_fits_cluster
 from splitbrain.harness.net.request_faults import RequestFaultKind
+from splitbrain.harness.search.fault_conditions import can_give
 from splitbrain.harness.topology import Topology
 
 # In a single-node cluster, all of these fault targets mean the same node. For example, `kill:one` is the same as
@@ -63,6 +65,12 @@ def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) ->
     if not plan.other_build:
         excluded.add(VERSION.name)
     return excluded
+
+
+def list_avoided_fault_types(plan: Plan) -> list[str]:
+    """Returns the fault types that could give a condition which this run does without."""
+    avoided = [Condition(ConditionKind.FAULT, name) for kind, name in plan.avoided if kind == ConditionKind.FAULT]
+    return [name for name in (*SCHEDULABLE_TYPES, *plan.custom_faults) if any(can_give(name, each) for each in avoided)]
 
 
 def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str] = ()) -> dict[str, list[str]]:

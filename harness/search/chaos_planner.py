@@ -39,6 +39,7 @@ from splitbrain.harness.search.allowed_faults import (
     allowed_variants_by_fault_type,
     excluded_fault_types,
     expand_targeted_and_custom_fault_names,
+    list_avoided_fault_types,
     list_enabled_opt_in_faults,
 )
 from splitbrain.harness.search.history import SearchHistory
@@ -85,6 +86,7 @@ def plan_chaos_schedule(
     plan: Plan, search_history: SearchHistory, unavailable_types: Collection[str] = ()
 ) -> tuple[Fault, ...]:
     """Returns the fault schedule of a run, without the fault types that are unavailable on this cluster."""
+    unavailable_types = (*unavailable_types, *list_avoided_fault_types(plan))
     kinds_by_type = allowed_variants_by_fault_type(plan, unavailable_types)
     if should_spare_clocks(plan):
         kinds_by_type = allowed_variants_by_fault_type(plan, (*unavailable_types, CLOCK.name)) or kinds_by_type
@@ -96,7 +98,8 @@ def plan_chaos_schedule(
     ]
     custom_kinds = [kind for name in plan.custom_faults for kind in kinds_by_type.get(name, ())]
     required_kinds = [*added_kinds, *list_enabled_opt_in_faults(plan, unavailable_types), *custom_kinds]
-    faults = planner.plan_all_episodes(list(dict.fromkeys(required_kinds)))
+    kept_kinds = [kind for kind in plan.kept_faults if kind in kinds_by_type.get(parse_fault_type_from_name(kind), ())]
+    faults = planner.plan_all_episodes(list(dict.fromkeys((*required_kinds, *kept_kinds))))
     if PAUSE.name in excluded_fault_types(plan, unavailable_types):
         # Pauses are excluded from this run, so remove the `promote` option from crash faults. That option would pause
         # other nodes to make the restarted node win the next election.

@@ -69,6 +69,8 @@ class SearchCoverage(msgspec.Struct, frozen=True):
     # The same counts for each kind of request that the search may send, and the suspects of the latest run.
     requests: list[FaultKindSummary] = []
     suspect_requests: list[str] = []
+    # In how many runs the search has done without each condition of a failure, such as "a power cut".
+    avoided: dict[str, int] = {}
 
 
 def summarize_fault_coverage(
@@ -104,6 +106,7 @@ def summarize_fault_coverage(
         search_history.crash_points.summarize_damaged_files(),
         _summarize_requests(plan, search_history, run),
         run.suspect_requests,
+        dict(search_history.avoided),
     )
 
 

@@ -6,6 +6,7 @@ Each run adds one `SearchRunRecord` to the history.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from typing import Literal
 
 import msgspec
@@ -13,6 +14,8 @@ import msgspec
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, CrashAttempt, DamagedFile, NodePhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
+
+MAX_OBSERVATIONS = 120
 
 
 class SearchTotals(msgspec.Struct, frozen=True):
@@ -67,6 +70,8 @@ class SearchRunRecord(msgspec.Struct, frozen=True):
     damaged_files: list[DamagedFile] = []
     request_tries: dict[str, int] = {}
     suspect_requests: list[str] = []
+    observation: Observation | None = None
+    avoided: list[str] = []
 
 
 class RequestKindStats(msgspec.Struct, omit_defaults=True):
@@ -100,6 +105,7 @@ class SearchHistory(msgspec.Struct):
     failed_points: list[FailedCrashPoint] = []
     requests: dict[str, RequestKindStats] = {}
     observations: list[Observation] = []  # of the latest runs, the oldest first
+    avoided: dict[str, int] = {}  # the runs that did without each condition
 
     def add_run(self, run: SearchRunRecord) -> None:
         if run.fingerprint != self.fingerprint:
@@ -122,6 +128,15 @@ class SearchHistory(msgspec.Struct):
             self.crash_points.add_damaged_file(damaged_file)
         if run.failed_point is not None and run.failed_point not in self.failed_points:
             self.failed_points.append(run.failed_point)
+        for condition in run.avoided:
+            self.avoided[condition] = self.avoided.get(condition, 0) + 1
+        if run.observation:
+            self.add_observations([run.observation])
+
+    def add_observations(self, observations: Iterable[Observation]) -> None:
+        """They outlive a change of the store, since most of its bugs do."""
+        by_run = {observation.run: observation for observation in (*self.observations, *observations)}
+        self.observations = list(by_run.values())[-MAX_OBSERVATIONS:]
 
     def _reset_for_changed_store(self, fingerprint: str) -> None:
         """Forgets which faults led to violations, because the store has changed and its bugs may be fixed.

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.search.history import SearchHistory, SearchRunRecord
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS, lock_folder, write_atomically
 
@@ -62,11 +64,20 @@ def save_tried_fault_counts(plan: Plan, search_history: SearchHistory) -> None:
 
 def add_run_to_tried_fault_counts(plan: Plan, run: SearchRunRecord) -> SearchHistory:
     """Adds one run to the saved record of tried faults, and returns the new record. Safe for concurrent runs."""
+    return _update(plan, lambda search_history: search_history.add_run(run))
+
+
+def add_observations(plan: Plan, observations: Sequence[Observation]) -> None:
+    """Adds runs that are evidence about failures, but no coverage, such as the trials of an experiment."""
+    _update(plan, lambda search_history: search_history.add_observations(observations))
+
+
+def _update(plan: Plan, change: Callable[[SearchHistory], None]) -> SearchHistory:
     folder = tried_fault_counts_path(plan).parent
     folder.mkdir(parents=True, exist_ok=True)
     with lock_folder(folder, wait=True):
         search_history = load_tried_fault_counts(plan)
-        search_history.add_run(run)
+        change(search_history)
         save_tried_fault_counts(plan, search_history)
     return search_history
 

@@ -6,7 +6,7 @@ The first step looks at earlier runs, and gives the words of `--vary-load`. The 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from random import Random
 
 from msgspec.structs import replace
@@ -46,8 +46,8 @@ WORKLOAD_OMISSION_RANGE = (0.0, 0.25)
 ADAPTER_OMISSION_RANGE = (0.15, 0.45)
 
 
-def choose_load_variation(plan: Plan, search_history: SearchHistory, avoided: Mapping[str, float]) -> tuple[str, ...]:
-    """Returns the words of `--vary-load`. `avoided` has the chances to omit kinds that repeat a known failure."""
+def choose_load_variation(plan: Plan, search_history: SearchHistory, avoided: Collection[str] = ()) -> tuple[str, ...]:
+    """Returns the words of `--vary-load`. The `avoided` kinds of request are omitted in any case."""
     is_given = {
         LoadAspect.RATE: not plan.has_default("rate"),
         LoadAspect.CLIENTS: not plan.has_default("concurrency"),
@@ -62,7 +62,7 @@ def choose_load_variation(plan: Plan, search_history: SearchHistory, avoided: Ma
     chances = _rate_by_tries(workload_kinds, search_history, *WORKLOAD_OMISSION_RANGE)
     chances |= _rate_by_tries(adapter_kinds, search_history, *ADAPTER_OMISSION_RANGE)
     rng = Random(f"{plan.seed}/load/requests")  # noqa: S311 - not used for security
-    words += [f"-{kind}" for kind in kinds if rng.random() < max(chances.get(kind, 0), avoided.get(kind, 0))]
+    words += [f"-{kind}" for kind in kinds if rng.random() < chances.get(kind, 0) or kind in avoided]
     return tuple(words)
 
 

@@ -12,6 +12,7 @@ If a store has several kinds of node (roles), each role has its own crash points
 from __future__ import annotations
 
 import statistics
+from collections import Counter
 from collections.abc import Sequence
 from enum import StrEnum
 
@@ -20,6 +21,7 @@ import msgspec
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
 from splitbrain.harness.search.history import SearchTotals
+from splitbrain.harness.util.text import format_count
 
 
 class TileState(StrEnum):
@@ -108,6 +110,11 @@ class CoverageMap(msgspec.Struct, frozen=True):
     on_request: list[str] = []
     damaged_files: dict[str, int] = {}
     requests: list[Tile] = []
+    avoided: dict[str, int] = {}
+
+    @property
+    def avoided_phrases(self) -> list[str]:
+        return [f"{name} in {format_count(runs, 'run')}" for name, runs in Counter(self.avoided).most_common()]
 
     @property
     def untried_requests(self) -> list[str]:
@@ -192,6 +199,7 @@ def build_fault_coverage_grid(coverage: SearchCoverage, crash_points: Sequence[P
         on_request=coverage.on_request,
         damaged_files=coverage.damaged_files,
         requests=[_build_kind_tile(kind) for kind in coverage.requests],
+        avoided=coverage.avoided,
     )
 
 

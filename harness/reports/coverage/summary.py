@@ -38,7 +38,7 @@ def summarize_faults_tried_so_far(coverage: CoverageMap) -> list[str]:
         format_count(totals.elections, "election"),
         format_count(totals.restarts, "restart"),
     ]
-    lines = [format_fault_coverage_headline(coverage), ", ".join(events)]
+    lines = [format_fault_coverage_headline(coverage), *describe_avoidance(coverage), ", ".join(events)]
     for role, role_coverage in coverage.points_by_role.items():
         label = f"crash points of {role}" if role else "crash points"
         lines.append(f"{label}: {_describe_tries(role_coverage.points)}")
@@ -58,6 +58,11 @@ def summarize_faults_tried_so_far(coverage: CoverageMap) -> list[str]:
         if names:
             lines.append(f"{label}: {_join_abbreviated_names(names)}")
     return lines
+
+
+def describe_avoidance(coverage: CoverageMap) -> list[str]:
+    phrases = coverage.avoided_phrases
+    return [f"avoided, to get past earlier failures: {_join_abbreviated_names(phrases)}"] if phrases else []
 
 
 def format_fault_coverage_headline(coverage: CoverageMap) -> str:

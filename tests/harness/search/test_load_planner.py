@@ -16,10 +16,8 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.history import RequestKindStats, SearchHistory, SearchRunRecord, SearchTotals
 from splitbrain.harness.search.load_planner import choose_load_variation, plan_varied_load
 from splitbrain.harness.search.request_coverage import (
-    RunRequests,
     count_request_tries,
     list_suspect_requests,
-    rate_repeating_requests,
 )
 from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
 from splitbrain.harness.util.units import SECOND
@@ -103,20 +101,8 @@ def test_a_request_that_shows_only_a_symptom_is_not_suspect(failed_workload, sus
     assert summarize_faults_tried_in_run(log, analysis, "", None).suspect_requests == suspects
 
 
-@pytest.mark.parametrize("suspects", [{"k3", "k7"}, set()], ids=["wrong response", "hidden damage"])
-def test_a_kind_that_always_fails_does_not_hide_the_others(suspects):
-    kinds = tuple(f"k{number}" for number in range(20))
-    runs = []
-    for seed in range(40):
-        plan = replace(PLAN, seed=seed, adapter_requests=kinds)
-        words = choose_load_variation(plan, BEGUN, rate_repeating_requests(runs, kinds))
-        tried = frozenset(kind for kind in kinds if f"-{kind}" not in words)
-        runs.append(
-            RunRequests(tried, tried & suspects, ["bug"]) if "k3" in tried else RunRequests(tried, frozenset(), [])
-        )
-    passes = [run for run in runs if not run.signatures]
-    assert len(passes) >= 20
-    assert {kind for run in passes for kind in run.tried} == set(kinds) - {"k3"}
+def test_an_avoided_kind_is_always_omitted():
+    assert {plan.omitted_requests for plan in draw(PLAN, avoided=["cas"])} == {("cas",)}
 
 
 def test_an_opening_that_cannot_be_fast_takes_little_time_from_the_faults():

@@ -1,4 +1,4 @@
-"""Tests which fault the search is told to blame."""
+"""Tests what the search is told about a finished run."""
 
 import json
 from unittest.mock import Mock
@@ -13,7 +13,7 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.runner.suspect_fault import find_suspect_fault
+from splitbrain.harness.runner.observer import observe_run
 from tests.support.harness.black_box_run import write_black_box_run
 from tests.support.harness.run_file_edits import read_jsonl
 
@@ -35,11 +35,22 @@ def test_only_a_fault_between_the_update_and_the_wrong_response_is_blamed(tmp_pa
     findings = [Finding(Outcome.VIOLATION, Check.HISTORY, subject="mine")]
     log = create_empty_run_log(Plan(), tuple(Fault(f"kill-{n}", "kill", "kill", ("n1",), {}, 0, 1) for n in (0, 1)))
     analysis = RunAnalysis(Outcome.VIOLATION, findings, verdicts, [], Mock(first_election=None))
-    suspect = find_suspect_fault(Mock(path=tmp_path), log, analysis)
+    _, suspect = observe_run(Mock(path=tmp_path), log, analysis, {})
     assert (suspect and suspect.fault.id) == expected
 
 
 def test_error_while_choosing_the_suspect_does_not_end_the_run(tmp_path, monkeypatch):
-    monkeypatch.setattr("splitbrain.harness.runner.suspect_fault.read_run", Mock(side_effect=ValueError))
+    monkeypatch.setattr("splitbrain.harness.runner.observer.read_run", Mock(side_effect=ValueError))
     analysis = RunAnalysis(Outcome.VIOLATION, [], {}, [], Mock())
-    assert find_suspect_fault(Mock(path=tmp_path), create_empty_run_log(Plan(), ()), analysis) is None
+    assert observe_run(Mock(path=tmp_path), create_empty_run_log(Plan(), ()), analysis, {}) == (None, None)
+
+
+def test_a_sighting_has_only_the_conditions_that_came_before_it(tmp_path):
+    faults = [("kill", "kill", {"nodes": ["n1"]}, 2.0, 2.5), ("power", "power", {"nodes": ["n1"]}, 9.0, 9.5)]
+    write_black_box_run(tmp_path, LOST_TRANSACTION, faults=faults, model="list-append", key="txn")
+    findings = [Finding(Outcome.VIOLATION, Check.LOG, "oops", at_ns=seconds * 10**9) for seconds in (12, 6)]
+    schedule = tuple(Fault(f"{name}-{n}", name, name, ("n1",), {}, 0, 1) for n, name in enumerate(("kill", "power")))
+    analysis = RunAnalysis(Outcome.VIOLATION, findings, {}, [], Mock(first_election=None))
+    observation, _ = observe_run(Mock(path=tmp_path), create_empty_run_log(Plan(), schedule), analysis, {"sync": False})
+    assert observation.conditions.describe() == "sync=false and a power cut"
+    assert [each.failure.conditions.describe() for each in observation.sightings] == ["sync=false and a kill"]

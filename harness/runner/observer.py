@@ -1,0 +1,131 @@
+"""Reads from a finished run on real nodes under which conditions its violations came, and which fault is suspect."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Mapping
+from functools import cached_property
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.adapters.declarations.varied_settings import format_setting_as_name_equals_value
+from splitbrain.harness.analysis.analyze import RunAnalysis
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.config.load_variation import list_optional_requests
+from splitbrain.harness.diagnosis.conditions import KILL, Condition, ConditionKind, ConditionSet
+from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
+from splitbrain.harness.diagnosis.observation import Observation, Sighting
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
+from splitbrain.harness.faults.step import FaultStep
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.causes.suspects import list_suspect_steps
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.steps.reader import list_fault_steps
+from splitbrain.harness.run_dir import RunFolder
+from splitbrain.harness.runner.result_files import list_violation_timeline_lines
+from splitbrain.harness.search.fault_conditions import list_step_conditions
+from splitbrain.harness.search.request_coverage import list_sent_requests
+from splitbrain.harness.search.run_record import SuspectFault
+from splitbrain.harness.util.units import MILLISECOND, NEVER_NS
+
+logger = logging.getLogger("splitbrain")
+
+MAX_SUSPECT_STEPS = 3
+RECORDING_DELAY_NS = 100 * MILLISECOND  # A step can have its effect a little before it is recorded.
+
+
+def observe_run(
+    folder: RunFolder, log: RunLog, analysis: RunAnalysis, settings: Mapping[str, Any]
+) -> tuple[Observation | None, SuspectFault | None]:
+    """`settings` are all of the adapter's, with their secrets hidden."""
+    if log.capabilities.is_deterministic:
+        return None, None
+    try:
+        observer = _Observer(folder, log, analysis, settings)
+        return observer.observe(), observer.find_suspect_fault()
+    except Exception:  # The run's results have not been written yet, and this must not cost a violation.
+        logger.exception("the conditions of the run could not be read")
+        return None, None
+
+
+class _Observer:
+    def __init__(self, folder: RunFolder, log: RunLog, analysis: RunAnalysis, settings: Mapping[str, Any]) -> None:
+        self._log = log
+        self._analysis = analysis
+        self._settings = settings
+        self._violations = [each for each in sort_root_causes_first(analysis.findings) if each.is_store_failure]
+        # The results include what is observed here, so they have not been written yet.
+        self._run = run = read_run(folder.path)
+        run.metadata.update(outcome=analysis.outcome, findings=msgspec.to_builtins(self._violations))
+        run.checks = [{"workload": workload, **verdict.as_dict()} for workload, verdict in analysis.verdicts.items()]
+        run.cluster_events += list_violation_timeline_lines(log, analysis)
+        self._faults = {fault.id: fault for fault in (*run.faults, *run.unreached_faults)}
+        self._steps = list_fault_steps(run)
+        self._requests = list_sent_requests(log.history)
+
+    def observe(self) -> Observation:
+        log, analysis = self._log, self._analysis
+        findings: dict[str, list[Finding]] = {}
+        for finding in (*self._violations, *analysis.symptoms):
+            findings.setdefault(compute_finding_signature(finding), []).append(finding)
+        reported = compute_violation_signatures(analysis.findings)
+        sightings = []
+        for signature, own_findings in findings.items():
+            first = min(own_findings, key=_get_time_ns)
+            failure = Failure(signature, self._select_conditions(_get_time_ns(first)))
+            suspects = ConditionSet.of(self._list_suspects(first) if signature in reported else ())
+            sightings.append(Sighting(failure, suspects, is_symptom=signature not in reported))
+        has_ended_early = log.interrupted or log.stopped_at_violation or not log.completed
+        is_checked = all(verdict.verdict != "unknown" for verdict in analysis.verdicts.values())
+        is_complete = analysis.outcome in {Outcome.PASS, Outcome.VIOLATION} and is_checked and not has_ended_early
+        return Observation(self._run.folder.name, self._select_conditions(NEVER_NS), tuple(sightings), is_complete)
+
+    def find_suspect_fault(self) -> SuspectFault | None:
+        """Returns the fault that the report names first. An error in a log counts only without other violations."""
+        violation = min(self._violations, key=lambda finding: finding.check == Check.LOG, default=None)
+        if violation is None or not (suspects := list_suspect_steps(self._run, violation, self._steps)):
+            return None
+        fault = self._log.fault_by_id(suspects[0].fault_id)
+        crashes = [step for step in self._steps if step.fault_id == fault.id and step.crash_point is not None]
+        return SuspectFault(fault, sum(step.start_ns <= _get_time_ns(violation) for step in crashes))
+
+    def _select_conditions(self, before_ns: int) -> ConditionSet:
+        return ConditionSet.of(condition for condition, at_ns in self._first_times_ns.items() if at_ns < before_ns)
+
+    @cached_property
+    def _first_times_ns(self) -> dict[Condition, int]:
+        times_ns: dict[Condition, int] = {}
+        for condition, at_ns in self._list_timed_conditions():
+            times_ns[condition] = min(at_ns, times_ns.get(condition, at_ns))
+        return times_ns
+
+    def _list_timed_conditions(self) -> Iterator[tuple[Condition, int]]:
+        log = self._log
+        settings = [format_setting_as_name_equals_value(name, value) for name, value in self._settings.items()]
+        for setting in (*settings, *log.plan.options):  # The user may spell a value differently.
+            yield Condition(ConditionKind.SETTING, setting), -NEVER_NS
+        for request in self._requests.values():
+            yield from ((Condition(ConditionKind.REQUEST, kind), request.at_ns - 1) for kind in request.kinds)
+        for step in self._steps:
+            at_ns = step.start_ns - RECORDING_DELAY_NS if step.start_ns > 0 else -NEVER_NS
+            yield from ((condition, at_ns) for condition in self._list_step_conditions(step))
+        for exits_ns in log.crash_times.values():  # For what follows, a node's own crash is as good as a kill.
+            yield from ((Condition(ConditionKind.FAULT, KILL), at_ns + RECORDING_DELAY_NS) for at_ns in exits_ns)
+
+    def _list_suspects(self, finding: Finding) -> Iterator[Condition]:
+        for step in list_suspect_steps(self._run, finding, self._steps)[:MAX_SUSPECT_STEPS]:
+            yield from self._list_step_conditions(step)
+        optional = set(list_optional_requests(self._log.plan))
+        for index in {*finding.proof[-1:], finding.update_index}:
+            if index is not None and (request := self._requests.get(index)):
+                yield from (Condition(ConditionKind.REQUEST, kind) for kind in request.kinds & optional)
+
+    def _list_step_conditions(self, step: FaultStep) -> list[Condition]:
+        fault = self._faults[step.fault_id]
+        return list_step_conditions(step, fault.family, fault.kind)
+
+
+def _get_time_ns(finding: Finding) -> int:
+    return NEVER_NS if finding.at_ns is None else finding.at_ns

@@ -1,0 +1,147 @@
+"""Steers chaos away from failures that are known or keep coming back, so that they do not hide others.
+
+Each such failure has a *target*: the narrowest condition that it needs, or else the most promising candidate. Two of
+three runs do without the target. They go deeper, and are the controls that show whether it is needed. The third run
+keeps it, so that it is still tested, and a fix is noticed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from random import Random
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from splitbrain.harness.adapters.declarations.varied_settings import (
+    extract_option_names,
+    format_setting_as_name_equals_value,
+)
+from splitbrain.harness.config.load_variation import list_optional_requests
+from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.diagnosis.conditions import KILL, NETWORK, RESTART, Condition, ConditionKind, ConditionSet
+from splitbrain.harness.diagnosis.evidence import Evidence, learn_failures
+from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
+from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, list_avoided_fault_types
+from splitbrain.harness.search.fault_conditions import can_give, is_plain_fault_for
+from splitbrain.harness.search.history import FaultKindStats, SearchHistory
+
+CYCLE_RUNS = 3
+RECENT_RUNS = 12  # A failure that has stayed away for so many runs no longer keeps coming back.
+NARROWEST_KINDS_FIRST = (ConditionKind.REQUEST, ConditionKind.SETTING, ConditionKind.FAULT)
+# Any of these can cause a failover. Repeating the script that found a failure would make its type seem needed.
+INTERCHANGEABLE_FAULTS = frozenset({KILL, RESTART, NETWORK, "partition", "delay", "pause"})
+
+VariedSettings = Mapping[str, Sequence[Any]]
+
+
+class _Target(NamedTuple):
+    condition: Condition
+    # Targets with the same cycle are avoided in the same runs. Needed ones share a cycle, so that those runs meet no
+    # known failure. A candidate has its own, or it would get the credit for the absence of another.
+    cycle: str = ""
+
+
+def steer_plan(plan: Plan, history: SearchHistory, known: Sequence[Failure], varied: VariedSettings) -> Plan:
+    """Returns the plan with what this run avoids and keeps. Whatever the user has fixed by options stays."""
+    targets: dict[Condition, str] = {}
+    for target in _list_targets(history, known, partial(_can_avoid, plan, varied), plan.seed):
+        targets[target.condition] = min(target.cycle, targets.get(target.condition, target.cycle))
+    kept = []
+    for condition, cycle in targets.items():
+        block, position = divmod(plan.seed, CYCLE_RUNS)
+        is_its_turn = position == Random(f"avoidance/{cycle}/{block}").randrange(CYCLE_RUNS)  # noqa: S311
+        if is_its_turn or not _can_avoid(plan, varied, condition):
+            kept.append(condition)
+        else:
+            plan = replace(plan, avoided=(*plan.avoided, (condition.kind.value, condition.name)))
+            kept += condition.list_implied()[1:2]  # Without power cuts, it is kills that may show a second bug.
+    faults = [_choose_fault(plan, history, each) for each in kept if each.kind == ConditionKind.FAULT]
+    return replace(
+        plan,
+        kept_faults=tuple(filter(None, faults)),
+        varied_options=tuple(_steer_setting(plan, varied, option, kept) for option in plan.varied_options),
+    )
+
+
+def list_avoided(plan: Plan) -> list[Condition]:
+    return [Condition(ConditionKind(kind), name) for kind, name in plan.avoided]
+
+
+def _list_targets(
+    history: SearchHistory, known: Sequence[Failure], can_avoid: Callable[[Condition], bool], seed: int
+) -> Iterator[_Target]:
+    """A mark comes first: if a second bug refutes its conditions, the following nights must go on showing that."""
+    marks = {mark: _select_narrowest(filter(can_avoid, mark.conditions)) for mark in known}
+    yield from (_Target(condition) for condition in marks.values() if condition)
+    recent = [observation.run for observation in history.observations if not observation.experiment][-RECENT_RUNS:]
+    for learned in learn_failures(history.observations):
+        own_marks = [
+            mark
+            for mark in marks
+            if all(match_failure(mark, seen) is Match.SAME for seen in learned.sightings.values())
+        ]
+        is_recurring = len(learned.sightings) > 1 or bool(own_marks)
+        if is_recurring and learned.sightings.keys() & recent and not any(marks[mark] for mark in own_marks):
+            yield from _choose_targets(learned.evidence, can_avoid, seed)
+
+
+def _choose_targets(evidence: Evidence, can_avoid: Callable[[Condition], bool], seed: int) -> list[_Target]:
+    if needed := _select_narrowest(filter(can_avoid, evidence.conditions)):
+        return [_Target(needed)]
+    candidates = [support for support in evidence.undecided if can_avoid(support.condition)]
+    if not candidates:
+        return []
+    best = candidates[0]
+    requests = [support.condition for support in candidates if support.condition.kind == ConditionKind.REQUEST]
+    if best.is_suspect or best.chance < 1 or not requests:
+        return [_Target(best.condition, best.condition.name)]
+    # Nothing stands out, as when one request does damage that only others show. Halving finds it fastest.
+    rng = Random(f"{seed}/avoidance/requests")  # noqa: S311 - not used for security
+    narrowest = list(ConditionSet.of(requests))
+    return [_Target(request, ConditionKind.REQUEST) for request in rng.sample(narrowest, (len(narrowest) + 1) // 2)]
+
+
+def _select_narrowest(conditions: Iterable[Condition]) -> Condition | None:
+    return min(
+        conditions, key=lambda each: (NARROWEST_KINDS_FIRST.index(each.kind), -len(each.list_implied())), default=None
+    )
+
+
+def _can_avoid(plan: Plan, varied: VariedSettings, condition: Condition) -> bool:
+    without = replace(plan, avoided=(*plan.avoided, condition))
+    if condition.kind == ConditionKind.REQUEST:
+        return not plan.vary_load and condition.name in list_optional_requests(plan)
+    if condition.kind == ConditionKind.SETTING:
+        is_drawn = condition.name.partition("=")[0] in extract_option_names(plan.varied_options)
+        return is_drawn and bool(_list_allowed_values(without, varied, condition.name))
+    is_named = any(can_give(name, condition) for name in plan.faults if name != CHAOS and not name.startswith("-"))
+    is_possible = any(can_give(kind, condition) for kind in _list_allowed_faults(replace(plan, avoided=())))
+    return is_possible and not is_named and bool(_list_allowed_faults(without))
+
+
+def _list_allowed_faults(plan: Plan) -> list[str]:
+    kinds_by_type = allowed_variants_by_fault_type(plan, list_avoided_fault_types(plan))
+    return [kind for kinds in kinds_by_type.values() for kind in kinds]
+
+
+def _choose_fault(plan: Plan, history: SearchHistory, condition: Condition) -> str | None:
+    """Returns a fault that gives the condition: the one that led to most violations, or else a plain one."""
+    failures = {kind: history.kinds.get(kind, FaultKindStats()).failures for kind in _list_allowed_faults(plan)}
+    kinds = [kind for kind in failures if is_plain_fault_for(kind, condition)]
+    if kinds and condition.name not in INTERCHANGEABLE_FAULTS:
+        kinds += [kind for kind, count in failures.items() if count and can_give(kind, condition)]
+    return max(kinds, key=lambda kind: (failures[kind], kind.endswith(":all")), default=None)
+
+
+def _list_allowed_values(plan: Plan, varied: VariedSettings, option: str) -> list[str]:
+    name = option.partition("=")[0]
+    options = (format_setting_as_name_equals_value(name, value) for value in varied[name])
+    return [other for other in options if (ConditionKind.SETTING, other) not in plan.avoided]
+
+
+def _steer_setting(plan: Plan, varied: VariedSettings, drawn: str, kept: Sequence[Condition]) -> str:
+    allowed = _list_allowed_values(plan, varied, drawn)
+    options = [option for option in allowed if Condition(ConditionKind.SETTING, option) in kept] or allowed
+    return drawn if drawn in options else Random(f"{plan.seed}/avoidance/{drawn}").choice(options)  # noqa: S311

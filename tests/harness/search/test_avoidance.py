@@ -1,0 +1,109 @@
+"""Runs the planners against imagined bugs, and checks what the search learns and avoids."""
+
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.conditions import Condition, ConditionKind, ConditionSet
+from splitbrain.harness.diagnosis.evidence import learn_conditions, learn_failures
+from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.observation import Observation, Sighting
+from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
+from splitbrain.harness.search.avoidance import steer_plan
+from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
+from splitbrain.harness.search.fault_conditions import can_give, list_fault_condition_names
+from splitbrain.harness.search.history import SearchHistory
+
+PLAN = Plan(faults=("chaos",), nodes=3, adapter_requests=tuple(f"k{number}" for number in range(20)))
+VARIED = {"cache": ("on", "off")}
+LOSS = "lost-update"
+POWER, KILL, NOTHING = ConditionSet(faults=("power",)), ConditionSet(faults=("kill",)), ConditionSet()
+FAULTS = [Condition(ConditionKind.FAULT, name) for name in list_fault_condition_names()]
+
+
+def search(bugs, seeds, *, history=None, known=(), plan=PLAN, suspects=None):
+    """Each bug is a `Failure` that shows in every run with its conditions."""
+    history = history or SearchHistory()
+    for seed in seeds:
+        drawn = () if plan.options else (f"cache={Random(seed).choice(VARIED['cache'])}",)
+        run = steer_plan(replace(plan, seed=seed, varied_options=drawn), history, known, VARIED)
+        names = {format_fault_type_and_variant(fault) for fault in plan_chaos_schedule(run, history)}
+        present = ConditionSet(
+            (*run.options, *run.varied_options),
+            tuple(kind for kind in plan.adapter_requests if ("requests", kind) not in run.avoided),
+            tuple(each.name for each in FAULTS if any(can_give(name, each) for name in names)),
+        )
+        sightings = [
+            Sighting(Failure(bug.signature, present), bug.conditions if suspects is None else suspects)
+            for bug in bugs
+            if not bug.conditions.find_unmet(present)
+        ]
+        history.add_observations([Observation(str(seed), present, tuple(sightings))])
+    return history
+
+
+def count_failed(history, last):
+    return sum(bool(observation.sightings) for observation in history.observations[-last:])
+
+
+@pytest.mark.parametrize(
+    "needs, suspects",
+    [
+        (POWER, POWER),
+        (KILL, POWER),
+        (ConditionSet(faults=("restart",)), POWER),
+        (ConditionSet(faults=("clock",)), ConditionSet(faults=("clock", "partition"))),
+        (ConditionSet(settings=("cache=on",)), KILL),
+        (ConditionSet(requests=("k3",)), ConditionSet(requests=("k3", "k1"))),
+        (ConditionSet(requests=("k3",)), NOTHING),
+    ],
+    ids=ConditionSet.describe,
+)
+def test_the_search_learns_what_a_failure_needs_and_does_without_it_in_two_of_three_runs(needs, suspects):
+    history = search([Failure(LOSS, needs)], range(27), suspects=suspects)
+    assert learn_conditions([LOSS], history.observations).conditions == needs
+    assert count_failed(history, last=9) == 3
+
+
+def test_two_failures_each_get_their_own_condition_and_are_avoided_together():
+    bugs = [Failure(LOSS, POWER), Failure("stale-read", ConditionSet(faults=("pause",)))]
+    history = search(bugs, range(24))
+    assert [learn_conditions([bug.signature], history.observations).conditions for bug in bugs] == [
+        bug.conditions for bug in bugs
+    ]
+    assert count_failed(history, last=6) == 2
+
+
+def test_the_same_anomaly_without_the_needed_condition_is_another_failure():
+    history = search([Failure(LOSS, POWER)], range(12))
+    search([Failure(LOSS, KILL)], range(12, 15), history=history)
+    first, second = learn_failures(history.observations)
+    assert (first.evidence.conditions, second.came_without, len(second.sightings)) == (POWER, POWER, 2)
+
+
+def test_a_mark_steers_without_a_history_and_kills_take_the_place_of_power_cuts():
+    history = search([], range(9), known=[Failure(LOSS, POWER)])
+    assert sum("power" in each.conditions.faults for each in history.observations) == 3
+    assert all("kill" in each.conditions.faults for each in history.observations)
+
+
+@pytest.mark.parametrize(
+    "needs, fixed",
+    [
+        (POWER, {"faults": ("chaos", "power:unsynced-names")}),
+        (ConditionSet(settings=("cache=on",)), {"options": ("cache=on",)}),
+        (ConditionSet(requests=("k3",)), {"vary_load": ("none",)}),
+    ],
+)
+def test_what_the_user_has_fixed_is_not_avoided(needs, fixed):
+    bugs = [Failure(LOSS, needs)]
+    assert count_failed(search(bugs, range(6), known=bugs, plan=replace(PLAN, **fixed)), last=6) == 6
+
+
+def test_a_failure_that_has_gone_is_no_longer_avoided():
+    history = search([Failure(LOSS, POWER)], range(9))
+    assert any(steer_plan(replace(PLAN, seed=seed), history, (), {}).avoided for seed in range(3))
+    search([], range(9, 21), history=history)
+    assert not any(steer_plan(replace(PLAN, seed=seed), history, (), {}).avoided for seed in range(3))
