@@ -16,6 +16,7 @@ from rich.markup import escape
 from splitbrain.harness.adapters.clients.results import OPENING_BALANCE
 from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
 from splitbrain.harness.campaigns.seed_search import keep_violation_if_rerun_passed, search_for_failing_seed
+from splitbrain.harness.commands.run_groups import summarize_groups
 from splitbrain.harness.commands.run_options import (
     DEFAULT_FAULTS,
     DEFAULT_PLAN,
@@ -57,7 +58,7 @@ from splitbrain.harness.commands.run_output import (
     print_run_result,
     print_simulator_coverage,
 )
-from splitbrain.harness.commands.seed_series import run_seeds_sequentially, summarize_groups
+from splitbrain.harness.commands.seed_series import run_seeds_sequentially
 from splitbrain.harness.commands.series_output import print_latest_run, print_results_of_runs
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,

@@ -8,16 +8,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-import msgspec
 from msgspec.structs import replace
 
+from splitbrain.harness.commands.run_groups import is_mainly_about, summarize_groups
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.findings import sort_root_causes_first
-from splitbrain.harness.diagnosis.signature_groups import find_group_signature
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.failures.experiment import EXPERIMENT_BUDGET_SHARE, can_experiment_with, run_experiment
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.causes.experiment import Experiment, read_experiment, read_other_violations
+from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.series import RunSeries, open_series
@@ -26,15 +23,7 @@ from splitbrain.harness.util.progress import make_progress_reporter
 # With a time budget, Splitbrain must predict whether the next run is the last one that fits, because the last run has
 # to write an HTML report. To be safe, it assumes that a run takes this many times as long as the average so far.
 RUN_DURATION_MARGIN = 1.2
-
-
-class RunGroup(msgspec.Struct, frozen=True):
-    """The runs of a search that have a violation with the same signature. The field names are keys of `--json`."""
-
-    signature: str
-    runs: list[int]  # counted from 1; empty if only an experiment has met the violation
-    run: str  # the folder of the example
-    experiment: Experiment | None
+EXPERIMENT_SHARE_OF_CHAOS = 1 / 6  # Its own runs vary the conditions too.
 
 
 def run_seeds_sequentially(
@@ -80,15 +69,11 @@ def run_seeds_sequentially(
 
 def _needs_experiment(results: Sequence[RunResult]) -> bool:
     """Returns whether the latest run is the first one with its primary violation."""
-    *earlier, latest = results
-    signature = _find_primary_signature(latest)
-    if latest.is_interrupted or signature not in group_runs_by_violation_type(results):
+    latest = results[-1]
+    if latest.is_interrupted or latest.outcome != Outcome.VIOLATION:
         return False
-    return signature not in map(_find_primary_signature, earlier)
-
-
-def _find_primary_signature(result: RunResult) -> str | None:
-    return next(iter(compute_violation_signatures(result.findings)), None)
+    groups = summarize_groups(results)
+    return any(group.run == latest.run and is_mainly_about(latest, group.signature) for group in groups)
 
 
 def _compute_spare_seconds(
@@ -103,7 +88,8 @@ def _compute_spare_seconds(
     remaining_seconds = total_seconds - series.elapsed_seconds
     if is_over:
         return remaining_seconds
-    return min(remaining_seconds, EXPERIMENT_BUDGET_SHARE * total_seconds - experiment_seconds)
+    share = EXPERIMENT_SHARE_OF_CHAOS if plan.varies_settings else EXPERIMENT_BUDGET_SHARE
+    return min(remaining_seconds, share * total_seconds - experiment_seconds)
 
 
 def _find_cause(plan: Plan, result: RunResult, budget_seconds: float) -> None:
@@ -122,34 +108,3 @@ def _run_seed(series: RunSeries, plan: Plan, seeds: range, seed: int) -> RunResu
     return run_plan(
         replace(plan, seed=seed), make_progress_reporter(), sys.argv[1:], report=report, earlier_results=series.results
     )
-
-
-def group_runs_by_violation_type(results: Sequence[RunResult]) -> dict[str, list[int]]:
-    """Returns which runs had which type of violation, such as {"stale-read/follower": [1, 4]}. Runs count from 1."""
-    groups: dict[str, list[int]] = {}
-    signatures_by_run = [compute_violation_signatures(result.findings) for result in results]
-    all_signatures = {signature for signatures in signatures_by_run for signature in signatures}
-    for number, signatures in enumerate(signatures_by_run, 1):
-        for group_signature in dict.fromkeys(find_group_signature(name, all_signatures) for name in signatures):
-            groups.setdefault(group_signature, []).append(number)
-    return groups
-
-
-def summarize_groups(results: Sequence[RunResult]) -> list[RunGroup]:
-    """Returns the groups of failures, the worst first."""
-    findings = [finding for result in results for finding in result.findings if finding.is_store_failure]
-    groups = []
-    for signature, numbers in group_runs_by_violation_type(results).items():
-        # A run's report and its experiment are about its primary violation.
-        example = next((result for result in results if _find_primary_signature(result) == signature), None)
-        experiment = read_experiment(Path(example.run)) if example else None
-        groups.append(RunGroup(signature, numbers, (example or results[numbers[0] - 1]).run, experiment))
-    failed_runs = [Path(result.run) for result in results if result.outcome == Outcome.VIOLATION]
-    others = [other for folder in failed_runs for other in read_other_violations(folder)]
-    findings += [other.finding for other in others]
-    worst_first = [compute_finding_signature(finding) for finding in sort_root_causes_first(findings)]
-    for other in others:
-        is_own_group = find_group_signature(other.signature, worst_first) == other.signature
-        if is_own_group and all(group.signature != other.signature for group in groups):
-            groups.append(RunGroup(other.signature, [], other.run, None))
-    return sorted(groups, key=lambda group: worst_first.index(group.signature))

@@ -5,13 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
+from splitbrain.harness.commands.run_groups import summarize_groups
 from splitbrain.harness.commands.run_output import print_limits_of_passes, print_run_result
-from splitbrain.harness.commands.seed_series import group_runs_by_violation_type, summarize_groups
 from splitbrain.harness.commands.terminal_output import print_lines_with_label, print_plain, print_verdict
 from splitbrain.harness.diagnosis.findings import format_outcome_counts, worst_outcome
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
-from splitbrain.harness.reports.text.findings import describe_failure_signature
+from splitbrain.harness.reports.coverage.grid import build_fault_coverage_grid
+from splitbrain.harness.reports.coverage.summary import (
+    describe_avoidance,
+    format_fault_coverage_headline,
+    summarize_faults_tried_so_far,
+)
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.text import format_count, join_with_and
@@ -24,14 +28,15 @@ def print_latest_run(results: Sequence[RunResult], *, with_passes: bool) -> None
     number, result = len(results), results[-1]
     if result.outcome == Outcome.PASS and not with_passes:
         return
-    signatures = [name for name, numbers in group_runs_by_violation_type(results).items() if number in numbers]
-    earlier_runs = group_runs_by_violation_type(results[:-1])
-    new_groups = [describe_failure_signature(name) for name in signatures if name not in earlier_runs]
-    if signatures and not new_groups:
-        groups = [f"{describe_failure_signature(name)}, as in run {earlier_runs[name][0]}" for name in signatures]
-        print_verdict(result.outcome, f"run {number}: {'; '.join(groups)}; {relative_to_cwd(Path(result.run))}")
+    groups = summarize_groups(results) if result.outcome == Outcome.VIOLATION else []
+    own_groups = [group for group in groups if number in group.runs]
+    earlier_titles = {group.title for group in summarize_groups(results[:-1]) if group.runs} if groups else set()
+    new_titles = [group.title for group in own_groups if group.title not in earlier_titles]
+    if own_groups and not new_titles:
+        repeats = [f"{group.title}, as in run {group.runs[0]}" for group in own_groups]
+        print_verdict(result.outcome, f"run {number}: {'; '.join(repeats)}; {relative_to_cwd(Path(result.run))}")
     else:
-        _explain_run(number, result, new_groups if earlier_runs else ())
+        _explain_run(number, result, new_titles if earlier_titles else ())
 
 
 def _explain_run(number: int, result: RunResult, new_groups: Sequence[str] = ()) -> None:
@@ -48,12 +53,16 @@ def print_results_of_runs(results: Sequence[RunResult], *, has_printed_passes: b
     if last.outcome == Outcome.PASS and Outcome.VIOLATION not in outcomes and not has_printed_passes:
         _explain_run(len(results), last)
     if last.coverage:
-        coverage_lines = format_fault_coverage_lines(last.coverage, last.crash_points)
-        print_lines_with_label("coverage", *(coverage_lines[:1] if Outcome.VIOLATION in outcomes else coverage_lines))
+        grid = build_fault_coverage_grid(last.coverage, last.crash_points)
+        if Outcome.VIOLATION in outcomes:
+            print_lines_with_label("coverage", format_fault_coverage_headline(grid), *describe_avoidance(grid))
+        else:
+            print_lines_with_label("coverage", *summarize_faults_tried_so_far(grid))
     details = []
     for group in summarize_groups(results):
         runs = _format_run_numbers(group.runs) if group.runs else "in an experiment"
-        details.append(f"{runs}: {describe_failure_signature(group.signature)}")
+        details.append(f"{runs}: {group.title}")
+        details += [f"    {line}" for line in group.evidence]
         if group.experiment:
             details += [f"    {line}" for line in group.experiment.lines]
         page = Path(group.run, "report.html")

@@ -104,7 +104,7 @@ class ConditionSet(msgspec.Struct, frozen=True, omit_defaults=True):
         return join_with_and([*settings, *others]) if self else "no conditions"
 
 
-@lru_cache(maxsize=1024)
+@lru_cache(maxsize=4096)
 def _expand(conditions: ConditionSet) -> frozenset[Condition]:
     return frozenset(implied for condition in conditions for implied in condition.list_implied())
 

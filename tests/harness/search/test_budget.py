@@ -15,7 +15,10 @@ from splitbrain.harness.commands import run as run_command
 from splitbrain.harness.commands import seed_series
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import OtherViolation, Trial, conclude_experiment, write_experiment
 from splitbrain.harness.runner.run import run_plan
@@ -170,9 +173,26 @@ def test_violation_that_an_experiment_meets_has_one_group(experiments, monkeypat
 def test_group_gets_its_experiment_in_the_first_run_that_it_leads():
     findings = [Finding(Outcome.VIOLATION, "history", rule) for rule in (rules.LOST, rules.STALE)]
     result = make_run_result(Plan(), Outcome.VIOLATION, [])
-    results = [msgspec.structs.replace(result, findings=found) for found in (findings, findings[1:])]
+    results = [
+        msgspec.structs.replace(result, findings=found, run=str(len(found))) for found in (findings, findings[1:])
+    ]
     assert seed_series._needs_experiment(results)
-    assert not seed_series._needs_experiment([*results, results[-1]])
+    assert not seed_series._needs_experiment([*results, msgspec.structs.replace(results[-1], run="repeat")])
+
+
+def test_the_same_anomaly_without_its_needed_condition_is_news(monkeypatch):
+    def fake_run(plan, *_, **__):
+        present = ConditionSet(faults=("power" if plan.seed <= 4 else "kill",))
+        has_failed = plan.seed not in {5, 6, 7, 8}
+        result = make_run_result(plan, Outcome.VIOLATION if has_failed else Outcome.PASS, [])
+        result.findings = [Finding(result.outcome, "history", rules.LOST)]
+        result.observation = Observation("", present, (Sighting(Failure(rules.LOST, present), present),) * has_failed)
+        return result
+
+    monkeypatch.setattr(seed_series, "run_plan", fake_run)
+    printed = invoke_run("--seeds", "1..9", "--keep-going", "--skip-experiments").stdout
+    assert re.search(r"^new +an update was lost, this time without a power cut", printed, re.MULTILINE)
+    assert "3 and 4: an update was lost\n        needs a power cut: 4 of 4 runs with, 0 of 4 without" in printed
 
 
 def test_ctrl_c_in_an_experiment_ends_the_search_with_its_violation(experiments, monkeypatch):
