@@ -43,6 +43,8 @@ MIN_FAILED_UPDATES = 10
 
 def check_liveness(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
     """Returns the findings about the worst of these: missing reads, missing updates and slow recovery."""
+    if log.abandoned_nodes:  # The other nodes may need them, and have not had the whole recovery timeout.
+        return []
     if log.unread_keys or log.unresponsive_nodes:
         return _check_missing_reads(log, exited_nodes)
     if log.recovery.stuck_workloads:

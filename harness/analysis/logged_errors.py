@@ -20,7 +20,6 @@ from splitbrain.harness.diagnosis.error_signature import compute_error_signature
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, find_rust_error_kind
 from splitbrain.harness.nodes.crash_kinds import classify_logged_error
-from splitbrain.harness.nodes.log_patterns import REDIS_REPORT
 from splitbrain.harness.nodes.log_scanner import LogError, scan_log
 from splitbrain.harness.nodes.log_times import LogTimeIndex
 from splitbrain.harness.nodes.output import NodeOutput, OutputSpan
@@ -98,11 +97,22 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> tupl
             continue
         signature = error_signature(logged.error.message, logged.error.frame)
         occurrences.setdefault((signature, find_rust_error_kind(signature, logged.error.message)), []).append(logged)
-    for finding in reported_exits:
-        if report := REDIS_REPORT.search(finding.evidence):  # The signature of such an exit has only the signal.
-            occurrences.pop((error_signature(report[0]), ""), None)
-        occurrences.pop((finding.part, find_rust_error_kind(finding.part, finding.evidence)), None)
-    return [_logged_error_finding(same_errors) for same_errors in list(occurrences.values())[:MAX_FINDINGS]], excused
+    distinct = [same for same in occurrences.values() if not _is_reported(same[0].error, reported_exits)]
+    return [_logged_error_finding(same) for same in distinct[:MAX_FINDINGS]], excused
+
+
+def _is_reported(error: LogError, exits: Collection[Finding]) -> bool:
+    """Returns whether the error names one of the exits. A finding may also quote other errors, which still count."""
+    signature = error_signature(error.message, error.frame)
+    error_kind = find_rust_error_kind(signature, error.message)
+    for finding in exits:
+        name = re.sub(r"^signal \d+/?", "", finding.part)
+        if not name and not error.frame and error.message in finding.evidence:
+            return True
+        is_same_kind = error_kind == find_rust_error_kind(name, finding.evidence)
+        if is_same_kind and signature in {name.replace("/", " "), *name.split("/")}:
+            return True
+    return False
 
 
 def _make_excused_crash(logged: LoggedError, excuse: str) -> ExcusedCrash:

@@ -14,6 +14,8 @@ from __future__ import annotations
 import re
 import signal
 
+from msgspec.structs import replace
+
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
 from splitbrain.harness.analysis.corrupted_nodes import (
@@ -22,11 +24,12 @@ from splitbrain.harness.analysis.corrupted_nodes import (
 )
 from splitbrain.harness.analysis.excused_crashes import ExcusedCrash
 from splitbrain.harness.analysis.excuses import Crash, find_excuse, find_removed_nodes
+from splitbrain.harness.analysis.exit_signatures import compute_exit_signatures, name_exit
+from splitbrain.harness.analysis.failed_starts import list_failed_starts, may_be_waiting
 from splitbrain.harness.analysis.run_log import CRASH_LOOP_EXITS, NodeExit, RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import NodeEvent
-from splitbrain.harness.diagnosis.error_signature import ErrorSignatures, compute_error_signatures
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature, find_rust_error_kind
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS, describe_crashes, is_first_start_crash
 from splitbrain.harness.nodes.crash_kinds import (
@@ -34,10 +37,12 @@ from splitbrain.harness.nodes.crash_kinds import (
     CrashKind,
     classify_exit,
     find_exit_signal,
+    get_exit_cause,
     quote_exit,
 )
-from splitbrain.harness.nodes.log_patterns import HOST_ERROR, NETWORK_ERROR
-from splitbrain.harness.nodes.output import CRASH_LINE, summarize_node_output
+from splitbrain.harness.nodes.error_lines import CRASH_LINE
+from splitbrain.harness.nodes.log_patterns import HOST_ERROR
+from splitbrain.harness.nodes.output import summarize_node_output
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 
@@ -46,7 +51,7 @@ ADDRESS_IN_USE = "address already in use"
 
 def record_node_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
     """Records that a node's process has exited, and returns its excuse. Without a restart, the test then stops."""
-    fields, node_exit = event.fields, NodeExit(at_ns, event.fields)
+    fields = event.fields
     last_lines = fields.get("last_lines", [])
     assertion = get_store_specific_checks(log.plan.system).classify_exit(fields.get("code"), last_lines)
     message = quote_exit(fields)
@@ -61,11 +66,13 @@ def record_node_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
         exposed_to=fields.get("exposed_to", ()),
     )
     excuse = find_excuse(log, crash)
+    node_exit = NodeExit(at_ns, fields, name_exit(fields), excuse)
     if assertion and not excuse:
-        log.findings.append(_failed_assertion_finding(event, assertion))
+        log.findings.append(replace(_failed_assertion_finding(event, assertion), at_ns=at_ns))
     elif not fields.get("starts_again") or (_is_exit_caused_by_host(event) and not crash.exposed_to):
-        log.findings.append(_permanent_exit_finding(log, event))
+        log.findings.append(replace(_permanent_exit_finding(log, event), at_ns=at_ns))
     elif not excuse:
+        log.exits.setdefault(event.node, []).append(node_exit)
         log.crashes.setdefault(event.node, node_exit)
         log.crash_times.setdefault(event.node, []).append(at_ns)
     else:
@@ -76,6 +83,7 @@ def record_node_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
         log.excused_crashes.append(ExcusedCrash(event.node, at_ns, crash.kind, signature, message, excuse))
         # A node that is no member need not run. If it never returns, the fault's recovery is missing.
         if event.kind == EventKind.PROCESS_EXITED and event.node not in find_removed_nodes(log.fault_steps):
+            log.exits.setdefault(event.node, []).append(node_exit)
             _record_failed_start(log, event.node, node_exit)
         return excuse
     return None
@@ -84,27 +92,45 @@ def record_node_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
 def _record_failed_start(log: RunLog, node: str, node_exit: NodeExit) -> None:
     """Keeps the first of several exits with the same error. Its time is the best clue to the fault that caused it."""
     earlier_exit = log.failed_starts.get(node)
-    if earlier_exit is None or _exit_signatures(earlier_exit).current != _exit_signatures(node_exit).current:
+    if earlier_exit is None or earlier_exit.name != node_exit.name:
         log.failed_starts[node] = node_exit
 
 
 def check_for_unexpected_node_exits(log: RunLog) -> list[Finding]:
-    """Returns a finding for each node that crashed without an excuse, or that exited and never recovered."""
+    """Returns a finding for each distinct crash of a node that has no excuse, or after which it never recovered."""
+    down = _find_nodes_that_stayed_down(log)
+    findings = []
+    for node in sorted({*log.exits, *log.failed_starts}):
+        exits = [node_exit for node_exit in log.exits.get(node, ()) if node_exit.excuse is None]
+        failed_start = log.failed_starts.get(node) if node in down else None
+        if failed_start and (not exits or failed_start.name == log.exits[node][-1].name):
+            exits.append(failed_start)
+        firsts: dict[tuple[str, str], NodeExit] = {}
+        for node_exit in exits:
+            error_kind = find_rust_error_kind(node_exit.name, quote_exit(node_exit.fields))
+            firsts.setdefault((node_exit.name, error_kind), node_exit)
+        for first in firsts.values():
+            stayed_down = node in down and first.name == exits[-1].name
+            findings.append(_restarted_node_finding(log, node, first, stayed_down=stayed_down))
+    return sorted(findings, key=lambda finding: finding.at_ns or 0)
+
+
+def _find_nodes_that_stayed_down(log: RunLog) -> set[str]:
     # A node that is down without exiting again and again may only be slow to start.
     late_exits = [crash.node for crash in log.excused_crashes if crash.at_ns > log.recovery.start_ns]
     down = {node for node in log.down_nodes if late_exits.count(node) >= CRASH_LOOP_EXITS}
     down |= {node for _, node in log.unresponsive_nodes}
-    exits = {node: failed for node, failed in log.failed_starts.items() if node in down} | log.crashes
-    return [
-        _restarted_node_finding(log, node, node_exit, stayed_down=node in down)
-        for node, node_exit in sorted(exits.items(), key=lambda item: item[1].at_ns)
-    ]
+    if log.abandoned_nodes:  # The others have had less time, and may need those nodes.
+        looping = {node for node in down if len(list_failed_starts(log, node)) >= CRASH_LOOP_EXITS}
+        down = {node for node in looping if not may_be_waiting(log.exits[node][-1])}
+    return down | log.abandoned_nodes.keys()
 
 
 def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: bool) -> Finding:
     at_ns = node_exit.at_ns
     crash = find_last_crash_fault(log, node, at_ns)
-    if stayed_down and (crash is not None or node not in log.crashes):
+    is_failed_start = node_exit is log.failed_starts.get(node) or node in log.abandoned_nodes
+    if stayed_down and (crash is not None or is_failed_start):
         result = "could not start again"
     elif stayed_down:
         result = "exited unexpectedly, and did not serve at the end of the run"
@@ -117,9 +143,13 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
     ]
     if (exit_signal := find_exit_signal(node_exit.fields.get("code"))) in CRASH_SIGNALS:
         lines[-1] += f" ({signal.Signals(exit_signal).name})"
+    if (cause := get_exit_cause(node_exit.fields)) and cause.frame:
+        lines.insert(2, f"in {cause.frame}")
     exit_count = len(log.crash_times.get(node, ())) + sum(excused.node == node for excused in log.excused_crashes)
     if exit_count >= CRASH_LOOP_EXITS:
         lines.append(f"it exited {exit_count} times in all")
+    if stayed_down and node in log.abandoned_nodes:
+        lines.append(f"Splitbrain stopped restarting it at {log.abandoned_nodes[node] / SECOND:.1f} s")
     if stayed_down and crash is not None and is_first_start_crash(crash):
         lines += [str(describe_crashes(node, crash.parameters)), *FIRST_START_FACTS]
     if node in find_corrupted_nodes(log, at_ns):
@@ -128,7 +158,7 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
 
 
 def _exit_finding(node: str, node_exit: NodeExit, evidence: str) -> Finding:
-    signatures = _exit_signatures(node_exit)
+    signatures = compute_exit_signatures(node_exit.fields)
     return Finding(
         Outcome.VIOLATION,
         Check.EXIT,
@@ -138,22 +168,6 @@ def _exit_finding(node: str, node_exit: NodeExit, evidence: str) -> Finding:
         at_ns=node_exit.at_ns,
         earlier_error=signatures.earlier,
     )
-
-
-def _exit_signatures(node_exit: NodeExit) -> ErrorSignatures:
-    """Returns the labels for the cause of a node's exit. Exits with the same cause get the same labels."""
-    fields = node_exit.fields
-    first_error, code = fields.get("first_error"), fields.get("code") or 0
-    error, frame = first_error, None
-    if error is not None and CRASH_LINE.search(error):
-        frame = fields.get("error_frame")
-    elif exit_signal := find_exit_signal(code):
-        # A process that is killed by a signal cannot log why, so its last log lines would be unrelated.
-        return ErrorSignatures(f"signal {exit_signal}")
-    elif error is None or NETWORK_ERROR.search(error):
-        error = next((line for line in reversed(fields.get("last_lines", ())) if line.strip()), "")
-    current, earlier = compute_error_signatures(error, frame, was_cut=error == first_error)
-    return ErrorSignatures(current or f"status {code}", earlier)
 
 
 def _has_crashed_while_serving(event: NodeEvent) -> bool:
@@ -178,6 +192,8 @@ def _is_exit_caused_by_host(event: NodeEvent) -> bool:
 
 def _failed_assertion_finding(event: NodeEvent, assertion: FailedAssertion) -> Finding:
     rule = re.sub(r"\d+", "#", assertion.message)
+    if not rule and event.fields.get("cause"):
+        rule = name_exit(event.fields)
     evidence = _describe_unexpected_exit(event)
     return Finding(Outcome.VIOLATION, Check.ASSERTION, rule, assertion.cause, node=event.node, evidence=evidence)
 

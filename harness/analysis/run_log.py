@@ -53,6 +53,8 @@ class NodeExit(msgspec.Struct, frozen=True):
 
     at_ns: int
     fields: dict[str, Any]  # `fields` holds the fields of the `process-exited` event.
+    name: str = ""  # equal for exits with the same cause
+    excuse: str | None = None
 
 
 class NodeLogs(msgspec.Struct, frozen=True):
@@ -168,6 +170,9 @@ class RunLog(msgspec.Struct):
     # The lines of cluster.jsonl, which include measurements of memory and disk usage. Only the check for leaks needs
     # them.
     resource_samples: list[dict[str, Any]] = []
+
+    exits: dict[str, list[NodeExit]] = {}  # by node; without the excused ones that a fault or a removal deals with
+    abandoned_nodes: dict[str, int] = {}  # when each was abandoned; see `failed_starts.py`
 
     @property
     def capabilities(self) -> ClusterCapabilities:

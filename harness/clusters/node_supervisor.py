@@ -22,6 +22,7 @@ class NodeSupervisor:
         self._closed = closed
         self._on_serving_again = on_serving_again
         self._failed_starts_in_a_row: Counter[str] = Counter()
+        self.abandoned_nodes: set[str] = set()  # These are not restarted any more.
 
     def schedule_restart(self, node: ClusterNode, *, has_served: bool) -> None:
         """Restarts an exited node after a delay. The delay doubles with each consecutive failed start."""
@@ -29,12 +30,13 @@ class NodeSupervisor:
             self._failed_starts_in_a_row[node.name] = 0
         else:
             self._failed_starts_in_a_row[node.name] += 1
-        delay_seconds = min(MIN_BACKOFF_SECONDS * 2 ** self._failed_starts_in_a_row[node.name], MAX_BACKOFF_SECONDS)
+        doublings = max(0, self._failed_starts_in_a_row[node.name] - 1)
+        delay_seconds = min(MIN_BACKOFF_SECONDS * 2**doublings, MAX_BACKOFF_SECONDS)
         arguments = (node, node.pid, delay_seconds)
         threading.Thread(target=self._restart_after_delay, args=arguments, name="supervisor", daemon=True).start()
 
     def _restart_after_delay(self, node: ClusterNode, exited_pid: int, delay_seconds: float) -> None:
-        while not self._closed.wait(delay_seconds):
+        while not self._closed.wait(delay_seconds) and node.name not in self.abandoned_nodes:
             try:
                 node.restart_unless_replaced(exited_pid)
             except ClusterError:

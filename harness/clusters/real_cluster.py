@@ -372,6 +372,10 @@ class RealCluster:
         if self.backend.starts_nodes:
             self._supervisor = NodeSupervisor(self._closed, self._report_serving_again)
 
+    def stop_restarting(self, node: str) -> None:
+        if self._supervisor:
+            self._supervisor.abandoned_nodes.add(node)
+
     def list_down_nodes(self, responders: Collection[str]) -> list[str]:
         """Returns the nodes that are down or may be in a crash loop. `responders` have just responded to clients."""
         return [name for name, node in self.nodes.items() if not self._is_up(node, has_responded=name in responders)]
@@ -472,11 +476,13 @@ class RealCluster:
 
     def _describe_exit(self, node: ClusterNode) -> dict[str, Any]:
         fails_fast = self.topology.role_of(node.name).fails_fast
+        exited_at = node.exited_at or time.monotonic()
         return {
             "code": node.runtime.exit_status(),
             "crashed": node.has_served and not fails_fast,
             "fails_fast": fails_fast,
-            **node.output.exit_details(),
+            "at_start": not node.has_served or exited_at - node.serving_since < STABLE_AFTER_SECONDS,
+            **node.output.exit_details(time.monotonic() - exited_at),
         }
 
     # --- Shutting down ---

@@ -17,7 +17,9 @@ def await_members(loop: LoopState) -> None:
     log = loop.log
     responders = log.final_readers | log.final_redirectors
     log.down_nodes = loop.list_down_nodes(responders)
-    if loop.has_unhealed_faults():  # The run cannot pass, and the fault may be what keeps a node down.
+    if (
+        loop.has_unhealed_faults() or log.abandoned_nodes
+    ):  # The run cannot pass, and that may be what keeps a node down.
         log.down_nodes = [node for node in log.down_nodes if node in log.failed_starts]
         return
     if not (awaited := _list_awaited_nodes(log)):
@@ -33,5 +35,5 @@ def await_members(loop: LoopState) -> None:
 
 
 def _list_awaited_nodes(log: RunLog) -> list[str]:
-    reported = {*log.crashes, *(node for _, node in log.unresponsive_nodes)}
+    reported = {*log.crash_times, *log.abandoned_nodes, *(node for _, node in log.unresponsive_nodes)}
     return [node for node in log.down_nodes if node not in reported]

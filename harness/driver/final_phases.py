@@ -50,7 +50,7 @@ class LoopCluster:
         return self._loop.can_wait_until(deadline_ns)
 
     def has_node_failure(self) -> bool:
-        return self._loop.log.has_node_failure
+        return self._loop.is_cluster_lost()
 
     def has_had_clock_fault(self) -> bool:
         return measure_seconds_since_clock_fault(self._loop.log, (), self._loop.elapsed_ns()) is not None

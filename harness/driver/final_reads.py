@@ -99,7 +99,8 @@ def send_to_every_node(loop: LoopState, ops: Sequence[Op], deadline_ns: int) -> 
     while (pending or loop.has_operations_in_flight()) and loop.can_wait_until(deadline_ns):
         while _invoke_next_read(loop, pending, timeout_factor=1):
             pass
-        await_and_handle_cluster_events(loop, deadline_ns)
+        if pending or loop.has_operations_in_flight():
+            await_and_handle_cluster_events(loop, deadline_ns)
 
 
 def _invoke_next_read(loop: LoopState, pending: list[PendingFinalRead], timeout_factor: int) -> bool:
@@ -109,6 +110,8 @@ def _invoke_next_read(loop: LoopState, pending: list[PendingFinalRead], timeout_
     """
     if not loop.idle_workers:
         return False
+    if loop.log.abandoned_nodes:
+        pending[:] = [read for read in pending if read.node not in loop.log.abandoned_nodes]
     for index, (op, node) in enumerate(pending):
         worker = _find_idle_worker_for_node(loop, node)
         if worker is not None:
@@ -164,7 +167,7 @@ def _read_in_overtime(loop: LoopState, reads: list[Op], served: set[tuple[ReadId
     log = loop.log
     missing = list_missing_reads(loop, reads, served)
     silent_nodes = {read.node for read in missing} - {ANY_NODE}
-    if silent_nodes and silent_nodes <= {*find_corrupted_nodes(log), *log.crashes}:
+    if silent_nodes and silent_nodes <= {*find_corrupted_nodes(log), *log.crash_times}:
         return False
     if not has_read_succeeded(log, {read.op.workload for read in missing}):
         return False
@@ -236,6 +239,8 @@ def list_missing_reads(loop: LoopState, reads: list[Op], served: set[tuple[ReadI
 def _record_missing_reads(loop: LoopState, missing: list[PendingFinalRead]) -> None:
     loop.log.unread_keys = [op.key for op, node in missing if node == ANY_NODE]
     loop.log.unresponsive_nodes = [(op.workload, node) for op, node in missing if node != ANY_NODE]
+    abandoned = [node for node in loop.client_nodes if node in loop.log.abandoned_nodes]
+    loop.log.unresponsive_nodes += [(workload, node) for workload in loop.plan.workloads for node in abandoned]
     # Reads that never succeeded are normally blamed on the store. They are blamed on the adapter only if every one of
     # them failed because of a bug in the adapter's code, and none for another reason such as a timeout.
     adapter_errors = [loop.error_tracker.final_read_error(ReadId.from_op(op), node) for op, node in missing]

@@ -24,7 +24,7 @@ PAUSE_STEP_NS = 2 * MILLISECOND
 def await_final_updates(loop: LoopState) -> None:
     log = loop.log
     # The simulator has its own probe (`check_recovery`).
-    if log.capabilities.is_deterministic or loop.has_unhealed_faults():
+    if log.capabilities.is_deterministic or loop.has_unhealed_faults() or log.abandoned_nodes:
         return
     if list_workloads_without_final_update(log):
         loop.progress.print_message("the load is over; waiting until updates succeed again")
@@ -49,7 +49,7 @@ def await_final_updates(loop: LoopState) -> None:
 def _send_until_updated(loop: LoopState, deadline_ns: int) -> bool:
     earlier_failures = len(loop.log.failed)
     while list_workloads_without_final_update(loop.log):
-        if not loop.can_wait_until(deadline_ns) or loop.should_stop_load():
+        if not loop.can_wait_until(deadline_ns) or loop.should_stop_load() or loop.log.abandoned_nodes:
             return False
         if invocation := loop.load.next_invocation(loop.elapsed_ns(), loop.idle_workers):
             invoke_operation(loop, invocation)

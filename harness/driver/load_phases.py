@@ -99,6 +99,7 @@ def run_load_until_fault_finishes(loop: LoopState) -> None:
     while (
         loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults)
         and loop.elapsed_ns() < deadline_ns
+        and not loop.log.abandoned_nodes
         and not loop.should_stop_load()
     ):
         run_load(loop, loop.elapsed_ns() + RETRY_INTERVAL_NS, "extended until the fault is over")
@@ -147,7 +148,7 @@ def _can_extend_run(loop: LoopState) -> bool:
     Returns False if the cluster seems stuck: it has served no operation since the last fault, despite having had time
     to elect a leader. Extra time could let a stuck cluster recover, which would hide a liveness violation.
     """
-    if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load():
+    if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load() or loop.log.abandoned_nodes:
         return False
     grace_ns = round(loop.cluster.timing.election_grace_ns * loop.log.time_scale)
     return has_op_succeeded_since_last_heal(loop.log, loop.elapsed_ns(), grace_ns)

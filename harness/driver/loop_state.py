@@ -31,6 +31,8 @@ RECOVERY_PROBE_KEY = "healed"
 FINAL_ATTEMPT_TIMEOUT_MS = 1000
 # The operation timeout is multiplied by this factor for the final reads and writes, after all faults have ended.
 FINAL_TIMEOUT_FACTOR = 4
+# Once a node is abandoned, the others get this share of the recovery timeout to show that they can serve without it.
+SURVIVOR_TIMEOUT_SHARE = 0.25
 
 
 class ReadId(NamedTuple):
@@ -75,6 +77,7 @@ class LoopState:
     introspection: Introspection | None = None
     read_replica: ReadReplica | None = None
     list_down_nodes: Callable[[Collection[str]], list[str]] = lambda _responders: []
+    stop_restarting: Callable[[str], None] = lambda _node: None
 
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
     binders: dict[str, Binder] = field(default_factory=dict)  # by workload
@@ -109,6 +112,8 @@ class LoopState:
     pending_commit_samples: dict[str, dict[str, Any]] = field(default_factory=dict)
     next_commit_sample_ns: int = 0
     last_progress_tick: int = -1
+    # When the first and the last operation failed, since the last success or the end of the faults.
+    outage_ns: tuple[int, int] | None = None
 
     def elapsed_ns(self) -> int:
         """Returns the time since the start of the run."""
@@ -122,8 +127,20 @@ class LoopState:
         return self.cluster.now() + self.log.recovery_timeout_ns
 
     def can_wait_until(self, deadline_ns: int) -> bool:
-        """Returns True if the cluster's clock has not reached the deadline yet, and no node has failed."""
-        return self.cluster.now() < deadline_ns and not self.log.has_node_failure
+        """Returns True if the cluster's clock has not reached the deadline yet, and waiting can still help."""
+        return self.cluster.now() < deadline_ns and not self.is_cluster_lost()
+
+    @property
+    def survivor_timeout_ns(self) -> int:
+        return round(SURVIVOR_TIMEOUT_SHARE * self.log.recovery_timeout_ns)
+
+    def is_cluster_lost(self) -> bool:
+        """Returns whether a node's failure has ended the run, or nothing succeeds without the abandoned nodes."""
+        if self.log.abandoned_nodes:
+            first_ns, last_ns = self.outage_ns or (0, 0)
+            if last_ns - first_ns >= self.survivor_timeout_ns or not self.nodes_expected_to_serve():
+                return True
+        return self.log.has_node_failure
 
     def should_stop_load(self) -> bool:
         """Returns whether clients should stop early: a violation was found, or a node has failed or keeps crashing."""
@@ -132,7 +149,7 @@ class LoopState:
             window_start_ns = self.elapsed_ns() - round(CRASH_LOOP_WINDOW_NS * log.time_scale)
             if log.crash_looping_nodes(window_start_ns):
                 return True
-        return log.stopped_at_violation or log.has_node_failure
+        return log.stopped_at_violation or self.is_cluster_lost()
 
     def has_operations_in_flight(self) -> bool:
         return len(self.idle_workers) < len(self.workers)
@@ -142,5 +159,6 @@ class LoopState:
         return self.client_nodes[worker.number % len(self.client_nodes)]
 
     def nodes_expected_to_serve(self) -> list[str]:
-        """Returns the nodes that must serve requests: all except those that refused to start on a corrupted disk."""
-        return [node for node in self.client_nodes if node not in self.log.refused_starts]
+        """Returns the nodes that must serve: not the abandoned ones, nor those that refuse a corrupted disk."""
+        absent = {*self.log.refused_starts, *self.log.abandoned_nodes}
+        return [node for node in self.client_nodes if node not in absent]

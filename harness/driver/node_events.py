@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from splitbrain.harness.analysis.failed_starts import is_start_hopeless, list_failed_starts, may_be_waiting
 from splitbrain.harness.analysis.failover import find_leader_isolation_period
 from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.cluster import NodeEvent
@@ -42,6 +43,7 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
         case EventKind.PROCESS_EXITED | EventKind.EXITED_IN_FAULT:
             if excuse := record_node_exit(loop.log, event, at_ns):
                 line["excuse"] = excuse
+            _abandon_if_hopeless(loop, event.node, at_ns)
         case EventKind.RESIGNED:
             loop.log.resignations.append((at_ns, event.node))
         case EventKind.START_REFUSED:
@@ -57,6 +59,25 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
             # when a fault starts or ends, as in "kill the node after its next vote".
             return
     loop.recording.append_line("cluster.jsonl", line)
+
+
+def _abandon_if_hopeless(loop: LoopState, node: str, at_ns: int) -> None:
+    log = loop.log
+    if node in log.abandoned_nodes or not is_start_hopeless(log, node):
+        return
+    if log.exits[node][-1].excuse and any(
+        _may_come_up(loop, peer) for peer in loop.list_down_nodes(log.plan.node_ids) if peer != node
+    ):
+        return
+    log.abandoned_nodes[node] = at_ns
+    loop.stop_restarting(node)
+    count = len(list_failed_starts(log, node))
+    loop.progress.print_message(f"{node} has failed to start {count} times in the same way; going on without it")
+
+
+def _may_come_up(loop: LoopState, node: str) -> bool:
+    starts = list_failed_starts(loop.log, node)
+    return node not in loop.log.abandoned_nodes and (not starts or may_be_waiting(starts[-1]))
 
 
 def _update_longest_failover(loop: LoopState) -> None:

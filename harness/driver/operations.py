@@ -129,6 +129,10 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     loop.log.completions.append((at_ns, completed.workload, completed.f, completed.type))
     if completed.type == "ok":
         _track_successful_operation(loop, invoked, completed, details["node"], at_ns)
+    if _was_served(completed, completion):
+        loop.outage_ns = None
+    else:
+        loop.outage_ns = (loop.outage_ns[0] if loop.outage_ns else at_ns, at_ns)
     loop.frozen_reads.observe(workload, completed, loop.invoked_ns[worker.number], at_ns)
     if loop.introspection is None:  # Otherwise `check_recovery` probes the nodes.
         invoked_ns = loop.invoked_ns[worker.number]

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.util.units import SECOND
 
-OVERTIME_FACTOR = 6  # times the recovery timeout
+OVERTIME_FACTOR = 6  # times the recovery timeout, or the adapter's if that is shorter
 MAX_OVERTIME_NS = 120 * SECOND
 
 
@@ -20,10 +20,12 @@ def wait_overtime(loop: LoopState, awaited: str, wait_until: Callable[[int], boo
     `wait_until` gets a deadline on the cluster's clock. `awaited` names the operations, such as "reads".
     """
     log, timeout_ns = loop.log, loop.log.recovery_timeout_ns
-    limit_ns = timeout_ns + min(OVERTIME_FACTOR * timeout_ns, MAX_OVERTIME_NS)
+    limit_ns = timeout_ns + min(OVERTIME_FACTOR * min(timeout_ns, log.max_outage_ns), MAX_OVERTIME_NS)
     deadline_ns = loop.start_ns + log.recovery.start_ns + limit_ns
     # With a fault that has not healed, the run can neither pass nor blame the store, however long it waits.
     if log.capabilities.is_deterministic or loop.has_unhealed_faults() or not loop.can_wait_until(deadline_ns):
+        return False
+    if log.abandoned_nodes:
         return False
     loop.progress.print_message(
         f"{awaited} are still missing after {timeout_ns / SECOND:.3g} s;"

@@ -21,6 +21,7 @@ from splitbrain.harness.driver.loop_state import (
 )
 from splitbrain.harness.driver.operations import ANY_IDLE_WORKER, invoke_operation
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events, wait_before_retry
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
@@ -31,9 +32,21 @@ def heal_all_faults(loop: LoopState) -> None:
     """Ends all faults, and then waits, with a timeout, until they are healed and no operation is in flight."""
     end_or_cancel_remaining_faults(loop)
     deadline_ns = loop.new_recovery_deadline()
-    while (loop.unrecovered_faults or loop.has_operations_in_flight()) and loop.cluster.now() < deadline_ns:
+    started_ns = loop.cluster.now()
+    while (_has_recovering_faults(loop) or loop.has_operations_in_flight()) and loop.cluster.now() < deadline_ns:
+        if loop.log.abandoned_nodes:
+            deadline_ns = min(deadline_ns, max(loop.cluster.now(), started_ns + loop.survivor_timeout_ns))
         await_and_handle_cluster_events(loop, deadline_ns)
     loop.log.recovery.start_ns = loop.elapsed_ns()
+    loop.outage_ns = None
+
+
+def _has_recovering_faults(loop: LoopState) -> bool:
+    """Leaves out the faults that have been undone, and only wait for an abandoned node."""
+    if not loop.log.abandoned_nodes:
+        return bool(loop.unrecovered_faults)
+    heals = (loop.log.steps_by_phase(fault_id).get(FaultPhase.HEALED) for fault_id in loop.unrecovered_faults)
+    return any(not heal or loop.log.abandoned_nodes.keys().isdisjoint(heal.resolved.get("nodes", ())) for heal in heals)
 
 
 def check_recovery(loop: LoopState) -> bool:

@@ -8,9 +8,19 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any
 
-from splitbrain.harness.nodes.log_patterns import JAVA_BUGS, JAVA_UNCAUGHT_BUGS, PYTHON_BUGS, REDIS_ASSERTION, RUST_BUGS
+import msgspec
+
+from splitbrain.harness.nodes.error_lines import CRASH_LINE, FATAL_LEVEL
+from splitbrain.harness.nodes.exit_cause import ExitCause, Source, find_exit_cause
+from splitbrain.harness.nodes.log_patterns import (
+    JAVA_BUGS,
+    JAVA_UNCAUGHT_BUGS,
+    NETWORK_ERROR,
+    PYTHON_BUGS,
+    REDIS_ASSERTION,
+    RUST_BUGS,
+)
 from splitbrain.harness.nodes.log_scanner import ANSI_COLOUR_CODE, LogError, shorten_for_quoting
-from splitbrain.harness.nodes.output import CRASH_LINE, FATAL_LEVEL
 
 SHELL_SIGNAL_OFFSET = 128  # A shell reports a death by signal N as the exit code 128 + N. Python reports it as -N.
 SHELL_SIGNAL_EXIT_CODES = range(SHELL_SIGNAL_OFFSET + 1, SHELL_SIGNAL_OFFSET + 32)
@@ -50,7 +60,7 @@ def find_exit_signal(status: int | None) -> int | None:
 def classify_exit(fields: Mapping[str, Any]) -> CrashKind:
     """Classifies the fields of an exit event. The message outranks the signal: Redis 6 asserts by SIGSEGV."""
     exit_signal, report = find_exit_signal(fields.get("code")), _find_crash_report(fields)
-    last_words = report or _get_last_line(fields)
+    last_words = report or get_last_line(fields)
     # A wrapper or a handler may add lines after the error.
     tail = report or "\n".join([fields.get("first_error", ""), *fields.get("last_lines", ())[-LAST_WORDS_LINES:]])
     if FAILED_ASSERTION.search(tail):
@@ -80,9 +90,28 @@ def _find_crash_report(fields: Mapping[str, Any]) -> str | None:
     return error if CRASH_LINE.search(error) else fields.get("handler_report")
 
 
+def get_exit_cause(fields: Mapping[str, Any]) -> ExitCause | None:
+    """Returns the cause in the fields of an exit event, unless the way in which the process ended rules it out."""
+    if "cause" in fields:
+        cause = msgspec.convert(fields["cause"], ExitCause) if fields["cause"] else None
+    else:  # a simulated node, or a run of an earlier release
+        error = _find_crash_report(fields) or fields.get("first_error")
+        cause = find_exit_cause([error] if error else fields.get("last_lines", ()))
+    exit_signal = find_exit_signal(fields.get("code"))
+    if cause is None or exit_signal is None or cause.source is Source.CRASH_REPORT:
+        return cause
+    # A program announces an abort just before it, and other signals not at all.
+    is_routine = cause.source is Source.LAST_LINE and NETWORK_ERROR.search(cause.message)
+    return (
+        cause if exit_signal in ABORT_SIGNALS and cause.source is not Source.EARLIER_ERROR and not is_routine else None
+    )
+
+
 def quote_exit(fields: Mapping[str, Any]) -> str:
     """Returns the line that most probably says why the node exited, or "" if it wrote nothing."""
-    report, error, last_line = _find_crash_report(fields), fields.get("first_error"), _get_last_line(fields)
+    if (cause := get_exit_cause(fields)) and cause.source <= Source.FATAL_LINE:
+        return cause.quote
+    report, error, last_line = _find_crash_report(fields), fields.get("first_error"), get_last_line(fields)
     message = report or error or last_line
     # Healthy nodes log errors too, so one that is not fatal may have nothing to do with the exit.
     is_doubtful = error and not report and not FATAL_LEVEL.search(error)
@@ -91,5 +120,5 @@ def quote_exit(fields: Mapping[str, Any]) -> str:
     return shorten_for_quoting(ANSI_COLOUR_CODE.sub("", message))
 
 
-def _get_last_line(fields: Mapping[str, Any]) -> str:
+def get_last_line(fields: Mapping[str, Any]) -> str:
     return next((line for line in reversed(fields.get("last_lines", ())) if line.strip()), "")

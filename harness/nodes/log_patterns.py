@@ -75,6 +75,14 @@ PYTHON_TRACEBACK = rf"(?:{PYTHON_STACK}\S.*{PYTHON_CHAIN})*?(?P<stack>{PYTHON_ST
 # `PYTHON_FRAME` matches the innermost frame of a Python traceback, which is the last one.
 PYTHON_FRAME = r"(?m)^  File .*, in (\S+)\n(?:    .*\n)*(?! )"
 
+# The first named function of the program itself, in a stack trace of backtrace(3), glog, the JVM or faulthandler.
+NATIVE_FRAME = (
+    r"(?m)^(?!.*\blib(?:c|pthread|stdc\+\+)[.-])"
+    r"(?:.*\((?=\w+\+0x\w+\) ?\[0x)| +@ +0x\w+ +(?:\d+ +)?|# [CV] +\[.*\] +|  File .*, line \d+ in )"
+    r"(?!__|(?:abort|raise|gsignal|pthread_kill)\b|google::|absl::"
+    r"|[\w:]*(?i:sig(?:segv|nal)_?handler|fatal_signal|stack_?trace|crashreport|assert|panic))([A-Za-z_][\w:~]*)"
+)
+
 REDIS_ASSERTION = r"==> \S+:\d+ '.*' is not true"
 REDIS_REPORT = re.compile(rf"{REDIS_ASSERTION}|Guru Meditation: .*|crashed by signal: \d+")
 
@@ -102,8 +110,10 @@ DEFAULT_PATTERNS = (
     _bug_pattern("free(): ", r"free\(\): (?:invalid|double free|corrupted)"),
     _abort_pattern("terminate called ", r"(?P<error>terminate called .*(?:\n +what\(\):.*)?)"),
     # Redis and PostgreSQL outlive the crash of a child process.
-    _bug_pattern("' is not true", rf"(?:.* # )?(?P<error>{REDIS_ASSERTION})"),
-    _bug_pattern("BUG REPORT START", r"=== \w+ BUG REPORT START.*\n.* (?P<error>crashed by signal: (?:7|8|11))\b"),
+    _bug_pattern("' is not true", rf"(?:.* # )?(?P<error>{REDIS_ASSERTION})", NATIVE_FRAME),
+    _bug_pattern(
+        "BUG REPORT START", r"=== \w+ BUG REPORT START.*\n.* (?P<error>crashed by signal: (?:7|8|11))\b", NATIVE_FRAME
+    ),
     _bug_pattern("TRAP: ", r"TRAP: (?:failed Assert|FailedAssertion)\("),
     _bug_pattern("by signal 11", r".*\bLOG: .* \(PID \d+\) (?P<error>was terminated by signal 11: Segmentation fault)"),
     # The following patterns match the crash reports of Java programs.

@@ -157,7 +157,7 @@ def test_crash_of_a_child_process_is_a_violation(run, output):
 @pytest.mark.parametrize("output", REDIS_CRASHES, ids=range(2))
 def test_exit_of_redis_is_one_finding_with_its_earlier_signature(run, output):
     run.exit_node(TARGET, 4, output + REDIS_REPORT, crashed=True, code=-11)
-    assert [finding.part for finding in run.analyze_findings()] == ["signal 11"]
+    assert [finding.part.split("/")[0] for finding in run.analyze_findings()] == ["signal 11"]
 
 
 @pytest.mark.parametrize(

@@ -181,3 +181,10 @@ def test_excused_crash_is_shown_beside_a_violation(make_run, splitbrain):
     result = make_run(cluster, faults=(), recovery_seconds=1.0)
     assert result.outcome == "violation"
     assert "deliberate exit of n2 at 3.0 s" in splitbrain("show", result.run).stdout
+
+
+def test_short_declared_timeout_shortens_the_overtime(make_run, tmp_path):
+    (tmp_path / "store.py").write_text(ADAPTER.format(1))
+    cluster = make_cluster(UPDATES, math.inf)
+    result = make_run(cluster, system=str(tmp_path / "store.py"), skip_adapter_check=True, **FAULTS)
+    assert "Splitbrain waited 26 s" in result.reasons[0]

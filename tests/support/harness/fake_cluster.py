@@ -73,6 +73,9 @@ class FakeCluster:
     def list_down_nodes(self, _responders):
         return []
 
+    def stop_restarting(self, node: str) -> None:
+        self.node_exit_at_ns = None
+
     def enable_automatic_restarts(self) -> None:
         """Does nothing, because a fake node serves again right after it has exited."""
 

@@ -49,7 +49,7 @@ class ScriptedRun:
 
     def exit_node(self, node, seconds, text, *, crashed, code=2, **more):
         self.write_output(node, seconds, text)
-        fields = {"code": code, "crashed": crashed, "starts_again": True, **self.outputs[node].exit_details(), **more}
+        fields = {"code": code, "crashed": crashed, "starts_again": True, **self.outputs[node].exit_details(60), **more}
         record_node_exit(self.log, NodeEvent(node, "process-exited", 0, fields), seconds * SECOND)
         self.outputs[node].mark_start()
 

@@ -1,0 +1,86 @@
+"""Decides when to abandon a node that keeps failing to start: to stop restarting it, and to stop waiting for it.
+
+A start has *failed* if the process exits before it has served for a moment. An abandoned node is a violation, but a
+correct node may exit until its peers are back or a lock has expired. So its message decides how much time it gets.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import takewhile
+
+from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
+from splitbrain.harness.analysis.excuses import EXCUSES_WITHOUT_FAULT
+from splitbrain.harness.analysis.run_log import NodeExit, RunLog
+from splitbrain.harness.cluster import FINAL_PHASES
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.nodes.crash_kinds import FAILED_ASSERTION, get_exit_cause
+from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR
+
+# More than `CRASH_LOOP_EXITS`, which end the load: a node that only requests bring down can then still be read.
+MAX_FAILED_STARTS = 5
+
+PASSING_OBSTACLE = re.compile(
+    r"(?<!b)lock|(?<![a-z])lease|session|expir|\bpid|peer|leader|primary|master|quorum|majority|\bjoin|connect|reach"
+    r"|resolve|unavailable|busy|in use|\bheld|another|already|\bstill|\byet\b|ready|wait|retry|again|later|temporar"
+    rf"|{NETWORK_ERROR.pattern}",
+    re.IGNORECASE,
+)
+LASTING_DAMAGE = re.compile(
+    r"corrupt|damaged|checksum|\bcrc|\btorn\b|truncated|malformed|inconsisten|mismatch|\bgap\b|out of (range|bounds)"
+    r"|decod|unmarshal|deserializ|\bmagic\b|snapshot|\bwal\b|(bad|invalid|incomplete) (record|entry|header|file)",
+    re.IGNORECASE,
+)
+FOLDERS = re.compile(r"/\S*/")
+
+
+def list_failed_starts(log: RunLog, node: str) -> list[NodeExit]:
+    """Returns the node's latest failed starts in a row that have one cause, and that no fault explains."""
+    exits = log.exits.get(node, [])
+
+    def is_repeat(node_exit: NodeExit) -> bool:
+        is_unexplained = node_exit.excuse is None or node_exit.excuse in EXCUSES_WITHOUT_FAULT
+        return is_unexplained and node_exit.name == exits[-1].name and node_exit.fields.get("at_start", False)
+
+    return list(takewhile(is_repeat, reversed(exits)))[::-1]
+
+
+def is_start_hopeless(log: RunLog, node: str) -> bool:
+    starts = list_failed_starts(log, node)
+    # With damaged files a node may stay down, and it takes the whole wait to judge the others.
+    if len(starts) < MAX_FAILED_STARTS or node in find_corrupted_nodes(log):
+        return False
+    last = starts[-1]
+    if any(other.excuse is None and other.name == last.name for other in log.exits[node]):
+        return True  # It is a violation already.
+    if may_be_waiting(last) or _is_disturbed(log, node, since_ns=starts[-2].at_ns):
+        return False
+    words = _get_words(last)
+    if LASTING_DAMAGE.search(words) or FAILED_ASSERTION.search(words):
+        return True
+    return last.at_ns - max(starts[0].at_ns, log.last_heal_ns) >= log.recovery_timeout_ns
+
+
+def may_be_waiting(node_exit: NodeExit) -> bool:
+    """Returns whether the node has named an obstacle that can pass, or no reason at all."""
+    words = _get_words(node_exit)
+    return not words or PASSING_OBSTACLE.search(words) is not None
+
+
+def _get_words(node_exit: NodeExit) -> str:
+    cause = get_exit_cause(node_exit.fields)
+    return FOLDERS.sub("", cause.quote) if cause else ""
+
+
+def _is_disturbed(log: RunLog, node: str, since_ns: int) -> bool:
+    """Returns whether a fault has been in force, apart from one that has killed this node and now waits for it."""
+    for fault in log.schedule:
+        steps = log.steps_by_phase(fault.id)
+        ends_ns = [step.at for phase, step in steps.items() if phase == FaultPhase.HEALED or phase in FINAL_PHASES]
+        if FaultPhase.REQUESTED not in steps or (ends_ns and min(ends_ns) <= since_ns):
+            continue
+        targets = {target for step in steps.values() for target in step.resolved.get("nodes", ())}
+        if targets != {node} or not FAULT_TYPES[fault.family].kills_nodes:
+            return True
+    return False
