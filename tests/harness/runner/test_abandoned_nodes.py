@@ -41,7 +41,7 @@ def test_run_goes_on_only_while_the_other_nodes_serve(make_run, message, is_need
 
 def test_surviving_nodes_are_still_read(make_run):
     result = make_run(make_cluster("bad checksum", loses_data=True), faults=(), rate=20.0)
-    assert {failure.check for failure in result.failures} == {"exit", "history"}
+    assert {finding.check for finding in result.findings if finding.is_violation} == {"exit", "history"}
 
 
 @pytest.mark.parametrize(
