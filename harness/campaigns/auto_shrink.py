@@ -8,7 +8,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
-from splitbrain.harness.campaigns.failure_groups import GroupStatus
+from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import FailureBucket, FailureGroup
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
@@ -46,7 +46,7 @@ def shrink_new_failures(report: CampaignReport, progress: ProgressReporter) -> N
 def _should_shrink_group(report: CampaignReport, group: FailureGroup) -> bool:
     example = group.best_bucket.example
     is_simulated = report.metadata.cells[example.cell].plan.cluster == "sim"
-    return bool(is_simulated and example.run and report.classify_group(group) != GroupStatus.KNOWN)
+    return bool(is_simulated and example.run and group.status != GroupStatus.KNOWN)
 
 
 def _shrink_example(bucket: FailureBucket, budget_seconds: float) -> None:

@@ -38,11 +38,9 @@ from splitbrain.harness.campaigns.experiments import add_violations_of_experimen
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.known_failures import (
-    TriageStatus,
-    find_typos_in_known_failures,
-    lookup_failure_triage_status,
     read_known_failures,
 )
+from splitbrain.harness.campaigns.mark_typos import find_typos_in_conditions, find_typos_in_signatures
 from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_campaign_configuration_label
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
@@ -50,7 +48,6 @@ from splitbrain.harness.campaigns.retention import delete_expired_runs
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import hide_plan_secrets
-from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
 from splitbrain.harness.runner.run_result import RunResult
@@ -104,6 +101,8 @@ def run_campaign(
             if report.ended and with_experiments:
                 run_experiments_on_new_failures(report, progress)
             report = add_violations_of_experiments(report)
+            for warning in find_typos_in_conditions(report.known, report.gather_observations()):
+                progress.print_message(warning)
             report = _write_final_results(report, dispatcher.fatal_error, progress)
         if report.ended:
             delete_expired_runs(report, campaign.keep, progress)
@@ -115,7 +114,7 @@ def run_campaign(
 
 def _warn_about_referenced_files(campaign: Campaign, file: Path, progress: ProgressReporter) -> None:
     """Warns about likely typos in the list of known failures, and about a missing file of regression tests."""
-    for warning in find_typos_in_known_failures(read_known_failures(file.parent / campaign.known)):
+    for warning in find_typos_in_signatures(read_known_failures(file.parent / campaign.known)):
         progress.print_message(warning)
     regressions_file = file.parent / campaign.regressions
     if campaign.regressions and not regressions_file.exists():
@@ -159,14 +158,7 @@ def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> Camp
     """
 
     def find_new_signatures(cell_index: int, run: RunResult) -> list[str]:
-        signatures = [
-            report.results.qualify_signature(cell_index, name) for name in compute_violation_signatures(run.findings)
-        ]
-        return [
-            name
-            for name in signatures
-            if lookup_failure_triage_status(report.known, name, run.build) != TriageStatus.KNOWN
-        ]
+        return [sighting.failure.signature for sighting in report.find_failing_sightings(cell_index, run)]
 
     for cell_index, cell in enumerate(report.metadata.cells):
         if not cell.against:

@@ -9,24 +9,32 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison
 from splitbrain.harness.campaigns.excused_groups import ExcusedGroup, group_excused_crashes
 from splitbrain.harness.campaigns.failure_groups import (
     CampaignSummary,
-    GroupStatus,
     GroupSummary,
-    classify_failure_as_new_or_known,
+    SymptomSummary,
     format_date_and_revision,
-    format_notes_on_known_failures,
+    judge_group,
     read_earlier_campaign_summaries,
 )
-from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
+from splitbrain.harness.campaigns.jobs import summarize_run_for_campaign
+from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
+from splitbrain.harness.campaigns.observations import (
+    TargetObservations,
+    collect_observations,
+    learn_from_nights,
+    read_earlier_observations,
+)
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
+from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureExample, FailureGroup
+from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.diagnosis.findings import worst_outcome
-from splitbrain.harness.diagnosis.signatures import matches_known_failure_entry
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
 from splitbrain.harness.outcome import Outcome
@@ -34,6 +42,7 @@ from splitbrain.harness.reports.causes.experiment import Conclusion, read_experi
 from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.counterexample import list_faults_active_at_violation
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.text import join_with_and
 
 
@@ -94,18 +103,24 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return worst_outcome(outcomes)
 
     def find_known_signatures(self, cell_index: int) -> set[str]:
-        """Returns the labels, such as `stale-read/follower`, of the failures that the user has marked as known.
+        """Returns the signatures whose sightings in this cell are all known."""
+        buckets = self.results.buckets.values()
+        return {each.signature for each in buckets if each.cell == cell_index and each.status == GroupStatus.KNOWN}
 
-        Only failures of the test configuration at `cell_index` are included.
-        """
-        build = self.metadata.cells[cell_index].plan.target_name
-        signatures = self.results.tallies[cell_index].violations
-        return {
-            name for name in signatures if lookup_failure_triage_status(self.known, name, build) == TriageStatus.KNOWN
-        }
+    def find_failing_sightings(self, cell_index: int, record: RunResult) -> dict[TargetSighting, str]:
+        """Returns the sightings of a run that fail the campaign, with their messages."""
+        target = replace(self.results.targets[cell_index], name=record.build)  # A comparison has two builds.
+        row = summarize_run_for_campaign(record)
+        failing = {}
+        for signature, reason in (row.reasons_by_signature | row.symptoms).items():
+            sighting = target.find_sighting(signature, record.observation)
+            status = sighting.judge(self.known)
+            if status == GroupStatus.BACK or (status == GroupStatus.NEW and signature in row.signatures):
+                failing[sighting] = reason
+        return failing
 
-    def classify_group(self, group: FailureGroup) -> GroupStatus:
-        return classify_failure_as_new_or_known(self.known, group.build_signatures)
+    def gather_observations(self) -> list[TargetObservations]:
+        return [*read_earlier_observations(self.folder, self.metadata.campaign), *collect_observations(self.results)]
 
 
 def summarize_failure_groups(report: CampaignReport) -> list[GroupSummary]:
@@ -114,7 +129,13 @@ def summarize_failure_groups(report: CampaignReport) -> list[GroupSummary]:
     Groups that the user has marked as known bugs are moved to the end.
     """
     earlier_campaigns = list(read_earlier_campaign_summaries(report.folder, report.metadata.campaign))
-    summaries = [_summarize_group(report, group, earlier_campaigns) for group in report.groups]
+    nights = report.gather_observations() if report.groups else []
+    summaries = []
+    for group in report.groups:
+        evidence = learn_from_nights(group.signatures, nights)
+        summary = judge_group(_summarize_group(report, group, earlier_campaigns), report.known)
+        lines = [support.describe() for support in evidence.needed]
+        summaries.append(replace(summary, needs=evidence.conditions, evidence=lines))
     return sorted(summaries, key=lambda group: (group.status == GroupStatus.KNOWN, -group.runs, group.signature))
 
 
@@ -126,9 +147,15 @@ def _summarize_group(
     first_seen = format_date_and_revision(report.metadata.began, report.metadata.revision)
     last_without = ""
     campaigns_with_failure = 0
+    is_outside_mark = any(sighting.describe_difference(report.known) for sighting in group.sightings)
     for campaign in earlier_campaigns:
-        earlier_signatures = [name for earlier_group in campaign.groups for name in earlier_group.all_signatures]
-        if not any(matches_known_failure_entry(name, signature) for name in earlier_signatures):
+        earlier_signatures = {
+            sighting.failure.signature
+            for earlier_group in campaign.groups
+            for sighting in earlier_group.sightings
+            if not is_outside_mark or (sighting.is_observed and sighting.judge(report.known) != GroupStatus.KNOWN)
+        }
+        if not any(_covers(name, signature) for name in earlier_signatures):
             last_without = format_date_and_revision(campaign.began, campaign.revision)
             break
         campaigns_with_failure += 1
@@ -137,12 +164,12 @@ def _summarize_group(
         id=group.id,
         signature=signature,
         other_signatures=other_signatures,
-        status=report.classify_group(group),
+        status=group.status,
         runs=group.run_count,
         rate=report.results.estimate_failure_rate(group),
         builds=group.runs_by_build,
         build_signatures=group.build_signatures,
-        note=format_notes_on_known_failures(report.known, group.build_signatures),
+        sightings=group.sightings,
         cells=[format_campaign_configuration_label(report.metadata.cells[index].plan) for index in group.cell_indexes],
         reason=example.reason,
         active_faults=_read_example_faults(example.run).active,
@@ -156,6 +183,23 @@ def _summarize_group(
         earlier_campaigns=campaigns_with_failure,
         renamed_signatures=sorted(pair for pair in report.results.renamed_signatures if pair[1] in group.signatures),
     )
+
+
+def _covers(signature: str, other: str) -> bool:
+    return match_failure(Failure(signature), Failure(other)) is Match.SAME
+
+
+def list_new_symptoms(report: CampaignReport) -> list[SymptomSummary]:
+    seen = {bucket.signature for bucket in report.results.buckets.values()}
+    for campaign in read_earlier_campaign_summaries(report.folder, report.metadata.campaign):
+        seen.update(campaign.symptoms, *(group.all_signatures for group in campaign.groups))
+    symptoms: dict[str, SymptomSummary] = {}
+    for (_, sighting), bucket in report.results.symptoms.items():
+        if bucket.signature not in seen and sighting.judge(report.known) == GroupStatus.NEW:
+            first = SymptomSummary(bucket.signature, 0, bucket.example.reason, bucket.example.command)
+            symptom = symptoms.get(bucket.signature, first)
+            symptoms[bucket.signature] = replace(symptom, runs=symptom.runs + bucket.runs)
+    return list(symptoms.values())
 
 
 def _describe_cause(example: FailureExample) -> str:
@@ -223,5 +267,5 @@ def find_disappeared_failures(
     return [
         (group, previous)
         for group in previous.groups
-        if not any(matches_known_failure_entry(group.signature, signature) for signature in current_signatures)
+        if not any(_covers(group.signature, signature) for signature in current_signatures)
     ]

@@ -9,7 +9,8 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
-from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
+from splitbrain.harness.campaigns.known_failures import KnownFailure
+from splitbrain.harness.campaigns.sightings import GroupStatus, judge_sightings
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureBucket
 from splitbrain.harness.failures.experiment import (
     EXPERIMENT_BUDGET_SHARE,
@@ -17,7 +18,7 @@ from splitbrain.harness.failures.experiment import (
     can_experiment_with,
     run_experiment,
 )
-from splitbrain.harness.reports.causes.experiment import read_experiment, read_other_violations
+from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.util.progress import ProgressReporter
 
 # If time is short, it is better to decide some experiments than to begin all of them.
@@ -53,9 +54,11 @@ def run_experiments_on_new_failures(report: CampaignReport, progress: ProgressRe
 def add_violations_of_experiments(report: CampaignReport) -> CampaignReport:
     """Returns the report with a group for each violation that only an experiment has met."""
     results = report.results
-    for example in [bucket.example for bucket in results.buckets.values() if bucket.example.run]:
-        for other in read_other_violations(Path(example.run)):
-            results.add_violation_of_experiment(example, other)
+    subjects = {example.run: example for bucket in results.buckets.values() for example in bucket.examples.values()}
+    for run, example in subjects.items():
+        if run and (experiment := read_experiment(Path(run))):
+            results.add_experiment(example, experiment)
+    results.apply_marks(report.known)
     return replace(report, groups=results.group_failures())
 
 
@@ -63,4 +66,4 @@ def _needs_experiment(results: CampaignResults, known: Sequence[KnownFailure], b
     example = bucket.example
     if not (example.run and example.is_primary and can_experiment_with(results.cells[bucket.cell].plan)):
         return False
-    return lookup_failure_triage_status(known, bucket.signature, example.build) != TriageStatus.KNOWN
+    return judge_sightings(known, bucket.examples) != GroupStatus.KNOWN

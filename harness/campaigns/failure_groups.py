@@ -5,10 +5,10 @@ Later campaigns, `splitbrain triage` and the web pages read this summary.
 
 from __future__ import annotations
 
+import itertools
 import re
 import textwrap
 from collections.abc import Iterator, Sequence
-from enum import StrEnum
 from pathlib import Path
 
 import msgspec
@@ -19,9 +19,20 @@ from splitbrain.harness.analysis.legacy_results import (
     migrate_legacy_failure_signatures,
 )
 from splitbrain.harness.campaigns.excused_groups import ExcusedGroup
-from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
+from splitbrain.harness.campaigns.known_failures import KnownFailure
+from splitbrain.harness.campaigns.sightings import (
+    GroupStatus,
+    Target,
+    TargetSighting,
+    judge_sightings,
+    omit_secret_settings,
+)
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.reports.text.findings import describe_failure_signature
+from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 from splitbrain.harness.util.stats import Estimate
+from splitbrain.harness.util.text import format_count, join_with_and
 
 METADATA_FILE = "campaign.json"
 JOURNAL_FILE = "runs.jsonl"
@@ -29,14 +40,6 @@ SUMMARY_FILE = "findings.json"
 COMPARISONS_FOLDER = "compared"
 MAX_EARLIER_CAMPAIGNS = 60
 MAX_TITLE_LENGTH = 200
-
-
-class GroupStatus(StrEnum):
-    """Says whether a group of failures is new, already known, or back after being marked as fixed."""
-
-    NEW = "new"
-    KNOWN = "known"
-    BACK = "back"  # The failure was marked as fixed, but has occurred again.
 
 
 class CampaignOutline(msgspec.Struct, frozen=True):
@@ -47,6 +50,7 @@ class CampaignOutline(msgspec.Struct, frozen=True):
     """
 
     known_failures_file: str = msgspec.field(default="", name="known")
+    campaign: str = ""
     began: str = ""
     planned_jobs: int = msgspec.field(default=0, name="asked")
     budget_seconds: float = msgspec.field(default=0.0, name="seconds")
@@ -81,9 +85,9 @@ class GroupSummary(msgspec.Struct, frozen=True):
     # exists.
     scenario: str = ""
     story: tuple[str, ...] = ()
-    # The date and git revision of the first campaign in the current unbroken streak of campaigns with this failure.
+    # The date and Splitbrain's revision of the first campaign in the current streak of campaigns with this failure.
     first_seen: str = ""
-    last_without: str = ""  # The date and git revision of the last campaign that did not have this failure.
+    last_without: str = ""  # the same, of the last campaign that did not have this failure.
     # The number of consecutive earlier campaigns that also had this failure.
     earlier_campaigns: int = msgspec.field(default=0, name="nights")
     build_signatures: list[tuple[str, str]] = msgspec.field(default_factory=list, name="shown")
@@ -91,6 +95,15 @@ class GroupSummary(msgspec.Struct, frozen=True):
     cause: str = ""  # what an experiment has shown, or else a clue, such as the fault step before the failure
     earlier_entries: list[str] = []  # known signatures that may have meant this new failure; `triage` sets them
     renamed_signatures: list[tuple[str, str]] = []  # see `add_current_signatures`
+    sightings: list[TargetSighting] = []  # the distinct ones, the example's first
+    needs: ConditionSet = ConditionSet()
+    evidence: list[str] = []  # for `needs`
+    differences: list[str] = []  # from the marks that have its anomaly, but do not cover it
+    warnings: list[str] = []  # about the marks that cover it
+
+    @property
+    def remarks(self) -> list[str]:
+        return [*self.differences, *self.evidence, *(f"warning: {warning}" for warning in self.warnings)]
 
     @property
     def title(self) -> str:
@@ -99,6 +112,19 @@ class GroupSummary(msgspec.Struct, frozen=True):
     @property
     def all_signatures(self) -> list[str]:
         return [self.signature, *self.other_signatures]
+
+
+class SymptomSummary(msgspec.Struct, frozen=True):
+    """A violation that the campaign has seen only as a symptom of others, and that no earlier campaign had."""
+
+    signature: str
+    runs: int
+    reason: str
+    command: str
+
+    @property
+    def title(self) -> str:
+        return f"{self.signature}, in {format_count(self.runs, 'run')}"
 
 
 class CampaignSummary(msgspec.Struct, frozen=True):
@@ -115,6 +141,8 @@ class CampaignSummary(msgspec.Struct, frozen=True):
     first_no_result_reason: str = msgspec.field(default="", name="why")
     failed_comparisons: list[str] = msgspec.field(default_factory=list, name="worse")
     excused_crashes: list[ExcusedGroup] = []
+    symptoms: list[str] = []  # their signatures
+    new_symptoms: list[SymptomSummary] = []
 
 
 def read_campaign_summary(folder: Path) -> CampaignSummary:
@@ -127,45 +155,49 @@ def read_campaign_summary(folder: Path) -> CampaignSummary:
     for group in summary.groups:
         signature, *others = migrate_legacy_failure_signatures(group.all_signatures)
         build_signatures = [(build, migrate_legacy_failure_signature(name)) for build, name in group.build_signatures]
-        groups.append(replace(group, signature=signature, other_signatures=others, build_signatures=build_signatures))
+        current = replace(group, signature=signature, other_signatures=others, build_signatures=build_signatures)
+        groups.append(replace(current, sightings=group.sightings or list(_infer_sightings(current))))
     return replace(summary, groups=groups, folder=folder.name)
 
 
-def classify_failure_as_new_or_known(
-    known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]
-) -> GroupStatus:
-    """Looks up a group of related failures in the user's list of known failures, and returns the group's status.
-
-    The failures in a group probably have one cause, but may show several symptoms. The status is:
-
-    - `BACK` if the list marks any of the symptoms as fixed;
-    - otherwise `NEW` if any symptom is missing from the list;
-    - otherwise `KNOWN`.
-    """
-    statuses = {lookup_failure_triage_status(known, signature, build) for build, signature in build_signatures}
-    if TriageStatus.FIXED in statuses:
-        return GroupStatus.BACK
-    if None in statuses:
-        return GroupStatus.NEW
-    return GroupStatus.KNOWN
+def _infer_sightings(group: GroupSummary) -> Iterator[TargetSighting]:
+    """Earlier releases stored the fixed settings only in the build's name, and at first not which build had what."""
+    for build, signature in group.build_signatures or itertools.product(group.builds, group.all_signatures):
+        prefix, name = parse_signature(signature)
+        settings = hide_secrets_in_options(re.split(r" (?=[^\s=]+=)", build)[1:])
+        yield Target(build, prefix, omit_secret_settings(settings)).make_sighting(name, None)
 
 
-def format_notes_on_known_failures(known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]) -> str:
-    """Looks up failures in the user's list of known bugs, and returns the user's notes on them as one string.
+def judge_group(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
+    """Returns the group with all that depends on the marks."""
+    notes = (entry.note for sighting in group.sightings for entry in sighting.find_entries(known))
+    differences = (sighting.describe_difference(known) for sighting in group.sightings)
+    warnings = []
+    if unnamed := sorted({setting for each in group.sightings for setting in _list_unnamed_settings(each, known)}):
+        warnings.append(
+            f"its mark also covers {join_with_and(unnamed)}, which it does not name, and may hide another bug there;"
+            " add `settings` to its entry"
+        )
+    return replace(
+        group,
+        status=judge_sightings(known, group.sightings),
+        note="; ".join(dict.fromkeys(filter(None, notes))),
+        differences=list(dict.fromkeys(filter(None, differences))),
+        warnings=warnings,
+    )
 
-    Each item of `build_signatures` is a build and the label of a failure, such as `stale-read/follower`.
-    """
-    notes = [
-        entry.note
-        for entry in known
-        if entry.note
-        and any(lookup_failure_triage_status([entry], signature, build) for build, signature in build_signatures)
-    ]
-    return "; ".join(dict.fromkeys(notes))
+
+def _list_unnamed_settings(sighting: TargetSighting, known: Sequence[KnownFailure]) -> set[str]:
+    """Returns the fixed settings under which it counts as known, although nobody has marked it there."""
+    entries = sighting.find_entries(known)
+    is_deliberate = not all(entry.is_unconditional or entry.is_provisional for entry in entries)
+    if is_deliberate or sighting.judge(known) != GroupStatus.KNOWN:
+        return set()
+    return set(sighting.target.settings).difference(*(entry.seen_with.settings for entry in entries))
 
 
 def format_date_and_revision(began: str, revision: str) -> str:
-    return f"{began[:10]} ({revision[:12]})" if revision else began[:10]
+    return f"{began[:10]} (Splitbrain {revision[:12]})" if revision else began[:10]
 
 
 def list_campaign_folders(results: Path, name: str) -> list[Path]:
@@ -175,13 +207,16 @@ def list_campaign_folders(results: Path, name: str) -> list[Path]:
     return sorted(folders, key=lambda path: [int(part) for part in re.findall(r"\d+", path.name.removeprefix(name))])
 
 
+def list_earlier_campaign_folders(folder: Path, name: str) -> list[Path]:
+    folders = list_campaign_folders(folder.parent, name)
+    return folders[: folders.index(folder)] if folder in folders else []
+
+
 def read_earlier_campaign_summaries(folder: Path, name: str) -> Iterator[CampaignSummary]:
     """Yields the summaries of the campaigns with this name that started before `folder`, the newest one first."""
-    folder_names = [path.name for path in list_campaign_folders(folder.parent, name)]
-    earlier_names = folder_names[: folder_names.index(folder.name)]
-    for earlier_name in reversed(earlier_names[-MAX_EARLIER_CAMPAIGNS:]):
+    for earlier in reversed(list_earlier_campaign_folders(folder, name)[-MAX_EARLIER_CAMPAIGNS:]):
         try:
-            summary = read_campaign_summary(folder.parent / earlier_name)
+            summary = read_campaign_summary(earlier)
         except (OSError, msgspec.DecodeError):
             # The campaign has no readable summary. It never ended, or it ran before Splitbrain wrote summaries.
             continue

@@ -79,7 +79,9 @@ def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
     allowed_names = {kind.kind for kind in kinds}
     on_request = dict.fromkeys(kind for coverage in coverages for kind in coverage.on_request)
     damaged_files: Counter[str] = Counter()
+    avoided: Counter[str] = Counter()
     for coverage in coverages:
+        avoided |= Counter(coverage.avoided)
         for name, tries in coverage.damaged_files.items():
             damaged_files[name] = max(damaged_files[name], tries)
     combined = SearchCoverage(
@@ -89,6 +91,7 @@ def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
         ruled_out=[name for name in ruled_out if name not in allowed_fault_types],
         failed_points=[point for coverage in coverages for point in coverage.failed_points],
         on_request=[kind for kind in on_request if kind not in allowed_names],
+        avoided=dict(avoided),
         damaged_files=dict(damaged_files),
         requests=_combine_kind_counts([kind for coverage in coverages for kind in coverage.requests]),
     )

@@ -14,7 +14,7 @@ from splitbrain.harness.campaigns.config import Campaign
 from splitbrain.harness.campaigns.executors.local_process_pool import POLL_TIMEOUT_SECONDS, WorkerPool
 from splitbrain.harness.campaigns.experiments import compute_reserved_seconds
 from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, is_interrupted_without_violation
-from splitbrain.harness.campaigns.known_failures import add_current_signatures, read_known_failures
+from splitbrain.harness.campaigns.known_failures import KnownFailure, add_current_signatures, read_known_failures
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, Journal, read_journal
@@ -137,8 +137,7 @@ class JobDispatcher:
         """Returns whether the campaign has run out of time, or has reached its maximum number of runs or violations."""
         campaign, budget_seconds = self._campaign, self._metadata.budget_seconds
         if self._with_experiments:
-            known = add_current_signatures(self._known_failures, self._results.renamed_signatures)
-            budget_seconds -= compute_reserved_seconds(self._results, known, budget_seconds)
+            budget_seconds -= compute_reserved_seconds(self._results, self._marks, budget_seconds)
         return bool(
             (budget_seconds and self._elapsed_seconds >= budget_seconds)
             or (campaign.runs and self._started_seed_count >= campaign.runs)
@@ -162,6 +161,10 @@ class JobDispatcher:
     def _elapsed_seconds(self) -> float:
         return time.monotonic() - self._started_at
 
+    @property
+    def _marks(self) -> tuple[KnownFailure, ...]:
+        return add_current_signatures(self._known_failures, self._results.renamed_signatures)
+
     def _restore_finished_jobs(self) -> None:
         """Loads the results from before the campaign was interrupted or killed."""
         finished_keys = set()
@@ -175,6 +178,7 @@ class JobDispatcher:
             self._journal.append_result(result)
             self._count_job_result(result)
         self._priority_jobs = [job for job in self._priority_jobs if job.key not in finished_keys]
+        self._results.apply_marks(self._marks)
         self._restored_job_count = len(self._results.records)
         self._started_seed_count = self._results.run_count
         if self._results.records:
@@ -201,7 +205,8 @@ class JobDispatcher:
             self._progress.print_message(
                 f"{prefix}: {format_campaign_configuration_label(job.plan)}, seed {job.plan.seed}"
             )
-        self._pool.submit_job(job)
+        known = self._results.targets[job.cell].list_known_failures(self._marks)
+        self._pool.submit_job(replace(job, known=known))
 
     def _record_or_retry_job(self, result: JobResult) -> None:
         job = self._submitted_jobs[result.key]
@@ -227,6 +232,8 @@ class JobDispatcher:
         # this result is then still reflected in the campaign's outcome.
         self._count_job_result(result)
         self._journal.append_result(result)
+        if result.record.outcome == Outcome.VIOLATION:
+            self._results.apply_marks(self._marks)
         if job.keeps_folder:
             run = f"{format_campaign_configuration_label(job.plan)}, seed {job.plan.seed}"
             headline = result.record.reasons[0].partition("\n")[0]
@@ -263,13 +270,14 @@ class JobDispatcher:
         except UsageError as error:
             # The user may be in the middle of editing the file of known failures. Keep the previous list and continue.
             self._progress.print_message(f"using the list of known failures as it was before: {error}")
+        self._results.apply_marks(self._marks)
         return CampaignReport(
             folder=self._folder,
             metadata=self._metadata,
             results=self._results,
             ended=ended,
             untried_seeds=self._scheduler.count_untried_seeds(),
-            known=add_current_signatures(self._known_failures, self._results.renamed_signatures),
+            known=self._marks,
             groups=self._results.group_failures(),
             missing_clusters=self._scheduler.find_missing_clusters(self._pool.lacks_cluster) if ended else (),
         )

@@ -25,6 +25,7 @@ from splitbrain.harness.campaigns.seed_search import (
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import Finding, format_outcome_counts
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
@@ -74,6 +75,7 @@ class Job(msgspec.Struct, frozen=True):
     # results folder. A remote worker has no access to that folder, so the job carries a copy.
     memory: SearchHistory | None = None
     secrets: dict[str, str] = {}  # For a remote worker, the environment variables that the settings refer to.
+    known: tuple[Failure, ...] = ()  # Chaos avoids their conditions in most runs.
 
     @property
     def key(self) -> JobKey:
@@ -94,6 +96,7 @@ class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
     run: str = ""  # This is the name of the run's folder, if it has one.
     signatures: tuple[str, ...] = ()  # Short labels for the run's violations, with likely root causes first.
     is_idle: bool = False  # Whether the run was inconclusive only because too few operations or faults happened.
+    symptoms: dict[str, str] = {}  # the message of each further violation, by its signature
 
     @property
     def reasons_by_signature(self) -> dict[str, str]:
@@ -130,13 +133,15 @@ class JobResult(msgspec.Struct, frozen=True):
 PlanRunner = Callable[[Plan, ProgressReporter, list[str] | None], RunResult]
 
 
-def run_test_for_campaign(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
+def run_test_for_campaign(
+    plan: Plan, progress: ProgressReporter, argv: list[str] | None = None, known: Sequence[Failure] = ()
+) -> RunResult:
     """Executes one run of a campaign.
 
     The run records a command with which the user can repeat it. That command writes to the default results folder, so
     that a manual repeat does not mix with the campaign's own runs.
     """
-    return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan))
+    return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan), known=known)
 
 
 def run_test_for_build_comparison(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
@@ -156,7 +161,7 @@ def run_scenario_file(file: str, plan: Plan, progress: ProgressReporter, argv: l
     return run_scenario(replace(scenario, plan=scenario_plan), progress, argv, command)
 
 
-def run_job(job: Job, runner: PlanRunner = run_test_for_campaign) -> JobResult:
+def run_job(job: Job, runner: PlanRunner | None = None) -> JobResult:
     """Runs a job and returns its result.
 
     Raises `ResultsWriteError` if results cannot be written. Any other error is reported in the result.
@@ -165,7 +170,7 @@ def run_job(job: Job, runner: PlanRunner = run_test_for_campaign) -> JobResult:
         return _simulate_seeds_in_memory(job)
     if job.scenario:
         runner = partial(run_scenario_file, job.scenario)
-    record = _run_plan_catching_errors(job.plan, runner)
+    record = _run_plan_catching_errors(job.plan, runner or partial(run_test_for_campaign, known=job.known))
     rows = [summarize_run_for_campaign(record)]
     variants = {}
     if job.plan.cluster == "sim" and not job.scenario and not job.is_rerun:
@@ -228,6 +233,11 @@ def format_one_message_per_violation_type(findings: Sequence[Finding]) -> dict[s
 def summarize_run_for_campaign(record: RunResult) -> SeedResult:
     failure_reasons = format_one_message_per_violation_type(record.findings)
     other_reasons = [reason for reason in record.reasons if reason not in failure_reasons.values()]
+    symptoms = {
+        signature: format_finding_as_line(finding)
+        for finding in reversed([*record.findings, *record.symptoms])
+        if finding.is_store_failure and (signature := compute_finding_signature(finding)) not in failure_reasons
+    }
     counts = record.operations
     return SeedResult(
         seed=record.seed,
@@ -239,6 +249,7 @@ def summarize_run_for_campaign(record: RunResult) -> SeedResult:
         run=record.run.rpartition("/")[2],
         signatures=tuple(failure_reasons),
         is_idle=is_inconclusive_from_low_activity(record),
+        symptoms=symptoms,
     )
 
 

@@ -1,27 +1,30 @@
 """Reads and updates the list of known failures, a TOML file that users also edit and commit.
 
 A known failure no longer fails a campaign. A failure that is marked as fixed fails the campaign if it occurs again.
+An entry, or *mark*, covers its signatures only under its conditions.
 """
 
 from __future__ import annotations
 
 import datetime as dt
 import re
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
-from difflib import get_close_matches
 from enum import StrEnum
+from functools import cached_property
 from hashlib import blake2b
+from itertools import accumulate, chain, repeat
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.legacy_results import RECOVERY_STEPS, migrate_legacy_failure_signatures
+from splitbrain.harness.analysis.legacy_results import migrate_legacy_failure_signatures
+from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH
+from splitbrain.harness.diagnosis.conditions import Condition, ConditionSet
+from splitbrain.harness.diagnosis.failure import Failure, Match, list_other_forms, match_failure, needs_conditions
 from splitbrain.harness.diagnosis.findings import MISSED_UPDATE
-from splitbrain.harness.diagnosis.signatures import AFTER_CRASH, matches_known_failure_entry
-from splitbrain.harness.reports.text.findings import NODE_ROLE_PHRASES, RULE_PHRASES
-from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.text import format_toml_value
@@ -30,7 +33,13 @@ from splitbrain.harness.util.text_files import read_user_text
 KNOWN_FAILURES_HEADER = """\
 # Known failures, written by `splitbrain triage`. A campaign that finds only these does not fail.
 # With status = "fixed", a campaign fails if the failure comes back. Remove an entry to make its failure new again.
+# An entry covers only runs with its settings, requests and faults. Remove one of them to widen it.
 """
+NO_EVIDENCE = "none yet for further conditions"
+STRING_OR_COMMENT = re.compile(
+    r"""("{3}(?:\\.|[^\\])*?"{3}|'{3}.*?'{3}|"(?:\\.|[^"\\])*"|'[^']*'|#[^\n]*)""", re.DOTALL
+)
+ENTRY_START = re.compile(r"(?m)^(?=[ \t]*\[\[\s*failure\s*\]\])")
 _FIRST_SYMPTOMS = (
     *(rules.STALE, rules.STALE_VALUE, rules.REPLACED_TWICE, rules.NO_ORDER, rules.WRONG_SUM),
     *(MISSED_UPDATE, "incompatible-order"),
@@ -52,8 +61,8 @@ class TriageStatus(StrEnum):
     FIXED = "fixed"
 
 
-class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One `[[failure]]` entry in the file of known failures. `since`, `note` and `example` are only informational."""
+class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict=True):
+    """One `[[failure]]` entry in the file. The fields are in the order in which they are written."""
 
     signature: str
     also: tuple[str, ...] = ()  # The labels of other symptoms of the same failure.
@@ -63,40 +72,80 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # If no build is named, the entry covers the symptoms in `signature` and `also`, in every build.
     planted: tuple[str, ...] = ()
     status: TriageStatus = TriageStatus.KNOWN
+    settings: tuple[str, ...] = ()
+    requests: tuple[str, ...] = ()
+    faults: tuple[str, ...] = ()
+    evidence: tuple[str, ...] = ()
     since: dt.date | None = None
     note: str = ""
     example: str = ""
+    provisional: bool = False
+    seen_with: ConditionSet = ConditionSet()  # what all marked sightings had in common
+    checksum: str = ""  # shows whether a person has edited a provisional entry
 
-    @property
+    def __post_init__(self) -> None:
+        for setting in self.settings:
+            if setting.find("=") < 1:
+                raise ValueError(f"expected NAME=VALUE in `settings`, got {setting!r}")
+
+    @cached_property
     def signatures(self) -> set[str]:
-        """Returns the labels of all symptoms of this known failure, such as `stale-read/follower`.
-
-        Labels from older releases are converted to the current format.
-        """
+        """Those of earlier releases are converted to the current format."""
         return set(migrate_legacy_failure_signatures([self.signature, *self.also]))
 
-    def overlaps_with(self, other: KnownFailure) -> bool:
-        """Returns whether two entries in the list of known failures describe the same failure.
+    @cached_property
+    def own_signatures(self) -> set[str]:
+        """Leaves out the other forms that a known entry lists as a precaution."""
+        return self.signatures.difference(list_other_forms(self.signature) if self.status == TriageStatus.KNOWN else ())
 
-        They do if they have a signature (a label of a symptom) in common. If either entry applies only to certain
-        builds, they must have one of those builds in common too.
-        """
-        if (self.planted or other.planted) and not set(self.planted) & set(other.planted):
-            return False
-        return bool(self.signatures & other.signatures)
+    @property
+    def conditions(self) -> ConditionSet:
+        return ConditionSet(self.settings, self.requests, self.faults)
 
-    def subtract_entry(self, other: KnownFailure) -> KnownFailure | None:
-        """Returns the part of this known-failure entry that `other` does not cover, or None if nothing is left.
+    @property
+    def open_conditions(self) -> frozenset[Condition]:
+        """Returns the conditions that evidence may still add. A setting that had several values is not needed."""
+        value_counts = Counter(setting.partition("=")[0] for setting in self.seen_with.settings)
+        constant = tuple(setting for setting in self.seen_with.settings if value_counts[setting.partition("=")[0]] == 1)
+        return replace(self.seen_with, settings=constant).expand() - self.conditions.expand()
 
-        An entry lists symptoms, and may be limited to certain builds of the store. Builds are subtracted first: an
-        entry for builds X and Y, minus one for X, leaves Y with all its symptoms. If that leaves no build, symptoms are
-        subtracted instead: A and B, minus A, leaves B.
-        """
-        if remaining_builds := tuple(build for build in self.planted if build not in other.planted):
-            return replace(self, planted=remaining_builds)
-        if remaining_signatures := sorted(self.signatures - other.signatures):
-            return replace(self, signature=remaining_signatures[0], also=tuple(remaining_signatures[1:]))
-        return None
+    @property
+    def is_provisional(self) -> bool:
+        return self.provisional and self.checksum == self._compute_checksum()
+
+    @property
+    def awaits_evidence(self) -> bool:
+        return self.is_provisional and NO_EVIDENCE in self.evidence
+
+    @property
+    def is_unconditional(self) -> bool:
+        """Returns whether it should have conditions, but nobody has considered them, as in earlier releases."""
+        return not (self.conditions or self.evidence or self.planted) and needs_conditions(self.signature)
+
+    def with_conditions(self, conditions: ConditionSet, seen_with: ConditionSet | None = None) -> KnownFailure:
+        """The result is provisional if `seen_with` leaves conditions open."""
+        entry = replace(self, **msgspec.structs.asdict(conditions), seen_with=seen_with or ConditionSet())
+        if entry.open_conditions:
+            return replace(entry, provisional=True, checksum=KnownFailure._compute_checksum(entry))
+        return replace(entry, provisional=False, seen_with=ConditionSet(), checksum="")
+
+    def match(self, seen: Failure, build: str) -> Match:
+        """Never returns `POSSIBLE`: a guess must not pass a night."""
+        if self.planted and build not in self.planted:
+            return Match.DIFFERENT
+        matches = {match_failure(Failure(signature, self.conditions), seen) for signature in self.signatures}
+        return next((match for match in (Match.SAME, Match.OUTSIDE) if match in matches), Match.DIFFERENT)
+
+    def is_about(self, signature: str) -> bool:
+        return any(match_failure(Failure(own), Failure(signature)) is Match.SAME for own in self.own_signatures)
+
+    def allows_settings(self, fixed: tuple[str, ...]) -> bool:
+        """Returns whether it can cover a run with these fixed settings."""
+        unmet = {setting.partition("=")[0] for setting in self.conditions.find_unmet(ConditionSet(fixed)).settings}
+        return unmet.isdisjoint(setting.partition("=")[0] for setting in fixed)
+
+    def _compute_checksum(self) -> str:
+        return blake2b(msgspec.json.encode([self.signature, *self.conditions]), digest_size=4).hexdigest()
 
 
 class _KnownFailuresFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -111,25 +160,24 @@ def compute_failure_group_id(signature: str) -> str:
     return blake2b(signature.encode(), digest_size=3).hexdigest()
 
 
-def lookup_failure_triage_status(known: Sequence[KnownFailure], signature: str, build: str) -> TriageStatus | None:
-    """Returns whether the user has marked a failure as known or as fixed, or None if it is not listed.
+def find_deciding_entries(known: Sequence[KnownFailure], seen: Failure, build: str) -> list[KnownFailure]:
+    """Returns the entries that cover a sighting. They have one status, since a fixed entry overrules a known one."""
+    if planted := [entry for entry in known if entry.status == TriageStatus.KNOWN and build in entry.planted]:
+        return planted
+    covering = [entry for entry in known if entry.match(seen, build) is Match.SAME]
+    if any(entry.signature == seen.signature for entry in covering):
+        # Its own entry overrules one that does not spell it out, such as another role's, and the one for all losses.
+        is_loss = seen.signature.endswith(f"/{AFTER_CRASH}")
+        names = {seen.signature} if is_loss else set(accumulate(seen.signature.split("/"), "{}/{}".format))
+        covering = [entry for entry in covering if names & entry.signatures]
+    return [entry for entry in covering if entry.status == TriageStatus.FIXED] or covering
 
-    If a build with a planted bug is listed as known, all failures of that build count as known.
-    """
-    if any(entry.status == TriageStatus.KNOWN and build in entry.planted for entry in known):
-        return TriageStatus.KNOWN
-    matching = [
-        entry
-        for entry in known
-        if (not entry.planted or build in entry.planted)
-        and any(matches_known_failure_entry(pattern, signature) for pattern in entry.signatures)
-    ]
-    if signature.endswith(f"/{AFTER_CRASH}"):  # Its own entry overrules the one for all losses.
-        matching = [entry for entry in matching if signature in entry.signatures] or matching
-    statuses = {entry.status for entry in matching}
-    if TriageStatus.FIXED in statuses:
-        return TriageStatus.FIXED
-    return TriageStatus.KNOWN if statuses else None
+
+def lookup_failure_triage_status(
+    known: Sequence[KnownFailure], signature: str, build: str, conditions: ConditionSet | None = None
+) -> TriageStatus | None:
+    entries = find_deciding_entries(known, Failure(signature, conditions or ConditionSet()), build)
+    return entries[0].status if entries else None
 
 
 def add_current_signatures(
@@ -156,7 +204,10 @@ def find_entries_with_earlier_class(known: Sequence[KnownFailure], signature: st
     store, colon, rule = signature.partition("/")[0].rpartition(": ")
     earlier_names = [f"{store}{colon}{earlier}" for earlier in EARLIER_RULES.get(rule, ())]
     listed = {
-        name for entry in known if entry.status == TriageStatus.KNOWN and not entry.planted for name in entry.signatures
+        name
+        for entry in known
+        if entry.status == TriageStatus.KNOWN and not entry.planted and not entry.evidence
+        for name in entry.signatures
     }
     return sorted(name for name in listed if name.partition("/")[0] in earlier_names)
 
@@ -176,35 +227,22 @@ def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:
         raise UsageError(f"{path} is not a list of known failures: {error}") from error
 
 
-def find_typos_in_known_failures(known: Sequence[KnownFailure]) -> Iterator[str]:
-    """Yields a warning for each likely typo in the list of known failures, such as a misspelled rule or node role."""
-    for signature in sorted({signature for entry in known for signature in entry.signatures}):
-        rule, _, role = signature.rpartition(": ")[2].partition("/")
-        if rule in RULE_PHRASES:
-            name, valid_names = role, {*NODE_ROLE_PHRASES, *RECOVERY_STEPS}
-        else:
-            name, valid_names = rule, {*RULE_PHRASES, *RULE_DESCRIPTIONS}
-        if name not in valid_names and (matches := get_close_matches(name, valid_names, n=1, cutoff=0.8)):
-            yield f"no failure has the signature {signature!r} in the list of known ones: did you mean {matches[0]}?"
+def write_known_failures(path: Path, failures: Sequence[KnownFailure | None]) -> None:
+    """Replaces the file's entries one by one, and appends the rest. None removes an entry.
 
-
-def write_known_failures(path: Path, failures: Sequence[KnownFailure]) -> None:
-    """Adds or replaces entries in the file, and preserves the user's comments and formatting everywhere else.
+    The user's comments are preserved, and so is the formatting of unchanged entries.
 
     Raises:
         UsageError: The existing file is invalid, or the file cannot be written.
     """
-    # Reading the file first ensures that an invalid file is reported, and not overwritten.
-    read_known_failures(path)
-    text = read_user_text(path) if path.exists() else KNOWN_FAILURES_HEADER
-    for failure in failures:
-        text = _insert_or_replace_entry(text, failure)
-    try:
-        msgspec.toml.decode(text, type=_KnownFailuresFile)
-    except msgspec.DecodeError as error:
-        raise UsageError(
-            f"{path} has entries that are not written as [[failure]], and is left as it is: {error}"
-        ) from error
+    existing = read_known_failures(path)
+    text, *blocks = ENTRY_START.split(read_user_text(path) if path.exists() else KNOWN_FAILURES_HEADER)
+    if len(blocks) != len(existing) or re.search(r"(?m)^\s*failure\s*=", text):
+        raise UsageError(f"{path} has entries that are not written as [[failure]], and is left as it is")
+    for block, old, new in zip(blocks, existing, chain(failures, repeat(None)), strict=False):
+        text += block if new == old else _rewrite_entry(block, new)
+    for added in filter(None, failures[len(existing) :]):
+        text = f"{text.rstrip()}\n\n{_format_toml_entry(added)}\n"
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         write_atomically(path, text)
@@ -212,58 +250,23 @@ def write_known_failures(path: Path, failures: Sequence[KnownFailure]) -> None:
         raise UsageError(f"cannot write the list of known failures {path}: {error.strerror}") from error
 
 
-def _insert_or_replace_entry(text: str, failure: KnownFailure) -> str:
-    """Returns the text of the file of known failures, with the entry `failure` added.
-
-    The new entry takes the place of any old entries for the same failure, or is appended if there are none. An old
-    entry may be replaced only in part. For example, if it lists the symptoms A and B, and the new entry lists only A,
-    it stays in the file with B.
-    """
-    overlapping = _locate_overlapping_entries(text, failure)
-    if not overlapping:
-        return f"{text.rstrip()}\n\n{_format_toml_entry(failure)}"
-    first_start = overlapping[0][0]
-    # The entries are replaced from last to first, so that an edit does not shift the entries that are still to be
-    # edited.
-    for start, end, old_entry in reversed(overlapping):
-        entries = [failure] if start == first_start else []
-        if remainder := old_entry.subtract_entry(failure):
-            entries.append(remainder)
-        following_text = text[end:] if entries else text[end:].lstrip("\n")
-        text = text[:start] + "\n".join(map(_format_toml_entry, entries)).rstrip() + following_text
-    return text
-
-
-def _locate_overlapping_entries(text: str, failure: KnownFailure) -> list[tuple[int, int, KnownFailure]]:
-    """Finds the entries in the TOML text that describe the same failure as `failure`, so that they can be replaced.
-
-    Returns the start offset, the end offset and the parsed contents of each such entry.
-    """
-    overlapping = []
-    starts = [match.start() for match in re.finditer(r"(?m)^[ \t]*\[\[\s*failure\s*\]\]", text)]
-    for start, end in zip(starts, [*starts[1:], len(text)], strict=False):
-        try:
-            (entry,) = msgspec.toml.decode(text[start:end], type=_KnownFailuresFile).failure
-        except (msgspec.DecodeError, ValueError):
-            continue
-        if failure.overlaps_with(entry):
-            # Comment lines after an entry describe the next entry, so they are not part of this one.
-            without_trailing_comments = re.sub(r"(?:\n[ \t]*(?:#[^\n]*)?)+\Z", "", text[start:end])
-            overlapping.append((start, start + len(without_trailing_comments), entry))
-    return overlapping
+def _rewrite_entry(block: str, failure: KnownFailure | None) -> str:
+    # Comment lines after an entry describe the next entry, so they are not part of this one.
+    own_text = re.sub(r"(?:\n[ \t]*(?:#[^\n]*)?)+\Z", "", block)
+    following_text = block.removeprefix(own_text)
+    if failure is None:
+        return following_text.lstrip("\n")
+    comments = [f"{token}\n" for token in STRING_OR_COMMENT.findall(own_text) if token.startswith("#")]
+    return "".join(comments) + _format_toml_entry(failure) + following_text
 
 
 def _format_toml_entry(failure: KnownFailure) -> str:
-    lines = ["[[failure]]", f"signature = {format_toml_value(failure.signature)}"]
-    if failure.also:
-        lines.append(f"also = {format_toml_value(failure.also)}")
-    if failure.planted:
-        lines.append(f"planted = {format_toml_value(failure.planted)}")
-    lines.append(f"status = {format_toml_value(str(failure.status))}")
-    if failure.since is not None:
-        lines.append(f"since = {failure.since.isoformat()}")
-    if failure.note:
-        lines.append(f"note = {format_toml_value(failure.note)}")
-    if failure.example:
-        lines.append(f"example = {format_toml_value(failure.example)}")
-    return "\n".join(lines) + "\n"
+    return "\n".join(["[[failure]]", *_format_toml_fields(failure)])
+
+
+def _format_toml_fields(record: msgspec.Struct, prefix: str = "") -> Iterator[str]:
+    for key, value in msgspec.structs.asdict(record).items():
+        if isinstance(value, ConditionSet):
+            yield from _format_toml_fields(value, f"{key}.")
+        elif value or key == "signature":
+            yield f"{prefix}{key} = {value if isinstance(value, dt.date) else format_toml_value(value)}"

@@ -28,6 +28,7 @@ from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -52,6 +53,8 @@ class StoredRun(msgspec.Struct):
     faults_by_role: FaultsByRole = {}
     caveats: list[str] = []
     excused_crashes: list[ExcusedCrash] = []
+    symptoms: list[Finding] = []
+    observation: Observation | None = None
 
     def to_run_result(self, folder: Path) -> RunResult:
         return replace(
@@ -66,6 +69,8 @@ class StoredRun(msgspec.Struct):
             faults_by_role=self.faults_by_role,
             caveats=self.caveats,
             excused_crashes=self.excused_crashes,
+            symptoms=self.symptoms,
+            observation=self.observation,
         )
 
 
@@ -158,6 +163,7 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
         outcome=analysis.outcome,
         explanation=analysis.explanation,
         findings=findings,
+        symptoms=analysis.symptoms,
         reasons=format_findings_as_lines(findings),
     ).to_run_result(folder)
 

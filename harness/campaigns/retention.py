@@ -10,6 +10,7 @@ from __future__ import annotations
 import datetime as dt
 import shutil
 from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -17,7 +18,9 @@ import msgspec
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Retention
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER, METADATA_FILE, list_campaign_folders
+from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.recovery import try_read_stored_run
+from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import FOLDER_TIME_FORMAT
@@ -94,12 +97,12 @@ def _list_deletable_runs(report: CampaignReport) -> list[_DeletableRun]:
             if not has_lock:
                 continue
             for path in [*folder.glob("*/run.json"), *folder.glob(f"{COMPARISONS_FOLDER}/*/*/run.json")]:
-                if str(path.parent) not in example_folders and (run := _inspect_run_folder(path.parent)):
+                if str(path.parent) not in example_folders and (run := _inspect_run_folder(path.parent, report.known)):
                     runs.append(run)
     return runs
 
 
-def _inspect_run_folder(folder: Path) -> _DeletableRun | None:
+def _inspect_run_folder(folder: Path, known: Sequence[KnownFailure]) -> _DeletableRun | None:
     """Returns the start time, size and failure of a run, which decide whether its folder is deleted.
 
     Returns None if the run is unreadable or unfinished. Such a folder is never deleted, because it may be the only
@@ -115,5 +118,8 @@ def _inspect_run_folder(folder: Path) -> _DeletableRun | None:
         return None
     signature = None
     if stored.outcome == Outcome.VIOLATION:
-        signature = f"{stored.plan.system}: {'; '.join(compute_violation_signatures(stored.findings))}"
+        names = compute_violation_signatures(stored.findings)
+        sightings = [Target.of(stored.plan).find_sighting(name, stored.observation) for name in names]
+        differences = filter(None, (sighting.describe_difference(known) for sighting in sightings))
+        signature = "; ".join([stored.plan.system, *names, *differences])
     return _DeletableRun(folder, started, size_bytes, signature)

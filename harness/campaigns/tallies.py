@@ -18,17 +18,18 @@ from scipy.cluster.hierarchy import fcluster, linkage
 from scipy.spatial.distance import pdist
 
 from splitbrain.checker import rules
-from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
-from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
+from splitbrain.harness.campaigns.known_failures import KnownFailure, compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting, judge_sightings
+from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
+from splitbrain.harness.diagnosis.failure import find_group_signature
 from splitbrain.harness.diagnosis.findings import worst_outcome
-from splitbrain.harness.diagnosis.signature_groups import find_group_signature
 from splitbrain.harness.diagnosis.signatures import compute_earlier_finding_signature, compute_finding_signature
 from splitbrain.harness.failures.other_violations import OTHER_VIOLATIONS_FOLDER
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.causes.experiment import OtherViolation
+from splitbrain.harness.reports.causes.experiment import Experiment, OtherViolation
 from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run_result import RunResult
@@ -58,25 +59,38 @@ class FailureExample(msgspec.Struct, frozen=True):
     scenario: str = ""  # This is the path of the shrunk scenario, or "" if the run was not shrunk.
     story: tuple[str, ...] = ()
     is_primary: bool = True  # whether the run's report and its experiment are about this failure
+    is_from_experiment: bool = False
 
     @property
-    def rank(self) -> tuple[bool, int]:
+    def rank(self) -> tuple[bool, bool, bool, int]:
         """The example with the lowest rank is the best one."""
-        return not self.is_primary, self.operation_count
+        return not self.run, self.is_from_experiment, not self.is_primary, self.operation_count
 
 
 class FailureBucket(msgspec.Struct):
-    """The failures of one campaign configuration that have the same symptom. The shortest run is the `example`."""
+    """The failures of one campaign configuration that have the same signature."""
 
     signature: str
     cell: int
-    example: FailureExample
+    example: FailureExample  # the best one among the sightings with the worst status
     runs: int = 0
     # How often each symptom, such as `stale-read/follower`, appeared when failing runs were simulated again with
     # different timing. One bug can cause several symptoms. So failures with a similar mix of symptoms are attributed to
     # the same bug.
     variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
     is_from_experiment: bool = False  # whether only an experiment has met it, and none of the campaign's own runs
+    examples: dict[TargetSighting, FailureExample] = {}
+    status: GroupStatus = GroupStatus.NEW
+
+    def add_sighting(self, sighting: TargetSighting, example: FailureExample) -> None:
+        if sighting not in self.examples or example.rank < self.examples[sighting].rank:
+            self.examples[sighting] = example
+
+    def apply_marks(self, known: Sequence[KnownFailure]) -> None:
+        self.status = judge_sightings(known, self.examples)
+        worst = [example for sighting, example in self.examples.items() if sighting.judge(known) == self.status]
+        if not self.example.scenario:  # A shrunk example stays.
+            self.example = min(worst, key=lambda example: example.rank)
 
 
 class FailureGroup(msgspec.Struct):
@@ -122,19 +136,29 @@ class FailureGroup(msgspec.Struct):
         return sorted({(bucket.example.build, bucket.signature) for bucket in self.buckets})
 
     @property
+    def status(self) -> GroupStatus:
+        return min((bucket.status for bucket in self.buckets), key=list(GroupStatus).index)
+
+    @property
+    def sightings(self) -> list[TargetSighting]:
+        """Returns the distinct sightings, the example's first."""
+        best = self.best_bucket
+        first = [sighting for sighting, example in best.examples.items() if example == best.example]
+        return list(dict.fromkeys([*first, *(sighting for bucket in self.buckets for sighting in bucket.examples)]))
+
+    @property
     def best_bucket(self) -> FailureBucket:
         """Chooses the example run to show for this group of failures, and returns the `FailureBucket` holding it.
 
-        A run with a results folder is preferred. Ties go to a run that shows the group's most frequent symptom, and
-        then to the run with the fewest operations.
+        It has the group's status. A run with a results folder is preferred. Ties go to a run that shows the group's
+        most frequent signature, and then to the run with the fewest operations.
         """
         usual_signature = self.signatures[0]
         return min(
-            self.buckets,
+            (bucket for bucket in self.buckets if bucket.status == self.status),
             key=lambda bucket: (
                 not bucket.example.run,
                 bucket.signature != usual_signature,
-                bucket.is_from_experiment,
                 bucket.example.rank,
             ),
         )
@@ -179,10 +203,13 @@ class CampaignResults:
 
     def __init__(self, cells: Sequence[Cell], folder: Path) -> None:
         self.cells = cells
+        self.targets = [Target.of(cell.plan) for cell in cells]
         self.folder = folder
         self.tallies = [CellTally() for _ in cells]
         # The failures, by the index of their campaign configuration and by their failure signature.
         self.buckets: dict[tuple[int, str], FailureBucket] = {}
+        # Symptoms wait here, unless a fixed entry makes failures of them.
+        self.symptoms: dict[tuple[int, TargetSighting], FailureBucket] = {}
         self.renamed_signatures: set[tuple[str, str]] = set()  # see `add_current_signatures`
         self.records: list[RunResult] = []
         self.records_by_cell: list[list[RunResult]] = [[] for _ in cells]
@@ -217,10 +244,10 @@ class CampaignResults:
         self.records.append(result.record)
         self.records_by_cell[result.cell].append(result.record)
         self.probe_counts.update(result.probe_counts)
-        for finding in result.record.findings:
+        for finding in (*result.record.findings, *result.record.symptoms):
             if earlier := compute_earlier_finding_signature(finding):
-                current = self.qualify_signature(result.cell, compute_finding_signature(finding))
-                self.renamed_signatures.add((self.qualify_signature(result.cell, earlier), current))
+                prefix = self.targets[result.cell].prefix
+                self.renamed_signatures.add((prefix + earlier, prefix + compute_finding_signature(finding)))
         tally = self.tallies[result.cell]
         tally.retries += result.tries - 1
         tally.wall_seconds += result.record.wall_seconds
@@ -231,6 +258,8 @@ class CampaignResults:
             tally.simulated_seconds += row.simulated_seconds
             for signature, reason in row.reasons_by_signature.items():
                 self._add_failure(result, row, signature, reason)
+            for signature, reason in row.symptoms.items():
+                self._add_symptom(result, row, signature, reason)
             if row.outcome in {Outcome.VIOLATION, Outcome.PASS}:
                 continue
             if len(tally.no_result_reasons) < MAX_NO_RESULT_REASONS or row.reasons[0] in tally.no_result_reasons:
@@ -241,15 +270,48 @@ class CampaignResults:
 
         A run with several different failures is counted once for each of them.
         """
-        signature = self.qualify_signature(result.cell, plain_signature)
-        self.tallies[result.cell].violations[signature] += 1
+        sighting = self.targets[result.cell].find_sighting(plain_signature, result.record.observation)
+        bucket = self._count_sighting(sighting, self._make_example(result, row, plain_signature, reason), runs=1)
+        # Collect the symptom counts that are later used to group failures by cause. If this failure was simulated again
+        # with different timing, add the symptoms of all those simulations. Otherwise add just this run's symptom.
+        bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {bucket.signature: 1}))
+
+    def _add_symptom(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> None:
+        sighting = self.targets[result.cell].find_sighting(plain_signature, result.record.observation)
+        key = result.cell, sighting
+        if key not in self.symptoms:
+            example = self._make_example(result, row, plain_signature, reason)
+            if not example.command:
+                plan = self.cells[result.cell].make_plan_for_seed(row.seed)
+                example = replace(example, command=format_rerun_command_outside_campaign(plan))
+            self.symptoms[key] = FailureBucket(sighting.failure.signature, result.cell, example)
+        self.symptoms[key].runs += 1
+
+    def _count_sighting(self, sighting: TargetSighting, example: FailureExample, runs: int) -> FailureBucket:
+        signature = sighting.failure.signature
+        self.tallies[example.cell].violations[signature] += runs
+        bucket = self.buckets.setdefault((example.cell, signature), FailureBucket(signature, example.cell, example))
+        bucket.runs += runs
+        bucket.add_sighting(sighting, example)
+        return bucket
+
+    def apply_marks(self, known: Sequence[KnownFailure]) -> None:
+        """Gives each bucket its status and its example."""
+        for cell_index, sighting in list(self.symptoms):
+            if sighting.judge(known) == GroupStatus.BACK:
+                symptom = self.symptoms.pop((cell_index, sighting))
+                self._count_sighting(sighting, symptom.example, symptom.runs)
+        for bucket in self.buckets.values():
+            bucket.apply_marks(known)
+
+    def _make_example(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> FailureExample:
         run_folder = command = ""
         if row.run:
             run_folder = str(self.folder / row.run)
             command = format_command_to_repeat_run(
                 self.cells[result.cell].plan, Path(run_folder), result.record.command, row.outcome
             )
-        example = FailureExample(
+        return FailureExample(
             result.cell,
             row.seed,
             result.record.build,
@@ -257,22 +319,25 @@ class CampaignResults:
             sum(row.operations),
             command,
             run_folder,
-            is_primary=plain_signature == row.signatures[0],
+            is_primary=plain_signature in row.signatures[:1],
         )
-        bucket = self.buckets.setdefault((result.cell, signature), FailureBucket(signature, result.cell, example))
-        bucket.runs += 1
-        # Collect the symptom counts that are later used to group failures by cause. If this failure was simulated again
-        # with different timing, add the symptoms of all those simulations. Otherwise add just this run's symptom.
-        bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {signature: 1}))
-        if run_folder and (not bucket.example.run or example.rank < bucket.example.rank):
-            bucket.example = example
 
-    def add_violation_of_experiment(self, subject: FailureExample, other: OtherViolation) -> None:
-        """Counts a violation that the experiment on `subject` has met, unless its cell has it already."""
-        signature = self.qualify_signature(subject.cell, other.signature)
-        if (subject.cell, signature) in self.buckets:
-            return
-        self.tallies[subject.cell].violations[signature] += 1
+    def add_experiment(self, subject: FailureExample, experiment: Experiment) -> None:
+        """Adds what the experiment on `subject` has met. Its runs count only for a failure that the cell lacks."""
+        for other in experiment.other_violations:
+            self._add_other_violation(subject, other)
+        for seen in (each for observation in experiment.observations for each in observation.sightings):
+            sighting = self.targets[subject.cell].make_sighting(seen.failure.signature, seen.failure.conditions)
+            signature = sighting.failure.signature
+            reason = f"{signature} (in the experiment on this run)"
+            example = replace(subject, reason=reason, is_primary=False, is_from_experiment=True)
+            if seen.is_symptom:
+                bucket = FailureBucket(signature, subject.cell, example)
+                self.symptoms.setdefault((subject.cell, sighting), bucket).runs += 1
+            elif (subject.cell, signature) in self.buckets:
+                self._count_sighting(sighting, example, runs=0)
+
+    def _add_other_violation(self, subject: FailureExample, other: OtherViolation) -> None:
         # The campaign's folder may have been moved since the experiment.
         folder = Path(subject.run, OTHER_VIOLATIONS_FOLDER, Path(other.run).name)
         example = replace(
@@ -283,19 +348,13 @@ class CampaignResults:
             scenario="",
             story=(),
             is_primary=other.is_primary,
+            is_from_experiment=True,
         )
-        self.buckets[subject.cell, signature] = FailureBucket(
-            signature, subject.cell, example, runs=1, is_from_experiment=True
-        )
-
-    def qualify_signature(self, cell_index: int, signature: str) -> str:
-        """Prefixes a failure's label with the store's name, as in `etcd: stale-read/follower`.
-
-        Failures are grouped by this label, and the prefix keeps different stores apart. The built-in store gets no
-        prefix.
-        """
-        system = self.cells[cell_index].plan.system
-        return signature if system == BUILTIN else f"{Path(system).stem}: {signature}"
+        sighting = self.targets[subject.cell].make_sighting(other.signature, other.conditions)
+        if (subject.cell, sighting.failure.signature) in self.buckets:
+            self._count_sighting(sighting, example, runs=0)
+        else:
+            self._count_sighting(sighting, example, runs=1).is_from_experiment = True
 
     def _attach_rerun_folder(self, rerun: JobResult) -> None:
         """Links the recorded failures of a seed to the results folder that a rerun of that seed has written.
@@ -308,9 +367,9 @@ class CampaignResults:
                 if is_same_run and record.outcome == Outcome.VIOLATION == rerun.record.outcome:
                     records[index] = rerun.record
         for bucket in self.buckets.values():
-            example = bucket.example
-            if not example.run and (example.cell, example.seed) == (rerun.cell, rerun.number):
-                bucket.example = replace(example, run=rerun.record.run, command=rerun.record.command)
+            for sighting, example in bucket.examples.items():
+                if not example.run and (example.cell, example.seed) == (rerun.cell, rerun.number):
+                    bucket.examples[sighting] = replace(example, run=rerun.record.run, command=rerun.record.command)
 
     def group_failures(self) -> list[FailureGroup]:
         """Groups the failures by cause, and returns the group with the most runs first."""

@@ -11,16 +11,17 @@ from typing import Annotated
 import typer
 
 from splitbrain.harness.campaigns.campaign import run_campaign
-from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, list_new_symptoms, summarize_failure_groups
 from splitbrain.harness.campaigns.config import parse_duration_seconds, read_campaign
 from splitbrain.harness.campaigns.executors.dask import DaskPool
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, WorkerPool
-from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummary
+from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
+from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.store_filter import restrict_campaign_to_systems
 from splitbrain.harness.campaigns.uploads import check_destination_writable, upload_campaign
 from splitbrain.harness.commands.run_options import SkipExperimentsOption
@@ -33,7 +34,7 @@ from splitbrain.harness.commands.terminal_output import (
 )
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.coverage.summary import format_fault_coverage_headline
+from splitbrain.harness.reports.coverage.summary import describe_avoidance, format_fault_coverage_headline
 from splitbrain.harness.run_dir import ResultsWriteError, relative_to_cwd
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
@@ -154,6 +155,7 @@ def _print_campaign_json(
             "ended": report.ended,
             "asked": report.metadata.planned_jobs or len(report.results.records),
             "groups": groups,
+            "new_symptoms": list_new_symptoms(report),
             "seeds": report.results.run_count,
             "runs": report.results.records,
             "compared": report.compared,
@@ -166,8 +168,10 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
     print_verdict(outcome, f"{report.results.progress_text} done")
     for group in groups:
         print_lines_with_label(group.status, f"{group.id}  {group.title}  ({format_count(group.runs, 'run')})")
+        print_lines_with_label("", *group.remarks)
         if group.cause:
             print_lines_with_label("", *f"cause: {group.cause}".splitlines())
+    print_lines_with_label("symptoms", *(f"not seen before: {each.title}" for each in list_new_symptoms(report)))
     print_lines_with_label("excused", *(group.title for group in report.excused_crashes))
     for comparison in report.comparisons:
         print_lines_with_label("compared", comparison.summary_line)
@@ -175,6 +179,7 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
     print_lines_with_label(
         "coverage",
         *(f"{store}: {format_fault_coverage_headline(coverage)}" for store, coverage in coverage_maps.items()),
+        *(f"{store}: {line}" for store, coverage in coverage_maps.items() for line in describe_avoidance(coverage)),
     )
     role_tables = tabulate_node_fault_coverage_by_store(report.results)
     print_lines_with_label(

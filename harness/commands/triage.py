@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import datetime as dt
-import itertools
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Annotated
 
@@ -19,11 +17,9 @@ from splitbrain.harness.campaigns.failure_groups import (
     SUMMARY_FILE,
     CampaignOutline,
     CampaignSummary,
-    GroupStatus,
     GroupSummary,
-    classify_failure_as_new_or_known,
     format_failure_rate,
-    format_notes_on_known_failures,
+    judge_group,
     list_campaign_folders,
     read_basic_campaign_info,
     read_campaign_summary,
@@ -32,12 +28,14 @@ from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
     TriageStatus,
     add_current_signatures,
-    compute_failure_group_id,
     find_entries_with_earlier_class,
-    find_typos_in_known_failures,
     read_known_failures,
     write_known_failures,
 )
+from splitbrain.harness.campaigns.mark_typos import find_typos_in_conditions, find_typos_in_signatures
+from splitbrain.harness.campaigns.marking import Marker, narrow_entry
+from splitbrain.harness.campaigns.observations import TargetObservations, read_earlier_observations, read_observations
+from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
@@ -58,6 +56,9 @@ HELP = """Group the failures of a campaign by cause, and mark groups as known or
 The marks are written to known.toml next to the campaign's file, or to the working directory if that folder no longer
 exists. You can edit this file, and should commit it. A known failure does not make a campaign fail. A failure that was
 marked as fixed makes a campaign fail if it comes back.
+
+A mark covers only its conditions: the settings that you fixed, and what runs have shown the failure to need. Marking
+again narrows it when there is new evidence, and widens it if the failure has appeared outside it.
 
 Examples:
   splitbrain triage
@@ -83,41 +84,37 @@ def list_or_mark_campaign_failures(
 ) -> None:
     folder = find_campaign_folder(Path(results), campaign)
     summary = _read_summary_of_ended_campaign(folder)
-    known_file = Path(_read_outline_or_fail(folder).known_failures_file)
+    outline = _read_outline_or_fail(folder)
+    known_file = Path(outline.known_failures_file)
     if not known_file.parent.is_dir():
         # The folder of the known-failures file does not exist: the campaign ran on another machine, or the folder has
         # moved. Use a file with the same name in the current directory.
         known_file = Path(known_file.name).absolute()
-    known = read_known_failures(known_file)
-    known_marks = _make_entries_for_groups(summary.groups, known_, TriageStatus.KNOWN, note, known)
-    fixed_marks = _make_entries_for_groups(summary.groups, fixed, TriageStatus.FIXED, note, known)
-    marks = [*known_marks, *fixed_marks]
-    if note and not marks:
+    renamed = [pair for group in summary.groups for pair in group.renamed_signatures]
+    nights = [*read_earlier_observations(folder, outline.campaign), *read_observations(folder)]
+    marker = Marker(add_current_signatures(read_known_failures(known_file), renamed), nights, note)
+    if note and known_ is None and fixed is None:
         raise UsageError("--note needs a mark: add --known ID or --fixed ID")
-    if conflicts := {mark.signature for mark in known_marks} & {mark.signature for mark in fixed_marks}:
-        group_id = compute_failure_group_id(min(conflicts))
-        raise UsageError(f"{group_id} cannot be both known and fixed: give it to one of --known and --fixed")
-    if marks:
-        write_known_failures(known_file, marks)
-        known = read_known_failures(known_file)
-    for warning in find_typos_in_known_failures(known):
+    _mark_groups(marker, summary.groups, known_, fixed)
+    if marker.marked:
+        write_known_failures(known_file, [marker.entries.get(index) for index in range(max(marker.entries) + 1)])
+    known = list(marker.entries.values())
+    for warning in (*find_typos_in_signatures(known), *find_typos_in_conditions(known, nights)):
         print_notice(warning)
     groups = [_update_group_status(group, known) for group in summary.groups]
+    mark_lines = list(_describe_marks(marker, nights))
     if json:
-        print_json(
-            {
-                "campaign": str(folder),
-                "known": str(known_file),
-                "groups": groups,
-                "excused_crashes": summary.excused_crashes,
-            }
-        )
+        lists = {"excused_crashes": summary.excused_crashes, "new_symptoms": summary.new_symptoms, "marks": mark_lines}
+        print_json({"campaign": str(folder), "known": str(known_file), "groups": groups, **lists})
         return
     _print_campaign_failures(summary, groups)
+    _print_new_symptoms(summary)
     _print_excused_crashes(summary, folder)
+    for line in mark_lines:
+        print_plain(line)
     new_groups = [group for group in groups if group.status == GroupStatus.NEW]
-    if marks:
-        print_plain(f"{format_count(len(marks), 'mark')} written to {known_file}: commit it")
+    if marker.marked:
+        print_plain(f"{format_count(len(marker.marked), 'mark')} written to {known_file}: commit it")
     elif new_groups:
         print_lines_with_label("mark them", f"{PROGRAM} triage {relative_to_cwd(folder)} --known {new_groups[0].id}")
 
@@ -166,13 +163,21 @@ def _read_summary_of_ended_campaign(folder: Path) -> CampaignSummary:
         raise UsageError(f"{folder / SUMMARY_FILE} cannot be read: {error}") from error
 
 
-def _make_entries_for_groups(
-    groups: list[GroupSummary], ids_option: str | None, status: TriageStatus, note: str, known: Sequence[KnownFailure]
-) -> list[KnownFailure]:
-    """Builds an entry of the known-failures file for each group of failures named in --known or --fixed.
+def _mark_groups(marker: Marker, groups: list[GroupSummary], known_ids: str | None, fixed_ids: str | None) -> None:
+    # A night without the failure is evidence too.
+    only_narrows = known_ids == "all" and not groups and any(each.is_provisional for each in marker.entries.values())
+    known = [] if only_narrows else _select_groups(groups, known_ids, TriageStatus.KNOWN)
+    fixed = _select_groups(groups, fixed_ids, TriageStatus.FIXED)
+    if conflicts := [group.id for group in known if group in fixed]:
+        raise UsageError(f"{conflicts[0]} cannot be both known and fixed: give it to one of --known and --fixed")
+    for group in fixed:
+        marker.mark_group(group, TriageStatus.FIXED, is_named=False)
+    for group in known:
+        marker.mark_group(group, TriageStatus.KNOWN, is_named=known_ids != "all")
+    marker.narrow_marks(include_unmarked=known_ids == "all")
 
-    If the file already has a note about a group, that note is kept unless the user gives a new one.
-    """
+
+def _select_groups(groups: list[GroupSummary], ids_option: str | None, status: TriageStatus) -> list[GroupSummary]:
     if ids_option is None:
         return []
     groups_by_id = {group.id: group for group in groups}
@@ -182,39 +187,41 @@ def _make_entries_for_groups(
         ids = [require_known_name("failure", group_id, groups_by_id) for group_id in split_comma_option(ids_option)]
     if not ids:
         raise UsageError(f"--{status} names no failure: {', '.join(groups_by_id) or 'there is none'}")
-    entries = []
-    for group_id in ids:
-        entry = _make_known_failure(groups_by_id[group_id], status)
-        old_note = next((old.note for old in known if old.note and entry.overlaps_with(old)), "")
-        entries.append(replace(entry, note=note or old_note))
-    return entries
+    return [group for group in groups if group.id in ids]
 
 
-def _make_known_failure(group: GroupSummary, status: TriageStatus) -> KnownFailure:
-    has_only_planted_bugs = all(build.startswith("bug:") for build in group.builds)
-    return KnownFailure(
-        signature=group.signature,
-        also=tuple(group.other_signatures),
-        planted=tuple(group.builds) if has_only_planted_bugs else (),
-        status=status,
-        since=dt.datetime.now(dt.UTC).date(),
-        # The example command omits the path to `splitbrain`, which may differ on other users' machines.
-        example=f"splitbrain {group.command.partition(' ')[2]}",
-    )
+def _describe_marks(marker: Marker, nights: Sequence[TargetObservations]) -> Iterator[str]:
+    """Says what the marks just made cover, and which others the evidence would narrow."""
+    for position, entry in marker.entries.items():
+        if entry.status == TriageStatus.FIXED or entry.planted:
+            continue
+        subject = f'the mark "{entry.signature}"'
+        if position not in marker.marked:
+            if (narrowed := narrow_entry(entry, nights)) != entry:
+                yield f"{subject} can now be narrowed to runs with {narrowed.conditions.describe()}: mark it again"
+            continue
+        yield f"{subject} covers {f'runs with {entry.conditions.describe()}' if entry.conditions else 'all runs'}"
+        if entry.is_unconditional:
+            yield "  it has no conditions, and `all` leaves it so: to limit it, give the group's id to --known"
+        elif entry.awaits_evidence:
+            yield "  it stays broad, and can hide another bug: too few runs show which faults or requests it needs"
+            yield '  mark it again after more nights, best with faults = ["chaos"], or add conditions to its entry'
 
 
 def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
-    """Marks a group of similar failures as new or known, and adds the user's notes from the list of known failures."""
-    # List which build of the store failed in which way, as (build, failure signature) pairs. Results from older
-    # Splitbrain releases have only two separate lists, of builds and of signatures, so assume every combination.
-    build_signatures = group.build_signatures or list(itertools.product(group.builds, group.all_signatures))
-    known = add_current_signatures(known, group.renamed_signatures)
-    status, note = (
-        classify_failure_as_new_or_known(known, build_signatures),
-        format_notes_on_known_failures(known, build_signatures),
-    )
-    earlier_entries = find_entries_with_earlier_class(known, group.signature) if status == GroupStatus.NEW else []
-    return replace(group, status=status, note=note, earlier_entries=earlier_entries)
+    group = judge_group(group, known)
+    if group.status == GroupStatus.NEW and not group.differences:
+        return replace(group, earlier_entries=find_entries_with_earlier_class(known, group.signature))
+    return group
+
+
+def _print_new_symptoms(summary: CampaignSummary) -> None:
+    if summary.new_symptoms:
+        print_plain("symptoms not seen before, which other failures of their runs seem to explain:")
+    for symptom in summary.new_symptoms:
+        print_plain(f"  {symptom.title}")
+        for line in (*symptom.reason.splitlines()[:1], symptom.command):
+            print_plain(f"       {line}")
 
 
 def _print_excused_crashes(summary: CampaignSummary, folder: Path) -> None:
@@ -241,6 +248,8 @@ def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary
         builds = ", ".join(f"{build} ({count})" for build, count in group.builds.items())
         frequency = f"{format_count(group.runs, 'run')}, {format_failure_rate(group.rate)}"
         print_plain(f"       {frequency}, of {builds}; there since {group.first_seen}")
+        for line in group.remarks:
+            print_plain(f"       {line}")
         for index, line in enumerate(group.cause.splitlines()):
             print_plain(f"       {'' if index else 'cause: '}{line}")
         print_plain(f"       {group.command}")

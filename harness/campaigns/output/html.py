@@ -9,7 +9,6 @@ from itertools import islice
 
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, find_disappeared_failures
 from splitbrain.harness.campaigns.failure_groups import (
-    GroupStatus,
     GroupSummary,
     format_failure_rate,
     read_earlier_campaign_summaries,
@@ -25,6 +24,7 @@ from splitbrain.harness.campaigns.output.markdown import (
     format_configuration_table_rows,
     summarize_caveats_by_store,
 )
+from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.reports.text.outcome import OUTCOME_LABELS

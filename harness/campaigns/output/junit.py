@@ -10,7 +10,7 @@ in the same way.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
@@ -18,6 +18,7 @@ from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.jobs import format_one_message_per_violation_type
 from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Outcome
@@ -66,14 +67,10 @@ def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
 
 def _generate_test_case_per_run(report: CampaignReport, cell_index: int) -> Iterator[ET.Element]:
     cell = report.metadata.cells[cell_index]
-    known_signatures = report.find_known_signatures(cell_index)
     for record in report.results.records_by_cell[cell_index]:
         failures = format_one_message_per_violation_type(record.findings)
-        new_reasons = [
-            reason
-            for signature, reason in failures.items()
-            if report.results.qualify_signature(cell_index, signature) not in known_signatures
-        ]
+        failing = report.find_failing_sightings(cell_index, record)
+        new_reasons = [_add_differences(report, reason, [sighting]) for sighting, reason in failing.items()]
         command = record.command
         if record.run:
             command = format_command_to_repeat_run(cell.plan, Path(record.run), command, record.outcome)
@@ -82,10 +79,11 @@ def _generate_test_case_per_run(report: CampaignReport, cell_index: int) -> Iter
         _add_outcome_element(case, record.outcome, lines, is_known=bool(failures) and not new_reasons)
         yield case
     for bucket in report.results.buckets.values():
-        if bucket.cell == cell_index and bucket.is_from_experiment:
-            lines = [bucket.example.reason, f"run: {bucket.example.run}", f"again: {bucket.example.command}"]
+        if bucket.cell == cell_index and bucket.example.is_from_experiment:
+            reason = _add_differences(report, bucket.example.reason, bucket.examples)
+            lines = [reason, f"run: {bucket.example.run}", f"again: {bucket.example.command}"]
             case = _make_test_case(report, cell, f"experiment {bucket.signature}", 0)
-            _add_outcome_element(case, Outcome.VIOLATION, lines, is_known=bucket.signature in known_signatures)
+            _add_outcome_element(case, Outcome.VIOLATION, lines, is_known=bucket.status == GroupStatus.KNOWN)
             yield case
 
 
@@ -93,7 +91,11 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
     cell, tally = report.metadata.cells[cell_index], report.results.tallies[cell_index]
     known_signatures = report.find_known_signatures(cell_index)
     outcome = tally.decide_outcome(cell, known_signatures)
-    new_counts = [(name, count) for name, count in tally.violations.most_common() if name not in known_signatures]
+    new_counts = [
+        (_add_differences(report, name, report.results.buckets[cell_index, name].examples), count)
+        for name, count in tally.violations.most_common()
+        if name not in known_signatures
+    ]
     known_counts = [(name, count) for name, count in tally.violations.most_common() if name in known_signatures]
     # List new violations and errors before known failures. The first line becomes the test case's short message, so it
     # should say why the test case failed.
@@ -106,6 +108,11 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
     case = _make_test_case(report, cell, seeds, tally.wall_seconds)
     _add_outcome_element(case, outcome, lines, is_known=outcome == Outcome.PASS and bool(known_signatures))
     return case
+
+
+def _add_differences(report: CampaignReport, message: str, sightings: Iterable[TargetSighting]) -> str:
+    differences = dict.fromkeys(sighting.describe_difference(report.known) for sighting in sightings)
+    return " ".join([message, *(f"({difference})" for difference in differences if difference)])
 
 
 def _make_test_case(report: CampaignReport, cell: Cell, variant: str, seconds: float) -> ET.Element:

@@ -7,11 +7,12 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, find_disappeared_failures
-from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummary, format_failure_rate
+from splitbrain.harness.campaigns.failure_groups import GroupSummary, format_failure_rate
 from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
+from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import CellTally
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.outcome import Outcome
@@ -151,7 +152,8 @@ def format_github_annotations(report: CampaignReport, groups: Sequence[GroupSumm
     for group in groups:
         level = "notice" if group.status == GroupStatus.KNOWN else "error"
         title = _escape_github_property(f"{group.status} failure {group.id}")
-        message = _escape_github_message(f"{group.reason}\n{group.command}\n{report.folder / 'summary.md'}")
+        lines = [group.reason, *group.remarks, group.command, str(report.folder / "summary.md")]
+        message = _escape_github_message("\n".join(lines))
         annotations.append(f"::{level} title={title}::{message}")
     return annotations
 

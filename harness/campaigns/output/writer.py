@@ -11,9 +11,10 @@ import msgspec
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, list_new_symptoms, summarize_failure_groups
 from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE, CampaignSummary, GroupSummary
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
+from splitbrain.harness.campaigns.observations import collect_observations
 from splitbrain.harness.campaigns.output.html import render_campaign_page
 from splitbrain.harness.campaigns.output.junit import render_junit
 from splitbrain.harness.campaigns.output.markdown import render_markdown_summary
@@ -57,8 +58,11 @@ def _write_summary_json(report: CampaignReport, groups: list[GroupSummary]) -> N
         first_no_result_reason=next((reason for tally in tallies for reason in tally.no_result_reasons), ""),
         failed_comparisons=report.failed_comparisons,
         excused_crashes=report.excused_crashes,
+        symptoms=sorted({bucket.signature for bucket in report.results.symptoms.values()}),
+        new_symptoms=list_new_symptoms(report),
     )
-    content = msgspec.json.format(msgspec.json.encode(summary), indent=1).decode()
+    stored = {**msgspec.to_builtins(summary), "observations": collect_observations(report.results)}
+    content = msgspec.json.format(msgspec.json.encode(stored), indent=1).decode()
     write_atomically(report.folder / SUMMARY_FILE, f"{content}\n")
 
 

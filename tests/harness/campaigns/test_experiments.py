@@ -6,7 +6,8 @@ from msgspec.structs import replace
 from splitbrain.checker import rules
 from splitbrain.harness.campaigns import experiments
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.failure_groups import GroupStatus, read_campaign_summary
+from splitbrain.harness.campaigns.failure_groups import read_campaign_summary
+from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import OtherViolation, Trial, conclude_experiment, write_experiment

@@ -15,8 +15,9 @@ from splitbrain.harness.campaigns.campaign_outcome import (
     summarize_failure_groups,
 )
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.failure_groups import GroupStatus, read_campaign_summary
+from splitbrain.harness.campaigns.failure_groups import read_campaign_summary
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, write_known_failures
+from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import FailureExample, group_failures_by_similar_symptoms
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
@@ -128,7 +129,8 @@ def test_report_lists_disappeared_failures_and_the_last_campaign_without_a_failu
 
 def test_signature_from_an_earlier_release_matches_its_current_form(tmp_path: Path) -> None:
     old_summary = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ]).folder / "findings.json"
-    old_summary.write_text(old_summary.read_text().replace('"stale-read/follower"', '"a stale read"'))
+    without_sightings = old_summary.read_text().replace('"sightings"', '"unknown"')
+    old_summary.write_text(without_sightings.replace('"stale-read/follower"', '"a stale read"'))
     report = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ])
     (group,) = summarize_failure_groups(report)
     assert (group.signature, group.earlier_campaigns) == ("stale-read/follower", 1)

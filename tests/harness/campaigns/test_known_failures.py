@@ -13,7 +13,6 @@ from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
     TriageStatus,
-    lookup_failure_triage_status,
     read_known_failures,
     write_known_failures,
 )
@@ -31,12 +30,12 @@ def test_updating_entries_preserves_comments_and_special_characters(tmp_path: Pa
     write_known_failures(file, [KnownFailure(quoted, note="first"), KnownFailure("other")])
     other_entry = '[[failure]]\nsignature = "other"'
     file.write_text(file.read_text().replace(other_entry, f"# a comment\n{other_entry}"))
-    write_known_failures(file, [KnownFailure(quoted, status=FIXED), KnownFailure("third")])
+    write_known_failures(file, [KnownFailure(quoted, status=FIXED), KnownFailure("other"), KnownFailure("third")])
     statuses = {entry.signature: entry.status for entry in read_known_failures(file)}
     assert statuses == {quoted: FIXED, "other": KNOWN, "third": KNOWN}
     for status in (KNOWN, FIXED, KNOWN):
-        write_known_failures(file, [KnownFailure("other", status=status), KnownFailure(quoted, status=status)])
-        assert [entry.status for entry in read_known_failures(file)] == [status, status, KNOWN]
+        write_known_failures(file, [KnownFailure(quoted, status=status), KnownFailure("other", status=status)])
+        assert [entry.status for entry in read_known_failures(file)] == [status, status]
     assert f"# a comment\n{other_entry}" in file.read_text()
 
 
@@ -53,29 +52,25 @@ def test_invalid_file_is_rejected_and_not_overwritten(tmp_path: Path) -> None:
 def test_file_may_start_with_the_byte_order_mark_that_windows_editors_write(tmp_path: Path) -> None:
     file = tmp_path / "known.toml"
     file.write_text('[[failure]]\nsignature = "a"\n', encoding="utf-8-sig")
-    write_known_failures(file, [KnownFailure("b")])
+    write_known_failures(file, [KnownFailure("a"), KnownFailure("b")])
     assert [entry.signature for entry in read_known_failures(file)] == ["a", "b"]
 
 
-def test_new_entry_replaces_only_the_signatures_and_builds_that_it_covers(tmp_path: Path) -> None:
-    """A group's main signature can change over time, and a planted bug says nothing about the correct build."""
+def test_rewritten_entry_keeps_its_comments(tmp_path: Path) -> None:
     file = tmp_path / "known.toml"
+    file.write_text('[[failure]]\nsignature = "exit/# died"  # Ann\'s\n')
+    write_known_failures(file, [KnownFailure("a")])
+    assert file.read_text().startswith("# Ann's\n[[failure]]\n")
 
-    def read_status(signature: str, build: str) -> TriageStatus | None:
-        return lookup_failure_triage_status(read_known_failures(file), signature, build)
 
-    entries = [KnownFailure("a", also=("b",), status=FIXED), KnownFailure("c", status=FIXED), KnownFailure("other")]
-    write_known_failures(file, entries)
-    write_known_failures(file, [KnownFailure("a", planted=("bug:x",))])
-    assert [read_status("a", build) for build in ("current", "bug:x")] == [FIXED, KNOWN]
-
-    write_known_failures(file, [KnownFailure("b", also=("c",))])
-    assert [entry.signature for entry in read_known_failures(file)] == ["b", "a", "other", "a"]
-    assert [read_status(signature, "current") for signature in ("a", "b", "c", "other")] == [FIXED, KNOWN, KNOWN, KNOWN]
-
-    write_known_failures(file, [KnownFailure("a", planted=("bug:x", "bug:y"))])
-    write_known_failures(file, [KnownFailure("a", planted=("bug:x",))])
-    assert [read_status("a", build) for build in ("bug:x", "bug:y", "bug:z")] == [KNOWN, KNOWN, FIXED]
+@pytest.mark.parametrize(
+    "line, message",
+    [('settings = ["sync"]', "NAME=VALUE"), ('faults = "power"', "Expected `array`"), ("fault = []", "unknown field")],
+)
+def test_malformed_conditions_are_rejected(tmp_path: Path, line: str, message: str) -> None:
+    (tmp_path / "known.toml").write_text(f'[[failure]]\nsignature = "a"\n{line}\n')
+    with pytest.raises(UsageError, match=message):
+        read_known_failures(tmp_path / "known.toml")
 
 
 def test_campaign_and_triage_suggest_corrections_for_misspelled_signatures(

@@ -1,0 +1,159 @@
+"""Decides how marking a group changes the entries of known failures.
+
+A new mark has only the settings that the user fixed. It is *widened* by each marked sighting that it does not cover,
+and *narrowed* by each condition that the evidence supports. A provisional entry remembers in `seen_with` what all its
+marked sightings had in common, and is never narrowed beyond that, even when their runs are long forgotten.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Iterable, Sequence
+from functools import reduce
+
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns.failure_groups import GroupSummary
+from splitbrain.harness.campaigns.known_failures import NO_EVIDENCE, KnownFailure, TriageStatus
+from splitbrain.harness.campaigns.observations import TargetObservations, learn_from_nights
+from splitbrain.harness.campaigns.sightings import TargetSighting
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.failure import Match, list_other_forms
+
+
+class Marker:
+    def __init__(self, known: Sequence[KnownFailure], nights: Sequence[TargetObservations], note: str = "") -> None:
+        self.entries = dict(enumerate(known))  # by their position in the file
+        self.marked: set[int] = set()
+        self._next_position = len(known)
+        self._nights = nights
+        self._note = note
+
+    def mark_group(self, group: GroupSummary, status: TriageStatus, *, is_named: bool) -> None:
+        """`is_named` says that the user gave the group's id, which alone may limit an unconditional entry."""
+        withdrawn = self._withdraw_opposite_marks(group, status)
+        sightings_by_position: dict[int | None, list[TargetSighting]] = {}
+        for sighting in group.sightings:
+            sightings_by_position.setdefault(self._find_entry(group, sighting, status), []).append(sighting)
+        for position, sightings in sightings_by_position.items():
+            if position is None:
+                self._store(self._next_position, _make_entry(group, sightings, status, withdrawn))
+                self._next_position += 1
+                continue
+            entry = self.entries[position]
+            if is_named and entry.is_unconditional:
+                entry = _limit_to_fixed_settings(entry, sightings)
+            self._store(position, reduce(_widen_entry, sightings, entry))
+
+    def narrow_marks(self, *, include_unmarked: bool) -> None:
+        for position, entry in self.entries.items():
+            if position in self.marked or (include_unmarked and entry.status == TriageStatus.KNOWN):
+                self.entries[position] = narrow_entry(entry, self._nights)
+                if self.entries[position] != entry:
+                    self.marked.add(position)
+
+    def _store(self, position: int, entry: KnownFailure) -> None:
+        self.entries[position] = replace(entry, note=self._note or entry.note)
+        self.marked.add(position)
+
+    def _withdraw_opposite_marks(self, group: GroupSummary, status: TriageStatus) -> list[KnownFailure]:
+        """Takes the group out of the entries with the other status that cover it, and returns them as they were."""
+        withdrawn, planted = [], _list_planted_builds(group)
+        for position, entry in list(self.entries.items()):
+            covered = {
+                sighting.failure.signature
+                for sighting in group.sightings
+                if entry.match(sighting.failure, sighting.target.name) is Match.SAME
+            }
+            if entry.status == status or (planted and not entry.planted) or covered.isdisjoint(entry.own_signatures):
+                continue
+            withdrawn.append(entry)
+            if builds := tuple(build for build in entry.planted if build not in group.builds):
+                self.entries[position] = replace(entry, planted=builds)
+            elif others := sorted(entry.own_signatures - covered):
+                self.entries[position] = replace(entry, signature=others[0], also=tuple(others[1:]))
+            else:
+                del self.entries[position]
+                self.marked.discard(position)
+        return withdrawn
+
+    def _find_entry(self, group: GroupSummary, sighting: TargetSighting, status: TriageStatus) -> int | None:
+        """Returns the position of the entry that covers the sighting, or else of the nearest one for its failure."""
+        failure, build = sighting.failure, sighting.target.name
+        ranked = []
+        for position, entry in self.entries.items():
+            if entry.status != status or not (
+                build in entry.planted if entry.planted else not _list_planted_builds(group)
+            ):
+                continue
+            is_covered = entry.match(failure, build) is Match.SAME
+            is_about_it = entry.is_about(failure.signature)
+            if is_covered or is_about_it or entry.is_about(group.signature):
+                distances = [
+                    len(list(own.find_unmet(failure.conditions))) for own in (entry.conditions, entry.seen_with)
+                ]
+                ranked.append((not is_covered, not is_about_it, distances, -len(entry.signature), position))
+        return min(ranked)[-1] if ranked else None
+
+
+def narrow_entry(entry: KnownFailure, nights: Iterable[TargetObservations]) -> KnownFailure:
+    """Returns the entry with the further conditions that the evidence supports, if it is provisional."""
+    if not entry.is_provisional:
+        return entry
+    nights = [night for night in nights if entry.allows_settings(night.target.settings)]
+    # Other forms add evidence, unless another bug gives them too.
+    supports = [
+        each for names in (entry.signatures, entry.own_signatures) for each in learn_from_nights(names, nights).needed
+    ]
+    for support in supports:
+        if support.condition in entry.open_conditions:
+            evidence = (*(line for line in entry.evidence if line != NO_EVIDENCE), support.describe())
+            conditions = ConditionSet.of((*entry.conditions, support.condition))
+            entry = replace(entry, evidence=evidence).with_conditions(conditions, entry.seen_with)
+    return entry
+
+
+def _make_entry(
+    group: GroupSummary, sightings: Sequence[TargetSighting], status: TriageStatus, withdrawn: Sequence[KnownFailure]
+) -> KnownFailure:
+    seen = {sighting.failure.signature for sighting in sightings}
+    signature, *others = [name for name in group.all_signatures if name in seen]
+    planted = _list_planted_builds(group)
+    # Another bug can give the other forms too, so they do not show that a fixed failure is back.
+    forms = list_other_forms(signature) if status == TriageStatus.KNOWN and not planted else []
+    entry = KnownFailure(
+        signature=signature,
+        also=tuple(dict.fromkeys([*others, *forms])),
+        planted=planted,
+        status=status,
+        since=dt.datetime.now(dt.UTC).date(),
+        note=next((old.note for old in withdrawn if old.note), ""),
+        # The example command omits the path to `splitbrain`, which may differ on other users' machines.
+        example=f"splitbrain {group.command.partition(' ')[2]}",
+    )
+    if withdrawn and status == TriageStatus.FIXED:  # It must not come back wherever it was known.
+        entry = replace(entry, evidence=withdrawn[0].evidence)
+        entry = entry.with_conditions(reduce(ConditionSet.widen, (old.conditions for old in withdrawn)))
+        return reduce(_widen_entry, sightings, entry)
+    return _limit_to_fixed_settings(entry, sightings) if entry.is_unconditional else entry
+
+
+def _limit_to_fixed_settings(entry: KnownFailure, sightings: Sequence[TargetSighting]) -> KnownFailure:
+    fixed = reduce(ConditionSet.widen, (ConditionSet(sighting.target.settings) for sighting in sightings))
+    seen_with = reduce(ConditionSet.widen, (sighting.failure.conditions for sighting in sightings))
+    return replace(entry, evidence=(NO_EVIDENCE,)).with_conditions(fixed, seen_with)
+
+
+def _widen_entry(entry: KnownFailure, sighting: TargetSighting) -> KnownFailure:
+    failure, conditions = sighting.failure, entry.conditions
+    if entry.match(failure, sighting.target.name) is Match.DIFFERENT:
+        entry = replace(entry, also=(*entry.also, failure.signature))
+    if unmet := conditions.find_unmet(failure.conditions):
+        entry = replace(entry, evidence=(*entry.evidence, f"widened: later marked without {unmet.describe()}"))
+        conditions = conditions.widen(failure.conditions)
+    seen_with = entry.seen_with.widen(failure.conditions) if entry.is_provisional else None
+    return entry.with_conditions(conditions, seen_with)
+
+
+def _list_planted_builds(group: GroupSummary) -> tuple[str, ...]:
+    return tuple(group.builds) if all(build.startswith("bug:") for build in group.builds) else ()

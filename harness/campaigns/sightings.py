@@ -1,0 +1,113 @@
+"""Judges each sighting of a campaign against the marks, and says how it differs from a mark that does not cover it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from enum import StrEnum
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.harness.adapters.catalog import BUILTIN
+from splitbrain.harness.analysis.legacy_results import migrate_legacy_failure_signature
+from splitbrain.harness.campaigns.known_failures import (
+    KnownFailure,
+    TriageStatus,
+    find_deciding_entries,
+    lookup_failure_triage_status,
+)
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.failure import Failure, Match
+from splitbrain.harness.diagnosis.observation import Observation
+from splitbrain.harness.diagnosis.signatures import parse_signature
+from splitbrain.harness.util.secrets.references import REFERENCE
+from splitbrain.harness.util.text import join_with_and
+
+
+class GroupStatus(StrEnum):
+    """The worst comes first. A group has the worst status of its sightings."""
+
+    BACK = "back"  # The failure was marked as fixed, but has occurred again.
+    NEW = "new"
+    KNOWN = "known"
+
+
+class Target(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A build of a store, with the settings that the user has fixed."""
+
+    name: str  # such as "etcd v3.4 sync=no"
+    prefix: str = ""  # of its signatures, such as "etcd: "; it keeps the failures of different stores apart
+    settings: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, plan: Plan) -> Target:
+        prefix = "" if plan.system == BUILTIN else f"{Path(plan.system).stem}: "
+        return cls(plan.target_name, prefix, omit_secret_settings(plan.options))
+
+    def list_known_failures(self, known: Sequence[KnownFailure]) -> tuple[Failure, ...]:
+        """Returns the failures that its search should avoid, without their prefix."""
+        failures = []
+        for entry in known:
+            prefix, name = parse_signature(migrate_legacy_failure_signature(entry.signature))
+            is_relevant = prefix == self.prefix and not entry.planted and entry.allows_settings(self.settings)
+            if is_relevant and entry.status == TriageStatus.KNOWN:
+                failures.append(Failure(name, entry.conditions))
+        return tuple(failures)
+
+    def make_sighting(self, signature: str, conditions: ConditionSet | None) -> TargetSighting:
+        seen = conditions or ConditionSet()
+        seen = msgspec.structs.replace(seen, settings=omit_secret_settings({*seen.settings, *self.settings}))
+        return TargetSighting(self, Failure(self.prefix + signature, seen), is_observed=conditions is not None)
+
+    def find_sighting(self, signature: str, observation: Observation | None) -> TargetSighting:
+        """Returns the sighting of a violation that the observed run had."""
+        if observation is None:
+            return self.make_sighting(signature, None)
+        own = (each.failure.conditions for each in observation.sightings if each.failure.signature == signature)
+        return self.make_sighting(signature, next(own, observation.conditions))
+
+
+class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
+    target: Target
+    failure: Failure  # with the target's prefix
+    is_observed: bool = True  # If not, as in the simulator, its only conditions are the fixed settings.
+
+    def find_entries(self, known: Sequence[KnownFailure]) -> list[KnownFailure]:
+        return find_deciding_entries(known, self.failure, self.target.name)
+
+    def judge(self, known: Sequence[KnownFailure]) -> GroupStatus:
+        status = lookup_failure_triage_status(known, self.failure.signature, self.target.name, self.failure.conditions)
+        if status is None:
+            return GroupStatus.NEW
+        return GroupStatus.KNOWN if status == TriageStatus.KNOWN else GroupStatus.BACK
+
+    def describe_difference(self, known: Sequence[KnownFailure]) -> str | None:
+        """Returns a text such as "known only with a power cut; this run had none", if a mark has missed it."""
+        seen = self.failure.conditions
+        differences = [
+            entry.conditions.find_unmet(seen)
+            for entry in known
+            if entry.status == TriageStatus.KNOWN and entry.match(self.failure, self.target.name) is Match.OUTSIDE
+        ]
+        if not differences or self.find_entries(known):
+            return None
+        unmet = min(differences, key=lambda conditions: len(list(conditions)))
+        names = {setting.partition("=")[0] for setting in unmet.settings}
+        if values := [setting for setting in seen.settings if setting.partition("=")[0] in names]:
+            instead = f"this run had {join_with_and(values)}"
+        elif self.is_observed:
+            instead = "this run had none before it failed"
+        else:
+            instead = "this run's conditions were not recorded"
+        return f"known only with {unmet.describe()}; {instead}"
+
+
+def judge_sightings(known: Sequence[KnownFailure], sightings: Iterable[TargetSighting]) -> GroupStatus:
+    statuses = {sighting.judge(known) for sighting in sightings}
+    return next((status for status in GroupStatus if status in statuses), GroupStatus.NEW)
+
+
+def omit_secret_settings(settings: Iterable[str]) -> tuple[str, ...]:
+    """A secret's reference would say nothing about its value, and its number can change from night to night."""
+    return tuple(sorted(setting for setting in settings if not REFERENCE.search(setting) and "***" not in setting))

@@ -1,0 +1,239 @@
+"""Tests that a mark covers only its conditions, over several nights of fake runs."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns import jobs
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
+from splitbrain.harness.campaigns.config import Campaign, Matrix, Retention
+from splitbrain.harness.campaigns.failure_groups import GroupSummary, judge_group
+from splitbrain.harness.campaigns.known_failures import (
+    KnownFailure,
+    TriageStatus,
+    read_known_failures,
+    write_known_failures,
+)
+from splitbrain.harness.campaigns.marking import Marker
+from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting
+from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.failure import Failure, identify
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.observation import Observation, Sighting
+from splitbrain.harness.reports.causes.experiment import FAILED_BEFORE_ANY_FAULT
+from splitbrain.harness.util.stats import wilson_interval
+from tests.support.harness.fake_campaign import STALE_FOLLOWER_READ, FakeRunner, run_fake_campaign
+
+KNOWN, FIXED = TriageStatus.KNOWN, TriageStatus.FIXED
+LOSS = replace(STALE_FOLLOWER_READ, rule="lost-update", part="after-crash")
+TWO_HOLDERS = replace(LOSS, rule="lock-held-by-two", part="")
+LOST = "lost-update/after-crash"
+POWER_MARK = KnownFailure(LOST, faults=("power",))
+
+
+class Run(NamedTuple):
+    fault: str
+    finding: Finding | None = None
+    symptom: Finding | None = None
+
+
+POWER_LOSS, KILL_LOSS, KILL_PASS = Run("power", LOSS), Run("kill", LOSS), Run("kill")
+DECISIVE_RUNS = [POWER_LOSS, KILL_PASS] * 4
+
+
+def run_night(folder: Path, *runs: Run, **fields) -> CampaignReport:
+    def run_plan(plan, *arguments):
+        fault, finding, symptom = runs[plan.seed - 1]
+        record = FakeRunner(lambda _: finding)(plan, *arguments)
+        conditions = ConditionSet(requests=("read",), faults=(fault,))
+        sightings = tuple(
+            Sighting(Failure(identify(each).signature, conditions), is_symptom=each is symptom)
+            for each in filter(None, (finding, symptom))
+        )
+        record.observation = Observation(Path(record.run).name, conditions, sightings)
+        record.symptoms = [symptom] if symptom else []
+        Path(record.run, "run.json").write_bytes(msgspec.json.encode({**msgspec.to_builtins(record), "plan": plan}))
+        return record
+
+    campaign = Campaign("nightly", (Matrix(seeds=f"1..{len(runs)}"),), **fields)
+    return run_fake_campaign(folder / "results", run_plan, campaign, file_folder=folder)
+
+
+def triage(folder: Path, **options) -> tuple[KnownFailure, ...]:
+    list_or_mark_campaign_failures("nightly", results=str(folder / "results"), **options)
+    return read_known_failures(folder / "known.toml")
+
+
+def see(signature: str = LOST, *settings: str, fault: str = "power", build: str = "current") -> TargetSighting:
+    return Target(build, settings=settings).make_sighting(signature, ConditionSet(faults=(fault,)))
+
+
+def make_group(*sightings: TargetSighting) -> GroupSummary:
+    first, *others = dict.fromkeys(each.failure.signature for each in sightings)
+    builds = {each.target.name: 1 for each in sightings}
+    group = GroupSummary("id", first, others, GroupStatus.NEW, 1, wilson_interval(1, 1), builds, [], "", [], "")
+    return replace(group, sightings=list(sightings))
+
+
+def mark(known, *sightings: TargetSighting, status: TriageStatus = KNOWN, is_named: bool = False) -> list[KnownFailure]:
+    marker = Marker(known, [])
+    marker.mark_group(make_group(*sightings), status, is_named=is_named)
+    entries = list(marker.entries.values())
+    assert {each.judge(entries) for each in sightings} == {"known" if status == KNOWN else "back"}
+    return entries
+
+
+def test_mark_stays_broad_until_a_later_night_brings_evidence(tmp_path, capsys):
+    run_night(tmp_path, *[POWER_LOSS] * 4)
+    (entry,) = triage(tmp_path, known_="all")
+    assert (entry.faults, entry.is_provisional) == ((), True)
+    assert "stays broad" in capsys.readouterr().out
+    run_night(tmp_path, *[KILL_PASS] * 4)
+    assert triage(tmp_path) == (entry,)
+    assert "can now be narrowed" in capsys.readouterr().out
+    (entry,) = triage(tmp_path, known_="all")
+    assert entry.faults == ("power",)
+    assert entry.evidence == ("needs a power cut: 4 of 4 runs with, 0 of 4 without",)
+
+
+def test_nights_before_the_bug_are_no_evidence(tmp_path):
+    run_night(tmp_path, *[KILL_PASS] * 4)
+    run_night(tmp_path, *[POWER_LOSS] * 4)
+    assert not triage(tmp_path, known_="all")[0].conditions
+
+
+def test_sighting_outside_the_mark_fails_the_night_and_is_shown_and_kept(tmp_path, capsys):
+    write_known_failures(tmp_path / "known.toml", [POWER_MARK])
+    report = run_night(tmp_path, POWER_LOSS, KILL_LOSS, POWER_LOSS)
+    (group,) = summarize_failure_groups(report)
+    assert (report.outcome, group.status, group.run[-2:]) == ("violation", "new", "-2")
+    triage(tmp_path)
+    files = [(report.folder / name).read_text() for name in ("junit.xml", "summary.md", "index.html", "findings.json")]
+    for text in (capsys.readouterr().out, *files):
+        assert "known only with a power cut; this run had none" in text
+    assert 'failures="1" errors="0" skipped="2"' in files[0]
+    assert run_night(tmp_path, POWER_LOSS, keep=Retention(gigabytes=1e-9)).outcome == "pass"
+    assert (tmp_path / "results" / group.run).exists()
+
+
+def test_experiment_that_shows_the_anomaly_outside_the_mark_fails_the_night(tmp_path):
+    write_known_failures(tmp_path / "known.toml", [POWER_MARK])
+    report = run_night(tmp_path, POWER_LOSS)
+    failure = see(fault="kill").failure
+    trial = Observation("trial", failure.conditions, (Sighting(failure),))
+    report.results.add_experiment(
+        report.groups[0].best_bucket.example, replace(FAILED_BEFORE_ANY_FAULT, observations=(trial,))
+    )
+    report.results.apply_marks(report.known)
+    assert report.outcome == "violation"
+
+
+def test_widening_outlasts_the_runs_that_caused_it(tmp_path):
+    run_night(tmp_path, *DECISIVE_RUNS)
+    assert triage(tmp_path, known_="all")[0].faults == ("power",)
+    for runs in ([KILL_LOSS], DECISIVE_RUNS):
+        shutil.rmtree(tmp_path / "results")
+        run_night(tmp_path, *runs)
+        assert [entry.faults for entry in triage(tmp_path, known_="all")] == [("kill",)]
+
+
+def test_old_entry_is_narrowed_only_by_id_and_an_edited_one_never(tmp_path):
+    file = tmp_path / "known.toml"
+    write_known_failures(file, [KnownFailure(LOST)])
+    (group,) = run_night(tmp_path, *DECISIVE_RUNS).groups
+    assert triage(tmp_path, known_="all") == (KnownFailure(LOST),)
+    (entry,) = triage(tmp_path, known_=group.id)
+    assert entry.faults == ("power",)
+    write_known_failures(file, [replace(entry, faults=())])
+    for ids in ("all", group.id):
+        assert not triage(tmp_path, known_=ids)[0].conditions
+
+
+def test_mark_holds_the_fixed_settings_as_alternatives():
+    known = mark([], see(LOST, "sync=no"))
+    assert see(LOST, "sync=yes").describe_difference(known) == "known only with sync=no; this run had sync=yes"
+    assert [entry.settings for entry in mark(known, see(LOST, "sync=yes"))] == [("sync=no", "sync=yes")]
+
+
+def test_mark_holds_no_secret():
+    target = Target.of(Plan(system="kv.py", options=("password=${SPLITBRAIN_SECRET_PASSWORD}", "sync=no")))
+    assert mark([], target.make_sighting(LOST, None))[0].settings == ("sync=no",)
+
+
+def test_crash_with_a_message_needs_no_conditions():
+    (entry,) = mark([], see("exit/signal 6/the log is torn", "sync=no"))
+    assert (entry.settings, entry.provisional) == ((), False)
+
+
+def test_old_entry_covers_all_settings_with_a_warning():
+    sighting = see(LOST, "sync=yes")
+    group = judge_group(make_group(sighting), [KnownFailure(LOST)])
+    assert (group.status, len(group.warnings)) == ("known", 1)
+    assert not judge_group(group, mark([], sighting)).warnings
+
+
+def test_other_forms_stay_with_their_entries_and_are_not_marked_as_fixed():
+    undecided = KnownFailure("stale-or-lost")
+    known = mark([undecided], see())
+    assert known[0] == undecided
+    assert "stale-or-lost" in known[1].also
+    assert len(mark(known[1:], see("stale-or-lost"))) == 1
+    assert see("stale-or-lost").judge(mark(known, see(), status=FIXED)) == "known"
+
+
+def test_failure_can_be_fixed_under_one_setting_and_known_under_another():
+    known = mark(mark([], see(LOST, "sync=no")), see(LOST, "sync=yes"), status=FIXED)
+    assert see(LOST, "sync=no").judge(known) == "known"
+
+
+def test_mark_replaces_only_the_signatures_and_builds_that_it_covers():
+    known = mark([KnownFailure("a", also=("b",), status=FIXED)], see("a", build="bug:x"), see("a", build="bug:y"))
+    known = mark(mark(known, see("b")), see("a", build="bug:x"), status=FIXED)
+    assert [see("a", build=build).judge(known) for build in ("current", "bug:y")] == ["back", "known"]
+
+
+def test_fixed_failure_fails_the_night_even_as_a_symptom_that_a_known_entry_lists(tmp_path):
+    fixed = KnownFailure(TWO_HOLDERS.rule, status=FIXED, faults=("power",))
+    write_known_failures(tmp_path / "known.toml", [KnownFailure(LOST, also=(fixed.signature,)), fixed])
+    assert run_night(tmp_path, Run("kill", LOSS, TWO_HOLDERS)).outcome == "pass"
+    report = run_night(tmp_path, Run("power", LOSS, TWO_HOLDERS))
+    assert report.outcome == "violation"
+    assert [group.status for group in summarize_failure_groups(report)] == ["back", "known"]
+    assert 'failures="1"' in (report.folder / "junit.xml").read_text()
+
+
+def test_triage_lists_a_symptom_in_its_first_night(tmp_path, capsys):
+    for expected in ([TWO_HOLDERS.rule], []):
+        run_night(tmp_path, Run("kill", LOSS, TWO_HOLDERS))
+        triage(tmp_path, json=True)
+        assert [each["signature"] for each in json.loads(capsys.readouterr().out)["new_symptoms"]] == expected
+
+
+def test_misspelled_conditions_get_warnings(tmp_path, capsys):
+    write_known_failures(tmp_path / "known.toml", [KnownFailure(LOST, requests=("raed",), faults=("powr", "pause"))])
+    run_night(tmp_path, POWER_LOSS)
+    triage(tmp_path)
+    assert " ".join(capsys.readouterr().err.split()).count("did you mean") == 2
+
+
+def test_runs_get_the_known_failures_of_their_store(tmp_path, monkeypatch):
+    write_known_failures(
+        tmp_path / "known.toml", [POWER_MARK, KnownFailure("kv: exit"), KnownFailure("a", status=FIXED)]
+    )
+    received = []
+
+    def run_plan(plan, progress, argv, _command, known):
+        received.extend(known)
+        return FakeRunner()(plan, progress, argv)
+
+    monkeypatch.setattr(jobs, "run_plan", run_plan)
+    run_fake_campaign(tmp_path, None, Campaign("x", (Matrix(seeds="1"),)))
+    assert received == [Failure(LOST, POWER_MARK.conditions)]
