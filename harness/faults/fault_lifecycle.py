@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.recording.recorder import StepRecorder
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.units import SECOND
 
@@ -78,6 +79,7 @@ class FaultLifecycle:
         self._heal_requested = threading.Event()
         self._is_abandoned = False
         self._on_progress = on_progress
+        self.steps = StepRecorder(time.monotonic_ns, lambda record: self.report_phase(FaultPhase.STEP, **record))
         self._phase_on_error = FaultPhase.FAILED
 
     def request_heal(self, *, abandon: bool = False) -> None:
@@ -94,11 +96,6 @@ class FaultLifecycle:
 
     def report_phase(self, phase: FaultPhase, **evidence: Any) -> None:
         self._on_progress(self.fault.id, phase, self.resolved, evidence)
-
-    def report_step(self, action: str, nodes: Sequence[ClusterNode]) -> None:
-        """Reports that a multi-step fault has killed, started, paused or resumed nodes, for the report's timeline."""
-        if nodes:
-            self.report_phase(FaultPhase.STEP, action=action, nodes=[node.name for node in nodes])
 
     def wait_for_heal_request(self, timeout_seconds: float | None = None) -> bool:
         """Waits until `request_heal` is called to end the fault. Returns False if the timeout expires first."""

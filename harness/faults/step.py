@@ -12,6 +12,7 @@ from enum import StrEnum
 import msgspec
 
 from splitbrain.harness.cluster import Edge
+from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard
 from splitbrain.harness.util.text import join_with_and
 
 
@@ -20,7 +21,7 @@ class Effect(StrEnum):
 
     KILL = "killed"
     POWER_CUT = "power cut"
-    RESTARTS = "restarts"  # several, at times that were not recorded
+    RESTARTS = "restarts"  # several, at times that an earlier release did not record
     PAUSE = "paused"
     CUT_OFF = "cut off"
     BAD_LINKS = "bad links"  # Messages are delayed, duplicated, or lost at times.
@@ -31,6 +32,9 @@ class Effect(StrEnum):
     CLOCK = "clock skew"
     ADMIN = "admin request"
     CUSTOM = "custom fault"
+
+
+PREDICATES = {Effect.KILL: "was killed", Effect.POWER_CUT: "lost power", Effect.PAUSE: "was paused"}
 
 
 class FaultStep(msgspec.Struct, frozen=True):
@@ -44,7 +48,9 @@ class FaultStep(msgspec.Struct, frozen=True):
     # The files that lost data, by node. A node is left out if its losses were not recorded.
     lost_files: dict[str, list[str]] = {}
     crash_point: str | None = None
-    is_graceful: bool = False  # for KILL and RESTARTS: the nodes were asked to stop, and none had to be killed
+    is_graceful: bool = False  # for KILL: the nodes were only asked to stop
+    # Of the lost files, those that ext4 would probably have kept, by node and path.
+    safeguards: dict[str, dict[str, Ext4Safeguard]] = {}
 
     @property
     def takes_nodes_down(self) -> bool:

@@ -269,6 +269,7 @@ class SimulatedCluster:
         self._run_guarded(lambda: FAULT_TYPES[fault.family].simulated.inject(self._ctx, injected))
         listener.coverage.on_fault_injected(injected)
         listener.reports.append(FaultProgress(fault.id, FaultPhase.INSTALLED, now_ns, resolved))
+        self._report_steps()
 
     def heal(self, fault: str) -> None:
         listener, now_ns = self._listener, self.scheduler.now_ns
@@ -279,6 +280,7 @@ class SimulatedCluster:
         # its waiting messages as soon as it is resumed.
         self._run_guarded(lambda: evidence.update(implementation.heal(self._ctx, active)))
         listener.coverage.on_fault_healed(active, evidence)
+        self._report_steps()
         effect_phase = FaultPhase.TOOK_EFFECT if any(evidence.values()) else FaultPhase.NO_EFFECT
         for phase in (effect_phase, FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED):
             listener.reports.append(FaultProgress(fault, phase, now_ns, {}, evidence))
@@ -299,8 +301,13 @@ class SimulatedCluster:
                     f" and {EXTRA_EVENTS_PER_OPERATION} for each of its operations"
                 )
                 listener.report_violation(InvariantViolation("bounded-messages", message, ""))
+        self._report_steps()
         reports, listener.reports = listener.reports, []
         return reports
+
+    def _report_steps(self) -> None:
+        self._listener.reports.extend(self._ctx.step_reports)
+        self._ctx.step_reports.clear()
 
     def close(self) -> None:
         """Saves the nodes' event logs. A simulated cluster has no other resources to release."""

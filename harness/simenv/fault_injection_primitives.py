@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
-from splitbrain.harness.cluster import Edge, Fault, LeaderHistory
+from splitbrain.harness.cluster import Edge, Fault, FaultProgress, LeaderHistory
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.simenv.clients import SimulatedClient
 from splitbrain.harness.simenv.file_system import SimulatedFiles
@@ -66,6 +66,8 @@ class SimulatedFaultContext:
     membership_change_count: int = 0
     power_cut_rngs: dict[str, Random] = field(default_factory=dict)
     builds: Mapping[str, tuple[Sequence[Build], Sequence[Build]]] = field(default_factory=dict)
+    # Steps wait here until a poll ends for another reason, so that recording them cannot change the run.
+    step_reports: list[FaultProgress] = field(default_factory=list)
 
     def links_for_edges(self, edges: Sequence[Edge], *, clients_only: bool = False) -> list[SimulatedLink]:
         """Returns the links for these (source, destination) pairs. `clients_only` omits the links for Raft messages."""

@@ -13,6 +13,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.nodes.cluster_node import JOINING_NODE, PRIMARY_BUILD, ClusterNode
 
 ANY_CONFIGURATION_INDEX = -1
@@ -83,6 +84,7 @@ class Reconfiguration:
             if is_member and node.is_retired:
                 self._start_as_new_member(node)
             elif not is_member and not node.is_retired:
+                self._lifecycle.steps.begin(Effect.KILL, [name], f"{name} was taken down and wiped after its removal")
                 node.retire()
                 self.deleted_file_count += node.wipe_data()
                 self._start_counts_before_join[name] = node.start_count
@@ -106,6 +108,7 @@ class Reconfiguration:
             node.runtime.set_program(program)
             node.program_variant = PRIMARY_BUILD
             node.is_retired = False
+        self._lifecycle.steps.end_downtime([node.name])
 
 
 def would_wipe_second_node(ctx: FaultContext, leaving: Collection[str]) -> bool:

@@ -65,7 +65,8 @@ def _run_real_replacement(lifecycle: FaultLifecycle, ctx: FaultContext, targets:
         else:
             deleted_file_count = reconfiguration.deleted_file_count
             if not node.is_retired:
-                deleted_file_count = _restart_with_empty_disk(ctx, node)
+                with lifecycle.steps.record_restart(node.name):
+                    deleted_file_count = _restart_with_empty_disk(ctx, node)
             lifecycle.report_phase(FaultPhase.TOOK_EFFECT, **removal_evidence, files_gone=deleted_file_count)
         lifecycle.wait_for_heal_request()
 

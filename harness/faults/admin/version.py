@@ -30,6 +30,7 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
+from splitbrain.harness.faults.recording.recorder import make_simulated_recorder
 from splitbrain.harness.nodes.cluster_node import OTHER_BUILD, PRIMARY_BUILD, ClusterNode
 from splitbrain.harness.simenv.fault_injection_primitives import (
     SimulatedFault,
@@ -40,6 +41,7 @@ from splitbrain.harness.simenv.fault_injection_primitives import (
 from splitbrain.harness.util.units import MILLISECOND
 
 TARGET_BY_KIND = {"upgrade": "all", "mixed": "minority", "downgrade": "all"}
+SWITCH_PREDICATE = "was killed for a change of build"
 VERSION_CHANGE_KINDS = tuple(TARGET_BY_KIND)
 POLL_INTERVAL_NS = 20 * MILLISECOND
 # The simulated time between the restarts of two consecutive nodes in a rolling upgrade or downgrade.
@@ -58,9 +60,9 @@ def _should_run_other_build(kind: str, *, runs_other_build: bool) -> bool:
     return kind == "upgrade"
 
 
-def _restart_with_build(ctx: FaultContext, node: ClusterNode, program_variant: str) -> None:
+def _restart_with_build(lifecycle: FaultLifecycle, ctx: FaultContext, node: ClusterNode, program_variant: str) -> None:
     program = ctx.get_program(node.name, program_variant)
-    with node.kill_then_restart():
+    with lifecycle.steps.record_restart(node.name, SWITCH_PREDICATE), node.kill_then_restart():
         node.runtime.set_program(program)
         node.program_variant = program_variant
 
@@ -75,7 +77,7 @@ def _run_real_version_change(lifecycle: FaultLifecycle, ctx: FaultContext, targe
 
     def switch_build_and_await_serving(node: ClusterNode) -> None:
         use_other_build = _should_run_other_build(kind, runs_other_build=node.program_variant == OTHER_BUILD)
-        _restart_with_build(ctx, node, OTHER_BUILD if use_other_build else PRIMARY_BUILD)
+        _restart_with_build(lifecycle, ctx, node, OTHER_BUILD if use_other_build else PRIMARY_BUILD)
         new_variants[node.name] = node.program_variant
         while not node.is_serving:
             lifecycle.sleep_ns(POLL_INTERVAL_NS)
@@ -90,7 +92,7 @@ def _run_real_version_change(lifecycle: FaultLifecycle, ctx: FaultContext, targe
     def revert_mixed_builds() -> None:
         if kind == "mixed":
             for node in nodes:
-                _restart_with_build(ctx, node, old_variants[node.name])
+                _restart_with_build(lifecycle, ctx, node, old_variants[node.name])
 
     if not any(node.is_serving for node in nodes):
         raise TargetsDownError
@@ -104,7 +106,7 @@ def _run_real_version_change(lifecycle: FaultLifecycle, ctx: FaultContext, targe
 
 
 def _inject_simulated_version_change(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
-    active.saved_state["changed"] = 0
+    active.saved_state.update(changed=0, steps=make_simulated_recorder(ctx, active.fault.id))
     order = [node for node in active.fault.parameters["order"] if node in active.nodes]
     _switch_next_simulated_node(ctx, (active, order))
 
@@ -121,20 +123,21 @@ def _switch_next_simulated_node(ctx: SimulatedFaultContext, fault_and_nodes: tup
         return
     node = remaining[0]
     if ctx.hosts[node].up and not ctx.down_reasons.setdefault(node, []):
-        _switch_simulated_build(ctx, node, active.fault.kind)
+        _switch_simulated_build(ctx, active, node)
         active.saved_state["changed"] += 1
         remaining = remaining[1:]
     next_ns = ctx.scheduler.now_ns + SIMULATED_SWITCH_INTERVAL_NS
     ctx.scheduler.call_at(next_ns, _switch_next_simulated_node, ctx, (active, remaining))
 
 
-def _switch_simulated_build(ctx: SimulatedFaultContext, node: str, kind: str) -> None:
+def _switch_simulated_build(ctx: SimulatedFaultContext, active: SimulatedFault, node: str) -> None:
     host = ctx.hosts[node]
     primary_builds, other_builds = ctx.builds[node]
-    use_other_build = _should_run_other_build(kind, runs_other_build=host.builds is not primary_builds)
-    kill_node(ctx, node, power_cut=False)
-    host.builds = other_builds if use_other_build else primary_builds
-    launch_node(ctx, node)
+    use_other_build = _should_run_other_build(active.fault.kind, runs_other_build=host.builds is not primary_builds)
+    with active.saved_state["steps"].record_restart(node, SWITCH_PREDICATE):
+        kill_node(ctx, node, power_cut=False)
+        host.builds = other_builds if use_other_build else primary_builds
+        launch_node(ctx, node)
 
 
 def _heal_simulated_version_change(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
@@ -143,7 +146,7 @@ def _heal_simulated_version_change(ctx: SimulatedFaultContext, active: Simulated
     if active.fault.kind == "mixed":
         for node in active.nodes[:switched_count]:
             if ctx.hosts[node].up:
-                _switch_simulated_build(ctx, node, "mixed")
+                _switch_simulated_build(ctx, active, node)
     return {"changed": switched_count}
 
 

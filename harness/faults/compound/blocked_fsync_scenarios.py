@@ -28,6 +28,7 @@ from splitbrain.harness.faults.compound.leader_election_scenarios import UPDATES
 from splitbrain.harness.faults.compound.real import RealControls, get_real_node_controller
 from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_followers
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
+from splitbrain.harness.faults.step import Effect
 
 # How long a cut-off leader is left running, so that it appends entries that it can never commit. The value is a
 # fraction of the leader failover time, and amounts to just under one election timeout.
@@ -240,11 +241,12 @@ async def fail_all_disks_then_cut_power(script: Script) -> None:
     """
     script.controls.prepare_power_cut(script.nodes)
     await script.wait_for_updates()
+    step = script.controls.steps.begin(Effect.DISK_ERROR, script.nodes, "the syncs of all nodes began to fail")
     injection = inject_fsync_errors(
         get_real_node_controller(script), script.nodes, script.rng.choice((errno.EIO, errno.ENOSPC))
     )
     failure = script.track_injection(
-        injection, "made the syncs of all nodes fail", "cut the power of all nodes and started them"
+        step, injection, "made the syncs of all nodes fail", "cut the power of all nodes and started them"
     )
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, script.failover_seconds)
     script.undo(failure)

@@ -23,6 +23,7 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import (
     NoLeaderError,
     Script,
 )
+from splitbrain.harness.faults.step import Effect
 
 ANY_CALL = TrapSpec(TrapMode.BEFORE)
 ANY_SYNC = TrapSpec(TrapMode.BEFORE, pattern="sync *")
@@ -60,12 +61,13 @@ class SyncBlocker:
         self._script, self._trap = script, trap
         self._disks = get_real_node_controller(script).ctx.disks
         self._has_ever_blocked = False
+        step = script.controls.steps.begin(Effect.SLOWDOWN, [node], f"the disk of {node} was held")
         self._disks.arm_trap(node, trap)
         injection = Injection(
             "held sync", partial(self._disks.disarm_trap, node), lambda: self._has_ever_blocked or None
         )
         self.active_injection = script.track_injection(
-            injection, f"began to hold the disk of {node}", f"released the disk of {node}"
+            step, injection, f"began to hold the disk of {node}", f"released the disk of {node}"
         )
 
     def is_node_blocked(self) -> bool:
@@ -82,7 +84,7 @@ class SyncBlocker:
         self._disks.arm_trap(self.node, self._trap)
 
     def record_blocked_point(self) -> None:
-        self._script.record_step(f"{self.node} waits before `{self.blocked_point}`")
+        self._script.record_line(f"{self.node} waits before `{self.blocked_point}`")
 
 
 class CampaignBlocker(SyncBlocker):
@@ -210,9 +212,9 @@ async def release_syncs_one_by_one_until_elected(script: Script, blockers: Seque
         # A node may have sent messages just before its sync was blocked. The sleep lets those messages arrive.
         await script.sleep(TRAP_POLL_SECONDS if release_queue else LEADER_POLL_SECONDS / 2)
         if leader := script.current_leader(list(blocker_by_node)):
-            script.record_step(f"{leader} leads")
+            script.record_line(f"{leader} leads")
             return blocker_by_node[leader]
         if release_queue:
             release_queue.pop(0).advance_to_next_call()
-    script.record_step(f"no leader appeared within {timeout_seconds:.3g} s")
+    script.record_line(f"no leader appeared within {timeout_seconds:.3g} s")
     raise NoLeaderError

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from splitbrain.harness.cluster import Edge
+from splitbrain.harness.faults.recording.recorder import StepRecorder
 
 
 @dataclass(frozen=True)
@@ -18,6 +19,15 @@ class Injection:
     # `verify` checks whether the fault has taken effect. It returns None if that cannot be observed now.
     verify: Callable[[], bool | None]
 
+    def after_undo(self, callback: Callable[[], object]) -> Injection:
+        """Returns a copy whose undo ends by calling `callback`."""
+
+        def undo() -> None:
+            self.undo()
+            callback()
+
+        return Injection(self.mechanism, undo, self.verify)
+
 
 class ClusterControls(Protocol):
     """Lets a multi-step fault observe the cluster and inject single faults, such as kills and partitions.
@@ -25,6 +35,8 @@ class ClusterControls(Protocol):
     Its network faults affect only the traffic between nodes. Clients can still reach every node.
     """
 
+    # The controls record kills, power cuts and pauses, since they know which nodes ran. The script records the rest.
+    steps: StepRecorder
     has_leader: bool
     time_scale: float
     # This list holds the duration of each failover that compound faults have observed in this run.

@@ -18,7 +18,8 @@ from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, 
 from splitbrain.harness.faults.network.packets import add_impairment_or_roll_back
 from splitbrain.harness.faults.network.partition import select_initially_reachable_pairs
 from splitbrain.harness.faults.process.clock import FROZEN_RATE_PPM, call_on_each_process_clock
-from splitbrain.harness.faults.process.kill import await_exit_of_killed_nodes, kill_nodes_and_log_event
+from splitbrain.harness.faults.process.kill import await_exit_of_killed_nodes, kill_and_record_nodes
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.faults.storage.data_loss_limit import ONLY_ONE_DAMAGED_NODE
 from splitbrain.harness.faults.storage.power import mark_all_data_durable
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
@@ -44,6 +45,7 @@ class RealControls:
 
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
         self.lifecycle, self.ctx = lifecycle, ctx
+        self.steps = lifecycle.steps
         self.has_leader = bool(lifecycle.resolved["leader"])
         self.time_scale = lifecycle.time_scale
         self.now_seconds = lifecycle.now_seconds
@@ -106,18 +108,18 @@ class RealControls:
         return Injection("delay", self._impair_links(pairs, {"delay": seconds, "jitter": 0.0}), verify_delay)
 
     def pause_node(self, node: str) -> Injection:
-        target = self.ctx.nodes[node]
-        paused = [target] if target.pause() else []
-        self.lifecycle.report_step("paused", paused)
+        target, since_ns = self.ctx.nodes[node], self.steps.now_ns()
+        paused = [node] if target.pause() else []
+        step = self.steps.begin(Effect.PAUSE, paused, since_ns=since_ns)
 
         def resume_node() -> None:
             target.resume()
-            self.lifecycle.report_step("resumed", paused)
+            self.steps.end(step)
 
         return Injection("pause", resume_node, lambda: target.runtime.is_stopped() if paused else None)
 
     def kill_nodes(self, nodes: Sequence[str]) -> Injection:
-        killed = self._kill_and_await_exit(nodes)
+        killed = self._kill_and_await_exit(nodes, Effect.KILL)
         undo = partial(self._restart_nodes, ClusterNode.start, killed)
         return Injection("kill", undo, partial(self._verify_nodes_dead, killed))
 
@@ -131,7 +133,7 @@ class RealControls:
             self.ctx.disks.cancel_power_cut(node)
 
     def cut_power(self, nodes: Sequence[str]) -> Injection:
-        killed = self._kill_and_await_exit(nodes)
+        killed = self._kill_and_await_exit(nodes, Effect.POWER_CUT)
 
         def drop_unsynced_data_and_start(node: ClusterNode) -> None:
             try:
@@ -167,16 +169,16 @@ class RealControls:
             return None
         return not any(reachable.values())
 
-    def _kill_and_await_exit(self, names: Sequence[str]) -> list[ClusterNode]:
+    def _kill_and_await_exit(self, names: Sequence[str], effect: Effect) -> list[ClusterNode]:
         """Kills the nodes and waits until they have exited. Returns the nodes that this fault must restart later."""
-        killed = kill_nodes_and_log_event(self.lifecycle, [self.ctx.nodes[name] for name in names])
+        killed = kill_and_record_nodes(self.lifecycle, [self.ctx.nodes[name] for name in names], effect)
         self.has_killed_nodes |= bool(killed)
         await_exit_of_killed_nodes(self.ctx, killed)
         return killed
 
     def _restart_nodes(self, start_node: Callable[[ClusterNode], None], nodes: Sequence[ClusterNode]) -> None:
         map_in_threads(start_node, nodes)
-        self.lifecycle.report_step("started", nodes)
+        self.steps.end_downtime([node.name for node in nodes])
 
     def _verify_nodes_dead(self, killed: Sequence[ClusterNode]) -> bool | None:
         if not killed:
@@ -242,7 +244,7 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
     has_changed_members = LEAVING in lifecycle.resolved
     if not script.verified and not controls.has_killed_nodes and not has_changed_members:
         reason = "the cluster did not reach the state that the compound fault needs"
-        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason, steps=script.steps)
+        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason, steps=script.lines)
         return
     # At least one step of this multi-step fault was injected. Report whether the injected steps took effect, even if
     # the later steps never ran.
@@ -255,9 +257,9 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
             evidence = reconfiguration.restore()
             return evidence if all(map(controls.is_serving, ctx.nodes)) else None
 
-        lifecycle.await_recovery(probe_recovery, reconfiguration.describe_state, steps=script.steps)
+        lifecycle.await_recovery(probe_recovery, reconfiguration.describe_state, steps=script.lines)
     else:
-        wait_until_nodes_serve_again(lifecycle, list(ctx.nodes.values()), steps=script.steps)
+        wait_until_nodes_serve_again(lifecycle, list(ctx.nodes.values()), steps=script.lines)
 
 
 def _compound_unsupported_reason(compound: CompoundFault, controls: RealControls) -> str | None:

@@ -17,6 +17,8 @@ from random import Random
 
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.faults.compound.fault_injection_interface import ClusterControls, Injection
+from splitbrain.harness.faults.recording.recorder import StepStart
+from splitbrain.harness.faults.step import Effect, find_most_affected_nodes, format_clause
 from splitbrain.harness.faults.targets import list_links_to_or_from_nodes
 from splitbrain.harness.util.text import join_with_and
 
@@ -57,16 +59,10 @@ class ActiveInjection:
     """A simple fault that a script has injected. Pass it to `Script.undo` to undo it before the script ends."""
 
     injection: Injection
-    undo_step: str
+    undo_line: str
     # These nodes are paused or down during the fault, so the script skips them when it looks for the leader.
     silenced_nodes: Sequence[str]
     isolated_nodes: Sequence[str] = ()
-
-
-def parse_script_step(line: str) -> tuple[float, str]:
-    """Splits an entry of `Script.steps` into the seconds since the start of the script, and the text."""
-    seconds, _, step = line.partition(" s: ")
-    return float(seconds), step
 
 
 @types.coroutine
@@ -85,13 +81,13 @@ class Script:
         fault: Fault,
         controls: ClusterControls,
         node_ids: Collection[str],
-        on_step: Callable[[str], None] = lambda _step: None,
+        on_line: Callable[[str], None] = lambda _line: None,
     ) -> None:
         self.controls = controls
-        self._on_step = on_step
+        self._on_line = on_line
         self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - not used for security
         self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
-        self.steps: list[str] = []
+        self.lines: list[str] = []
         # Maps each kind of fault that this script has checked, such as "partition", to whether it was seen to take
         # effect.
         self.verified: dict[str, bool] = {}
@@ -121,10 +117,10 @@ class Script:
         """Returns how long the script waits for a leader before it gives up."""
         return max(ELECTION_TIMEOUT_SECONDS * self.controls.time_scale, 3 * self.failover_seconds)
 
-    def record_step(self, step: str) -> None:
-        """Records a step. `harness/reports/steps/compound.py` must know the wording of each injection."""
-        self.steps.append(f"+{self.elapsed_seconds:.2f} s: {step}")
-        self._on_step(step)
+    def record_line(self, line: str) -> None:
+        """Tells the reader of the report what the script has done or seen."""
+        self.lines.append(f"+{self.elapsed_seconds:.2f} s: {line}")
+        self._on_line(line)
 
     def other_nodes(self, *excluded: str) -> list[str]:
         """Returns all nodes except the excluded ones, in the random order that was chosen for this fault."""
@@ -227,10 +223,10 @@ class Script:
         deadline = self.controls.now_seconds() + timeout_seconds
         while (leader := self.current_leader(among)) is None:
             if self.controls.now_seconds() >= deadline:
-                self.record_step(f"no leader appeared within {timeout_seconds:.3g} s")
+                self.record_line(f"no leader appeared within {timeout_seconds:.3g} s")
                 raise NoLeaderError
             await self.sleep(LEADER_POLL_SECONDS)
-        self.record_step(f"{leader} leads")
+        self.record_line(f"{leader} leads")
         return leader
 
     async def wait_for_stable_leader(self) -> str:
@@ -261,14 +257,20 @@ class Script:
             self.controls.failover_seconds.append(self.controls.now_seconds() - start_seconds)
         return successor
 
-    def track_injection(
-        self, injection: Injection, step: str, undo_step: str, silenced_nodes: Sequence[str] = ()
+    def track_injection(self, step: StepStart, injection: Injection, line: str, undo_line: str) -> ActiveInjection:
+        """Makes sure that a fault is undone, which ends its step. The step must have begun before the injection."""
+        return self._track(injection.after_undo(partial(self.controls.steps.end, step)), line, undo_line)
+
+    def _track(
+        self, injection: Injection, line: str, undo_line: str, silenced_nodes: Sequence[str] = ()
     ) -> ActiveInjection:
-        """Records a fault that has just been injected, and makes sure that it is undone."""
-        active = ActiveInjection(injection, undo_step, silenced_nodes)
+        active = ActiveInjection(injection, undo_line, silenced_nodes)
         self._active_injections.append(active)
-        self.record_step(step)
+        self.record_line(line)
         return active
+
+    def _begin_network_step(self, effect: Effect, edges: Sequence[Edge], text: str) -> StepStart:
+        return self.controls.steps.begin(effect, find_most_affected_nodes(edges), text, links=edges)
 
     def undo(self, *injections: ActiveInjection) -> None:
         """Undoes the given faults, after checking that they took effect. Skips faults that were already undone."""
@@ -280,7 +282,7 @@ class Script:
                 self._verify_injection(active.injection)
             finally:
                 active.injection.undo()
-            self.record_step(active.undo_step)
+            self.record_line(active.undo_line)
 
     def undo_all(self) -> None:
         """Undoes all faults, the latest first, even if undoing one of them fails."""
@@ -303,40 +305,46 @@ class Script:
         Messages are held back instead of dropped, so that they arrive as soon as the isolation ends. Dropped messages
         would have to wait for TCP's retransmission, which can take as long as the isolation lasted.
         """
-        injection = self.controls.hold_messages(list_links_to_or_from_nodes(nodes, self.nodes), None)
-        active = self.track_injection(
-            injection, f"isolated {join_with_and(nodes)}", f"reconnected {join_with_and(nodes)}"
-        )
+        edges, names = list_links_to_or_from_nodes(nodes, self.nodes), join_with_and(nodes)
+        step = self.controls.steps.begin(Effect.CUT_OFF, nodes, format_clause(nodes, "was cut off"), links=edges)
+        injection = self.controls.hold_messages(edges, None)
+        active = self.track_injection(step, injection, f"isolated {names}", f"reconnected {names}")
         active.isolated_nodes = nodes
         return active
 
     def block_outgoing(self, node: str) -> ActiveInjection:
-        injection = self.controls.block_links(self.edges_from(node))
-        return self.track_injection(injection, f"cut the links from {node}", f"restored the links from {node}")
+        return self._block_links(self.edges_from(node), f"the links from {node}", "were cut")
 
     def block_incoming(self, node: str) -> ActiveInjection:
-        injection = self.controls.block_links(self.edges_to(node))
-        return self.track_injection(injection, f"cut the links to {node}", f"restored the links to {node}")
+        return self._block_links(self.edges_to(node), f"the links to {node}", "were cut")
 
     def block_link_between(self, first: str, second: str) -> ActiveInjection:
-        injection = self.controls.block_links([(first, second), (second, first)])
-        link = f"the link between {first} and {second}"
-        return self.track_injection(injection, f"cut {link}", f"restored {link}")
+        edges = [(first, second), (second, first)]
+        return self._block_links(edges, f"the link between {first} and {second}", "was cut")
+
+    def _block_links(self, edges: Sequence[Edge], links: str, predicate: str) -> ActiveInjection:
+        step = self._begin_network_step(Effect.CUT_OFF, edges, f"{links} {predicate}")
+        return self.track_injection(step, self.controls.block_links(edges), f"cut {links}", f"restored {links}")
 
     def hold_messages(self, edges: Sequence[Edge], window_seconds: float | None = None) -> ActiveInjection:
         messages = f"messages {self._describe_edges(edges)}"
+        step = self._begin_network_step(Effect.CUT_OFF, edges, f"{messages} were held")
         injection = self.controls.hold_messages(edges, window_seconds)
-        return self.track_injection(injection, f"held back {messages}", f"delivered the held {messages}")
+        return self.track_injection(step, injection, f"held back {messages}", f"delivered the held {messages}")
 
     def hold_connection(self, source: str, target: str) -> ActiveInjection:
         connection = f"connection from {source} to {target}"
+        step = self._begin_network_step(Effect.BAD_LINKS, [(source, target)], f"one {connection} was held")
         injection = self.controls.hold_connection((source, target))
-        return self.track_injection(injection, f"held back one {connection}", f"delivered the held {connection}")
+        return self.track_injection(step, injection, f"held back one {connection}", f"delivered the held {connection}")
 
     def delay_messages(self, edges: Sequence[Edge], seconds: float) -> ActiveInjection:
         messages, duration = f"messages {self._describe_edges(edges)}", f"{seconds * 1000:.0f} ms"
+        step = self._begin_network_step(Effect.BAD_LINKS, edges, f"{messages} were delayed by {duration}")
         injection = self.controls.delay_messages(edges, seconds)
-        return self.track_injection(injection, f"delayed {messages} by {duration}", f"ended the delay of {messages}")
+        return self.track_injection(
+            step, injection, f"delayed {messages} by {duration}", f"ended the delay of {messages}"
+        )
 
     def slow_down_links(self) -> ActiveInjection:
         """Delays each round trip between nodes by about one heartbeat interval, which slows down replication.
@@ -344,20 +352,23 @@ class Script:
         The delay is kept this short because longer delays often cause split votes.
         """
         seconds = SLOW_LINK_SHARE * self.failover_seconds
+        duration = f"{seconds * 1000:.0f} ms"
+        step = self._begin_network_step(Effect.BAD_LINKS, self.all_edges(), f"all round trips took {duration} longer")
         injection = self.controls.delay_messages(list(combinations(self.nodes, 2)), seconds)
-        return self.track_injection(
-            injection, f"slowed all round trips by {seconds * 1000:.0f} ms", "ended the slowdown"
-        )
+        return self.track_injection(step, injection, f"slowed all round trips by {duration}", "ended the slowdown")
 
     async def delay_responses(self, leader: str, step_count: int) -> ActiveInjection:
         """Gradually increases the delay of the messages to the leader. A sudden long delay would make it step down."""
         step_seconds = DELAY_STEP_SHARE * self.failover_seconds
         undos = ExitStack()
+        limit = f"up to {step_count * step_seconds * 1000:.0f} ms"
+        text = f"messages to {leader} were delayed by {limit}"
         # Do not measure whether the messages really are delayed. That would mean waiting for a delayed packet, which
         # would hold up the rest of the fault.
         active = self.track_injection(
+            self._begin_network_step(Effect.BAD_LINKS, self.edges_to(leader), text),
             Injection("growing delay", undos.close, lambda: None),
-            f"began to delay messages to {leader}, by up to {step_count * step_seconds * 1000:.0f} ms",
+            f"began to delay messages to {leader}, by {limit}",
             f"ended the delay of messages to {leader}",
         )
         for _ in range(step_count):
@@ -366,10 +377,10 @@ class Script:
         return active
 
     def pause(self, node: str) -> ActiveInjection:
-        return self.track_injection(self.controls.pause_node(node), f"paused {node}", f"resumed {node}", [node])
+        return self._track(self.controls.pause_node(node), f"paused {node}", f"resumed {node}", [node])
 
     def kill(self, *nodes: str) -> ActiveInjection:
-        return self.track_injection(
+        return self._track(
             self.controls.kill_nodes(nodes), f"killed {join_with_and(nodes)}", f"started {join_with_and(nodes)}", nodes
         )
 
@@ -379,37 +390,45 @@ class Script:
         Call `controls.prepare_power_cut` beforehand. Otherwise the most recent unsynced writes may survive.
         """
         injection = self.controls.cut_power(nodes)
-        return self.track_injection(
+        return self._track(
             injection, f"cut the power of {join_with_and(nodes)}", f"started {join_with_and(nodes)}", nodes
         )
 
     def stop_clock(self, node: str) -> ActiveInjection:
+        step = self.controls.steps.begin(Effect.CLOCK, [node], f"the monotonic clock of {node} was stopped")
         injection = self.controls.stop_clock(node)
         return self.track_injection(
-            injection, f"stopped the monotonic clock of {node}", f"corrected the clock of {node}"
+            step, injection, f"stopped the monotonic clock of {node}", f"corrected the clock of {node}"
         )
 
     def set_wall_clock_back(self, node: str, seconds: float) -> ActiveInjection:
+        clock, shift = f"the wall clock of {node}", f"back by {seconds:g} s"
+        step = self.controls.steps.begin(Effect.CLOCK, [node], f"{clock} was set {shift}")
         injection = self.controls.set_wall_clock_back(node, seconds)
-        step = f"set the wall clock of {node} back by {seconds:g} s"
-        return self.track_injection(injection, step, f"corrected the clock of {node}")
+        return self.track_injection(step, injection, f"set {clock} {shift}", f"corrected the clock of {node}")
 
     def request_transfer(self, leader: str, heir: str) -> None:
+        self._record_request(leader, f"hand over to {heir}")
         injection = self.controls.request_transfer(leader, heir)
-        self.track_injection(injection, f"asked {leader} to hand over to {heir}", "stopped waiting for the transfer")
+        self._track(injection, f"asked {leader} to hand over to {heir}", "stopped waiting for the transfer")
 
     def remove_member(self, node: str) -> ActiveInjection:
-        return self.track_injection(
-            self.controls.remove_member(node), f"began to remove {node}", f"began to add {node}"
-        )
+        step = self.controls.steps.begin(Effect.ADMIN, [node], f"{node} was asked to leave the cluster")
+        injection = self.controls.remove_member(node)
+        injection = injection.after_undo(partial(self._record_request, node, "join the cluster again"))
+        return self.track_injection(step, injection, f"began to remove {node}", f"began to add {node}")
+
+    def _record_request(self, node: str, request: str) -> None:
+        steps = self.controls.steps
+        steps.end(steps.begin(Effect.ADMIN, [node], f"{node} was asked to {request}"))
 
     async def wait_for_voters(self, voters: Sequence[str]) -> None:
         """Waits for the end of a change of members. Raises `ScriptAbortedError` after a timeout."""
         is_complete = partial(self.controls.has_voters, voters)
         if not await self.wait_until(is_complete, self.election_timeout_seconds, LEADER_POLL_SECONDS):
-            self.record_step("the change of members was not completed in time")
+            self.record_line("the change of members was not completed in time")
             raise ScriptAbortedError
-        self.record_step(f"the voters are {join_with_and(sorted(voters))}")
+        self.record_line(f"the voters are {join_with_and(sorted(voters))}")
 
     def _describe_edges(self, edges: Sequence[Edge]) -> str:
         if set(edges) == set(self.all_edges()):

@@ -6,7 +6,7 @@ A simulated fault always ends at its planned time, so a script that takes longer
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from splitbrain.harness.cluster import Edge, Fault
@@ -23,6 +23,8 @@ from splitbrain.harness.faults.network.partition import PARTITION
 from splitbrain.harness.faults.process.clock import CLOCK, FROZEN_RATE_PPM
 from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.process.pause import PAUSE
+from splitbrain.harness.faults.recording.recorder import make_simulated_recorder
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.faults.storage.power import POWER
 from splitbrain.harness.simenv.admin_requests import is_leader
 from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
@@ -40,6 +42,7 @@ class SimulatedControls:
 
     def __init__(self, ctx: SimulatedFaultContext, fault: Fault) -> None:
         self._ctx, self._compound_fault = ctx, fault
+        self.steps = make_simulated_recorder(ctx, fault.id)
         self._highest_commit_index = 0
         if not ctx.failover_seconds:
             ctx.failover_seconds.append(TYPICAL_FAILOVER_SECONDS)
@@ -81,16 +84,17 @@ class SimulatedControls:
         return self._inject_simple_fault(DELAY, edges=edges, delay_ms=round(seconds * 1000), jitter_ms=0)
 
     def pause_node(self, node: str) -> Injection:
-        return self._inject_simple_fault(PAUSE, [node])
+        step = self.steps.begin(Effect.PAUSE, [node] if self.is_serving(node) else [])
+        return self._inject_simple_fault(PAUSE, [node]).after_undo(partial(self.steps.end, step))
 
     def kill_nodes(self, nodes: Sequence[str]) -> Injection:
-        return self._inject_simple_fault(KILL, nodes)
+        return self._take_down(KILL, Effect.KILL, nodes)
 
     def prepare_power_cut(self, nodes: Sequence[str]) -> None:
         """Does nothing, because a simulated disk always tracks which writes have been synced."""
 
     def cut_power(self, nodes: Sequence[str]) -> Injection:
-        return self._inject_simple_fault(POWER, nodes)
+        return self._take_down(POWER, Effect.POWER_CUT, nodes)
 
     def stop_clock(self, node: str) -> Injection:
         return self._inject_simple_fault(CLOCK, [node], rate_ppm=FROZEN_RATE_PPM)
@@ -109,6 +113,12 @@ class SimulatedControls:
         cores = [host.core for host in self._ctx.hosts.values() if is_leader(host)]
         committed = [core.configuration for core in cores if core.configured_at <= core.commit]
         return any(set(configuration.voters) == set(voters) and not configuration.old for configuration in committed)
+
+    def _take_down(self, fault_type: FaultType, effect: Effect, nodes: Sequence[str]) -> Injection:
+        self.steps.begin(
+            effect, [node for node in nodes if self.is_serving(node) or node in self._ctx.starting_since_ns]
+        )
+        return self._inject_simple_fault(fault_type, nodes).after_undo(partial(self.steps.end_downtime, nodes))
 
     def _inject_simple_fault(
         self, fault_type: FaultType, nodes: Sequence[str] = (), edges: Sequence[Edge] = (), **parameters: Any
@@ -157,4 +167,4 @@ def end_simulated_compound_fault(_ctx: SimulatedFaultContext, active_fault: Simu
     active_fault.saved_state["coroutine"].close()
     script: Script = active_fault.saved_state["script"]
     script.undo_all()
-    return {"steps": script.steps} if script.took_effect else {}
+    return {"steps": script.lines} if script.took_effect else {}

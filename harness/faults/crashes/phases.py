@@ -20,9 +20,13 @@ from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.crashes.records import CrashParameters
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
-from splitbrain.harness.faults.process.kill import await_exit_of_killed_nodes, kill_nodes_and_log_event
+from splitbrain.harness.faults.process.kill import (
+    await_exit_of_killed_nodes,
+    kill_and_record_nodes,
+    start_killed_nodes,
+)
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.util.threads import map_in_threads
 
 POLL_INTERVAL_SECONDS = 0.02
 # The number of acknowledged updates that show that the cluster still works after nodes were killed or started.
@@ -162,15 +166,17 @@ class CrashScript:
         lagging = others[: self._minority_size]
         self.kill_nodes(lagging)
         self.await_updates()
+        steps = self._lifecycle.steps
+        since_ns = steps.now_ns()
         paused = [node for node in others[-self._minority_size :] if node.pause()]
-        self._lifecycle.report_step("paused", paused)
+        pause = steps.begin(Effect.PAUSE, [node.name for node in paused], since_ns=since_ns)
         try:
             self.start_nodes(lagging)
             self.wait_until(lambda: self._find_leader() is not None or self.victim.is_down, STEP_TIMEOUT_SECONDS)
         finally:
             for node in paused:
                 node.resume()
-            self._lifecycle.report_step("resumed", paused)
+            steps.end(pause)
         self.await_updates(UPDATES_AS_LEADER)
 
     def is_worth_continuing(self) -> bool:
@@ -185,8 +191,10 @@ class CrashScript:
     def start_all_killed_nodes(self) -> None:
         self.start_nodes(list(self._ever_killed.values()))
 
-    def kill_nodes(self, nodes: Sequence[ClusterNode]) -> None:
-        killed = kill_nodes_and_log_event(self._lifecycle, nodes)
+    def kill_nodes(
+        self, nodes: Sequence[ClusterNode], effect: Effect = Effect.KILL, text: str = "", crash_point: str | None = None
+    ) -> None:
+        killed = kill_and_record_nodes(self._lifecycle, nodes, effect, text, crash_point)
         for node in killed:
             self._ever_killed[node.name] = node
             self._awaiting_start.add(node.name)
@@ -196,8 +204,7 @@ class CrashScript:
         """Starts the given nodes. Skips any node that this fault has not killed, or has already restarted."""
         down_nodes = [node for node in nodes if node.name in self._awaiting_start]
         self._awaiting_start -= {node.name for node in down_nodes}
-        map_in_threads(ClusterNode.start, down_nodes)
-        self._lifecycle.report_step("started", down_nodes)
+        start_killed_nodes(self._lifecycle, down_nodes)
 
     def await_updates(self, count: int = FEW_UPDATES, unless: Callable[[], bool] = lambda: False) -> bool:
         """Waits until the cluster has acknowledged `count` more updates. Returns False if the wait times out."""

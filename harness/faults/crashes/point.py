@@ -26,6 +26,7 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
+from splitbrain.harness.faults.process.kill import try_kill_node
 from splitbrain.harness.simenv.admin_requests import is_leader, request_leadership_transfer, request_snapshot
 from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, launch_node
 from splitbrain.harness.simenv.host import SimulatedFailpoint
@@ -91,8 +92,10 @@ def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
         # The only way to disarm a failpoint is to restart the node. Skip the restart if the failpoint has already
         # stalled the node: a failpoint fires only once, so it is no longer armed.
         if not has_stalled:
+            try_kill_node(lifecycle, node)
             with node.kill_then_restart():
                 node.forbid_exit(lifecycle.fault.id)
+            lifecycle.steps.end_downtime([node.name])
         node.forbid_exit(lifecycle.fault.id)
 
     with lifecycle.heal_on_exit(disarm_failpoint):

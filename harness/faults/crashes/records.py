@@ -132,7 +132,7 @@ def describe_crashes(node: str, parameters: Mapping[str, Any]) -> str | None:
     if not crashes:
         return None
     verb = KIND_DESCRIPTIONS.get(parse_fault_kind_from_crash_method(crashes[0].method), "crashed")
-    return f"{node} {verb} {', and again '.join(map(_describe_crash_location, crashes))}"
+    return f"{node} {verb} {', and again '.join(map(describe_crash_location, crashes))}"
 
 
 def format_crash_label(parameters: Mapping[str, Any]) -> str | None:
@@ -143,7 +143,7 @@ def format_crash_label(parameters: Mapping[str, Any]) -> str | None:
     return ", then ".join(labels) or None
 
 
-def _describe_crash_location(crash: Crash) -> str:
+def describe_crash_location(crash: Crash) -> str:
     call, _, path = crash.point.partition(" ")
     preposition = crash.method.rpartition(" ")[2]
     if preposition == "in":

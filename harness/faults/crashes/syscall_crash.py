@@ -28,13 +28,17 @@ from splitbrain.harness.faults.crashes.phases import (
     CrashScript,
 )
 from splitbrain.harness.faults.crashes.records import (
+    KIND_DESCRIPTIONS,
     Crash,
     CrashEvidence,
     CrashParameters,
+    describe_crash_location,
     encode_crashes_as_fault_parameters,
     parse_crashes_from_fault_parameters,
 )
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
+from splitbrain.harness.faults.recording.recorder import StepStart
+from splitbrain.harness.faults.step import PREDICATES, Effect
 from splitbrain.harness.faults.storage.records import PowerCutParameters, parse_losses
 
 CRASH_METHODS = {
@@ -120,6 +124,8 @@ class CrashSeries:
         # The file system calls that the node makes during a normal startup. They do not trigger a crash until the node
         # accepts connections. Otherwise the node would crash during startup, earlier than planned.
         self._startup_points: frozenset[str] = frozenset()
+        self._steps = lifecycle.steps
+        self._untrapped_ns = self._steps.now_ns()  # the latest time at which the trap is known not to have fired
 
     def run_first_crash(self, choice: CrashChoice) -> bool:
         """Crashes the node at one of the chosen file system calls, and returns whether the crash happened.
@@ -196,6 +202,7 @@ class CrashSeries:
 
         Returns the call at which the node was stopped, or None after a timeout.
         """
+        self._untrapped_ns = self._steps.now_ns()
         self._disks.arm_trap(self._victim.name, build_syscall_breakpoint_for_crash(choice, self._kind))
         timeout_seconds = MANY_UPDATES_TIMEOUT_SECONDS if self._is_pinned else ANY_POINT_TIMEOUT_SECONDS
         self._script.wait_until(self._has_trap_fired, timeout_seconds, scaled=False)
@@ -233,6 +240,7 @@ class CrashSeries:
         """
         node, script = self._victim.name, self._script
         self._startup_points = self._list_startup_points(choice.phase)
+        self._untrapped_ns = self._steps.now_ns()
         self._disks.arm_trap(node, build_syscall_breakpoint_for_crash(choice, self._kind, self._startup_points))
         if choice.phase in RESTART_PHASES:
             if swap_majority:
@@ -272,7 +280,7 @@ class CrashSeries:
 
         def has_caught_up_or_stopped() -> bool:
             nonlocal previous_state, polls_with_repeats, last_new_point_seconds
-            state = self._disks.trap_state(self._victim.name)
+            state = self._poll_trap()
             if len(state.seen) > len(previous_state.seen):
                 polls_with_repeats = 0
                 last_new_point_seconds = self._lifecycle.now_seconds()
@@ -298,13 +306,24 @@ class CrashSeries:
             # Ask the node to run the action, such as a compaction, from another thread. The request hangs as soon as
             # our breakpoint stops the node, and this thread must then be free to crash the node.
             run_action = partial(admin.run_maintenance_action, self._victim.name, action)
+            request = self._steps.begin(
+                Effect.ADMIN, [self._victim.name], f"{self._victim.name} was asked to run `{action}`"
+            )
             self._script.run_in_thread_until(run_action, self._has_trap_fired)
+            self._steps.end(request)
             if self._has_trap_fired():
                 return
         self._script.wait_until(self._has_trap_fired, BACKGROUND_MAINTENANCE_SECONDS, scaled=False)
 
     def _has_trap_fired(self) -> bool:
-        return self._disks.trap_state(self._victim.name).fired_at is not None
+        return self._poll_trap().fired_at is not None
+
+    def _poll_trap(self) -> TrapState:
+        now_ns = self._steps.now_ns()
+        state = self._disks.trap_state(self._victim.name)
+        if state.fired_at is None:
+            self._untrapped_ns = now_ns
+        return state
 
     def _withdraw_error_excuse(self) -> None:
         """Stops tolerating exits and logged errors from the node, because the planned I/O error never happened.
@@ -331,25 +350,40 @@ class CrashSeries:
         }
         lost = None
         if self._kind == "stall":
+            stall = self._begin_trap_step(Effect.SLOWDOWN, KIND_DESCRIPTIONS["stall"], crash)
             self._script.sleep(STALL_DURATION_SECONDS)
             self._disks.release_trap(self._victim.name)
+            self._steps.end(stall)
         else:
-            self._kill_trapped_victim(CRASH_METHODS[self._kind][crash.method])
+            self._kill_trapped_victim(crash)
             if self._kind != "kill":
                 lost = self._drop_unsynced_writes()
         self._lifecycle.report_phase(FaultPhase.TOOK_EFFECT, **msgspec.to_builtins(CrashEvidence(crash.point, lost)))
 
-    def _kill_trapped_victim(self, mode: TrapMode) -> None:
+    def _begin_trap_step(self, effect: Effect, predicate: str, crash: Crash) -> StepStart:
+        node = self._victim.name
+        text = f"{node} {predicate} {describe_crash_location(crash)}"
+        point = crash.point if self._kind in {"stall", "error"} else None  # Otherwise the kill that follows has it.
+        return self._steps.begin(effect, [node], text, since_ns=self._untrapped_ns, crash_point=point)
+
+    def _kill_trapped_victim(self, crash: Crash) -> None:
         script, victim = self._script, self._victim
+        mode, location = CRASH_METHODS[self._kind][crash.method], describe_crash_location(crash)
         if mode is TrapMode.AFTER:
             script.wait_until(
                 lambda: self._disks.trap_state(victim.name).has_stopped, SYSCALL_TIMEOUT_SECONDS, scaled=False
             )
         elif mode is TrapMode.FAIL:
+            error = self._begin_trap_step(Effect.DISK_ERROR, KIND_DESCRIPTIONS["error"], crash)
             script.wait_until(lambda: victim.is_down, ERROR_REACTION_SECONDS, scaled=False)
+            self._steps.end(error)
+            location = f"after it got an I/O error {location}"
         elif victim.is_serving:
+            freeze = self._begin_trap_step(Effect.SLOWDOWN, "was held", crash)
             script.sleep(DISK_FREEZE_SECONDS, scaled=False)
-        script.kill_nodes([victim])
+            self._steps.end(freeze)
+        effect = Effect.KILL if self._kind == "kill" else Effect.POWER_CUT
+        script.kill_nodes([victim], effect, f"{victim.name} {PREDICATES[effect]} {location}", crash.point)
         # If this fault has injected an I/O error, the node was allowed to exit in response. From now on, an unexpected
         # exit fails the run again.
         victim.forbid_exit(self._lifecycle.fault.id)

@@ -107,6 +107,12 @@ class _RealClockSkew:
         # A `strobe` fault switches a clock back and forth between double speed (+100 %) and standing still (-100 %).
         # This attribute is the sign of the current speed change. For all other clock faults, it stays 1.
         self._direction = 1
+        self.wall_seconds = lifecycle.fault.parameters.get("wall_ns", 0) / SECOND
+        self.shift = _describe_monotonic_skew("monotonic clock", lifecycle.fault)
+        if self.wall_seconds:
+            wall_shift = describe_wall_clock_shift(lifecycle.fault.kind, self.wall_seconds)
+            lifecycle.resolved["label_detail"] = wall_shift
+            self.shift = f"{wall_shift}; {self.shift}"
 
     def skew_new_processes(self) -> bool:
         """Skews the clocks of node processes that still have the true time, such as those that have just restarted.
@@ -151,7 +157,7 @@ class _RealClockSkew:
         offsets_ms = self.read_offsets_ms()
         if not offsets_ms or not all(offsets_ms.values()):
             return None
-        return {"ahead_ms": offsets_ms}
+        return {"shift": self.shift, "ahead_ms": offsets_ms}
 
     def probe_all_reset(self) -> Evidence | None:
         if any(self.read_offsets_ms().values()):
@@ -189,7 +195,8 @@ def _run_real_clock_skew(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
             FaultPhase.INSTALLED,
             mechanism="the clock functions in the memory of its processes are replaced",
             pids=sorted(skew.node_by_skewed_pid),
-            wall_clock_ahead_seconds=parameters.get("wall_ns", 0) / SECOND,
+            wall_clock_ahead_seconds=skew.wall_seconds,
+            shift=skew.shift,
         )
         if lifecycle.await_effect(skew.probe_all_skewed):
             while not lifecycle.wait_for_heal_request(parameters.get("period_ns", RESTART_POLL_INTERVAL_NS) / SECOND):
@@ -273,7 +280,16 @@ def _sample_clock_skew_variant(variant: str, rng: Random, _number: int) -> Sampl
 
 
 def _describe_clock_skew(fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
-    clock = f"the clock of {format_nodes(nodes)}"
+    return _describe_monotonic_skew(f"the clock of {format_nodes(nodes)}", fault)
+
+
+def describe_wall_clock_shift(kind: str, seconds: float) -> str:
+    amount = "1 day" if abs(seconds) == DAY_SECONDS else f"{abs(seconds):g} s"
+    shift = f"wall clock {amount} {'ahead' if seconds > 0 else 'behind'}"
+    return f"{shift}, on and off" if kind == STROBE else shift
+
+
+def _describe_monotonic_skew(clock: str, fault: Fault) -> str:
     if fault.kind == STROBE:
         return f"{clock} alternates between running fast and standing still"
     if jump_ns := fault.parameters.get("jump_ns"):

@@ -32,6 +32,7 @@ from splitbrain.harness.faults.fault_type import (
     copy_fault_without_parameters,
     format_fault_type_and_targets,
 )
+from splitbrain.harness.faults.step import PREDICATES, Effect, format_clause
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.simenv.fault_injection_primitives import (
     SimulatedFault,
@@ -57,6 +58,7 @@ def kill_and_restart_nodes(
     targets: FaultTargets,
     mechanism: str = "SIGKILL",
     while_down: Callable[[Collection[str]], Evidence] = lambda _nodes: {},
+    effect: Effect = Effect.KILL,
 ) -> None:
     """Kills the target nodes, and restarts them when the fault ends.
 
@@ -69,11 +71,10 @@ def kill_and_restart_nodes(
     killed_pids: dict[str, int] = {}
 
     def restart_killed_nodes() -> None:
-        # The nodes start in parallel, because a busy Docker daemon takes seconds for each container.
-        map_in_threads(ClusterNode.start, [node for node in nodes if node.name in killed_pids])
+        start_killed_nodes(lifecycle, [node for node in nodes if node.name in killed_pids])
 
     with lifecycle.heal_on_exit(restart_killed_nodes):
-        excused = _kill_once_running(lifecycle, nodes, killed_pids)
+        excused = _kill_once_running(lifecycle, nodes, killed_pids, effect)
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism, pids=dict(killed_pids))
         statuses = {node.name: node.await_exit() for node in nodes if node.name in killed_pids}
         survivors = ctx.find_kill_survivors([node for node in nodes if statuses.get(node.name) is not None])
@@ -88,7 +89,7 @@ def kill_and_restart_nodes(
             descriptions = {name: _describe_exit_status(status) for name, status in statuses.items()}
             lifecycle.report_phase(FaultPhase.TOOK_EFFECT, wait_status=descriptions, pids=dict(killed_pids), **evidence)
         else:
-            evidence = {"exit_status": statuses, "were_down": were_down}
+            evidence = {"exit_status": statuses, "were_down": were_down, **evidence}
             if survivors:
                 evidence["reason"] = f"{join_with_and(survivors)} still accepted connections: {UNMANAGED_PROCESSES}"
             lifecycle.report_phase(FaultPhase.NO_EFFECT, **evidence)
@@ -100,7 +101,7 @@ def kill_and_restart_nodes(
 
 
 def _kill_once_running(
-    lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], killed_pids: dict[str, int]
+    lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], killed_pids: dict[str, int], effect: Effect
 ) -> set[str]:
     """Kills the nodes, and records their process ids in `killed_pids`.
 
@@ -112,8 +113,10 @@ def _kill_once_running(
     fault was active, so that the caller does not report their exit as a bug.
     """
     excused: set[str] = set()
+    stagger_ns = lifecycle.fault.parameters.get("stagger_ns", 0)
 
     def kill_running_nodes() -> bool:
+        since_ns, killed = lifecycle.steps.now_ns(), []
         for node in nodes:
             # `may_exit` is True while another fault, such as a disk error, gives the node a valid reason to exit. That
             # fault can end at any moment, so read the flag both before and after the kill.
@@ -121,10 +124,13 @@ def _kill_once_running(
             if node.name in killed_pids or not (pid := node.kill_if_running()):
                 continue
             killed_pids[node.name] = pid
+            killed.append(node.name)
             if was_allowed_to_exit or node.may_exit:
                 excused.add(node.name)
             if len(killed_pids) < len(nodes):
-                lifecycle.sleep_ns(lifecycle.fault.parameters.get("stagger_ns", 0))
+                lifecycle.sleep_ns(stagger_ns)
+        manner = " one after another" if stagger_ns and len(killed) > 1 else ""
+        lifecycle.steps.begin(effect, killed, format_clause(killed, PREDICATES[effect] + manner), since_ns=since_ns)
         return len(killed_pids) == len(nodes)
 
     if not lifecycle.poll_until(kill_running_nodes) and not killed_pids:
@@ -163,15 +169,39 @@ def wait_for_killed_nodes_to_restart(
     lifecycle.await_recovery(probe_all_restarted, describe_restart_timeout, pids=new_pids)
 
 
-def kill_nodes_and_log_event(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
-    """Kills nodes for a multi-step fault, and logs the kill. Returns the nodes that the caller must restart."""
+def kill_and_record_nodes(
+    lifecycle: FaultLifecycle,
+    nodes: Sequence[ClusterNode],
+    effect: Effect = Effect.KILL,
+    text: str = "",
+    crash_point: str | None = None,
+) -> list[ClusterNode]:
+    """Kills nodes as one step of a fault. Returns the nodes that the caller must restart."""
+    since_ns = lifecycle.steps.now_ns()
+    killed = [node for node in nodes if node.kill_if_running()]
     # The caller must also restart nodes that exited because of a fault such as a disk error. It must not restart nodes
     # that exited unexpectedly, because the cluster does that automatically.
-    killed = [node for node in nodes if node.kill_if_running() or node.may_exit]
-    for node in killed:
+    down = [node for node in nodes if node in killed or node.may_exit]
+    for node in down:
         node.mark_down()
-    lifecycle.report_step("killed", killed)
-    return killed
+    hit = down if effect is Effect.POWER_CUT else killed  # A node that has exited can still lose its unsynced writes.
+    lifecycle.steps.begin(effect, [node.name for node in hit], text, since_ns=since_ns, crash_point=crash_point)
+    return down
+
+
+def try_kill_node(lifecycle: FaultLifecycle, node: ClusterNode) -> bool:
+    """Kills the node as one step of a fault. Returns False if it was not running."""
+    since_ns = lifecycle.steps.now_ns()
+    if not node.kill_if_running():
+        return False
+    lifecycle.steps.begin(Effect.KILL, [node.name], since_ns=since_ns)
+    return True
+
+
+def start_killed_nodes(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> None:
+    # The nodes start in parallel, because a busy Docker daemon takes seconds for each container.
+    map_in_threads(ClusterNode.start, nodes)
+    lifecycle.steps.end_downtime([node.name for node in nodes])
 
 
 def await_exit_of_killed_nodes(ctx: FaultContext, killed_nodes: Sequence[ClusterNode]) -> None:

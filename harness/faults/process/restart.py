@@ -31,6 +31,9 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
+from splitbrain.harness.faults.process.kill import start_killed_nodes, try_kill_node
+from splitbrain.harness.faults.recording.recorder import make_simulated_recorder
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.simenv.admin_requests import is_leader
 from splitbrain.harness.simenv.fault_injection_primitives import (
@@ -60,16 +63,14 @@ def _run_real_restarts(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fa
     kill_counts: Counter[str] = Counter()
 
     def restart_node(node: ClusterNode) -> None:
-        if not node.kill_if_running():
+        if not try_kill_node(lifecycle, node):
             return
-        lifecycle.report_step("killed", [node])
         try:
             if node.await_exit() is not None and not ctx.find_kill_survivors([node]):
                 kill_counts[node.name] += 1
             lifecycle.sleep_ns(DOWNTIME_NS)
         finally:
-            node.start()
-            lifecycle.report_step("started", [node])
+            start_killed_nodes(lifecycle, [node])
 
     lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=f"SIGKILL, and a start {DOWNTIME_NS / SECOND:g} s later")
     if fault.kind == "crash-loop":
@@ -117,7 +118,7 @@ def _restart_nodes_in_turn(
 
 
 def _inject_simulated_restarts(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
-    active.saved_state["deaths"] = 0
+    active.saved_state.update(deaths=0, steps=make_simulated_recorder(ctx, active.fault.id))
     _run_simulated_restart_round(ctx, (active, 0))
 
 
@@ -147,6 +148,7 @@ def _restart_simulated_node(ctx: SimulatedFaultContext, active: SimulatedFault, 
     if ctx.hosts[node].up and not ctx.down_reasons.setdefault(node, []):
         ctx.down_reasons[node].append(active.fault.id)
         active.saved_state["deaths"] += 1
+        active.saved_state["steps"].begin(Effect.KILL, [node])
         kill_node(ctx, node, power_cut=False)
         ctx.scheduler.call_at(ctx.scheduler.now_ns + DOWNTIME_NS, _end_simulated_downtime, ctx, (active, node))
 
@@ -157,6 +159,7 @@ def _end_simulated_downtime(ctx: SimulatedFaultContext, fault_and_node: tuple[Si
     down_reasons = ctx.down_reasons.get(node, [])
     if active.fault.id in down_reasons:
         down_reasons.remove(active.fault.id)
+        active.saved_state["steps"].end_downtime([node])
         if not down_reasons:
             launch_node(ctx, node)
 

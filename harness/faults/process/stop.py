@@ -30,14 +30,16 @@ from splitbrain.harness.faults.process.kill import (
     UNMANAGED_PROCESSES,
     heal_simulated_kill,
     inject_simulated_kill,
+    start_killed_nodes,
     wait_for_killed_nodes_to_restart,
 )
+from splitbrain.harness.faults.step import Effect, format_clause
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
 from splitbrain.harness.util.text import join_with_and
-from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
+DOWN_PHRASE = "was shut down"
 GRACE_SECONDS = 5.0
 EXIT_POLL_INTERVAL_NS = 20 * MILLISECOND
 
@@ -50,7 +52,7 @@ def _stop_and_restart_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, target
     def list_stopped_nodes() -> list[ClusterNode]:
         return [node for node in nodes if node.name in pids]
 
-    with lifecycle.heal_on_exit(lambda: map_in_threads(ClusterNode.start, list_stopped_nodes())):
+    with lifecycle.heal_on_exit(lambda: start_killed_nodes(lifecycle, list_stopped_nodes())):
         _signal_once_serving(lifecycle, nodes, pids)
         # The run's evaluation must decide which elections this fault has caused. Only elections after the last SIGTERM
         # count, so record how long ago that signal was sent.
@@ -79,9 +81,12 @@ def _signal_once_serving(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]
     """
 
     def signal_serving_nodes() -> bool:
+        since_ns = lifecycle.steps.now_ns()
         for node in nodes:
             if node.name not in pids and (pid := node.request_shutdown()):
                 pids[node.name] = pid
+        text = format_clause(list(pids), DOWN_PHRASE)
+        lifecycle.steps.begin(Effect.KILL, list(pids), text, since_ns=since_ns, is_graceful=True)
         return bool(pids)
 
     if not lifecycle.poll_until(signal_serving_nodes):
@@ -99,6 +104,7 @@ def _await_shutdown(
     excused = {node.name for node in nodes if node.may_exit}
     shutdown_seconds = _measure_shutdown_seconds(lifecycle, nodes, pids, grace_seconds)
     overdue = [node.name for node in nodes if node.name not in shutdown_seconds]
+    lifecycle.steps.begin(Effect.KILL, overdue, format_clause(overdue, "was killed after the grace period"))
     for name in overdue:
         ctx.nodes[name].kill_unless_replaced(pids[name])
     # Skip nodes that another fault, such as a disk error, has already restarted. Their exit status is lost.
@@ -140,7 +146,7 @@ STOP = FaultType(
     name="stop",
     description="an orderly shutdown by SIGTERM, then a restart from disk",
     kills_nodes=True,
-    down_phrase="was shut down",
+    down_phrase=DOWN_PHRASE,
     real=RealImplementation(_stop_and_restart_nodes, can_target=lambda node: node.is_serving),
     simulated=SimulatedImplementation(inject_simulated_kill, heal_simulated_kill),
     schedule_policy=SchedulePolicy(

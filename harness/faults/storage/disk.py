@@ -38,6 +38,7 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.faults.storage.power import check_node_files_readable, mark_all_data_durable
 from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, launch_node
 
@@ -67,7 +68,8 @@ def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
     def repair_disks_and_restart_nodes() -> None:
         for node in nodes:
             if node.name in failed_syncs_before:
-                with node.kill_then_restart():
+                predicate = "lost power at the end of the disk fault"
+                with lifecycle.steps.record_restart(node.name, predicate, Effect.POWER_CUT), node.kill_then_restart():
                     disks.remove_sync_fault(node.name, sync_fault)
                     if disks.sync_counts(node.name).failed == failed_syncs_before[node.name]:
                         node.withdraw_exposure(lifecycle.fault.id)

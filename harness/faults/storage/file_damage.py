@@ -40,7 +40,7 @@ from splitbrain.harness.faults.fault_lifecycle import (
     FaultLifecycle,
     wait_until_nodes_serve_again,
 )
-from splitbrain.harness.faults.process.kill import SIGKILL_EXIT_STATUS
+from splitbrain.harness.faults.process.kill import SIGKILL_EXIT_STATUS, start_killed_nodes, try_kill_node
 from splitbrain.harness.faults.storage.data_loss_limit import ONLY_ONE_DAMAGED_NODE, select_node_to_lose_data
 from splitbrain.harness.faults.storage.records import DamageEvidence, DamageParameters
 from splitbrain.harness.nodes.cluster_node import ClusterNode
@@ -120,7 +120,7 @@ class _DamageScript:
         if not lifecycle.poll_until(lambda: bool(self._find_files())):
             raise DamageSkippedError(self._describe_missing_file())
         earlier_copy = self._copy_running_node() if self._request.kind is DamageKind.OLD_BLOCK else None
-        if not lifecycle.poll_until(lambda: bool(node.kill_if_running())):
+        if not lifecycle.poll_until(lambda: try_kill_node(lifecycle, node)):
             raise DamageSkippedError(ALL_TARGETS_DOWN)
         start_count = self._start_count_at_kill = node.start_count
         with lifecycle.heal_on_exit(self._repair_and_start_node):
@@ -128,7 +128,7 @@ class _DamageScript:
             chosen = self._choose_harmless_damage(earlier_copy)
             if not node.call_while_down(lambda: node.start_count == start_count and self._apply_damage(chosen)):
                 raise DamageSkippedError("another fault started its node too early")
-            node.start()
+            start_killed_nodes(lifecycle, [node])
             await_start_or_exit(lifecycle, node)
             lifecycle.sleep_ns(WATCH_AFTER_START_NS)
             lifecycle.wait_for_heal_request()
@@ -232,14 +232,15 @@ class _DamageScript:
         finally:
             node.forbid_exit(self._lifecycle.fault.id)
             if not is_killed_by_other_fault:
-                node.start()
+                start_killed_nodes(self._lifecycle, [node])
 
     def _repair_node_unless_serving(self, damage: FileDamage) -> Evidence:
         node = self._node
         if node.is_serving and node.runtime.exit_status() is None:
             return {"reaction": "the node runs, and the damage stays"}
         reaction = "the node stopped" if node.has_served else REFUSED_START
-        node.kill()
+        if not try_kill_node(self._lifecycle, node):
+            node.kill()  # Its main process has exited, but others may be left.
         node.await_exit()
         start_count = node.start_count
         if node.call_while_down(partial(self._undo_damage, damage)):

@@ -36,6 +36,7 @@ from splitbrain.harness.faults.process.kill import (
     inject_simulated_kill,
     kill_and_restart_nodes,
 )
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.faults.storage.records import PowerCutEvidence, PowerCutParameters, parse_losses
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.threads import map_in_threads
@@ -135,7 +136,7 @@ def _run_real_power_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
         map_in_threads(ctx.disks.cancel_power_cut, targets.nodes)
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
         return
-    kill_and_restart_nodes(lifecycle, ctx, targets, POWER_CUT_MECHANISM, drop_unsynced_writes_of_all)
+    kill_and_restart_nodes(lifecycle, ctx, targets, POWER_CUT_MECHANISM, drop_unsynced_writes_of_all, Effect.POWER_CUT)
 
 
 def _prepare_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> str | None:

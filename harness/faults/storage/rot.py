@@ -31,7 +31,7 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.process.kill import heal_simulated_kill
+from splitbrain.harness.faults.process.kill import heal_simulated_kill, start_killed_nodes, try_kill_node
 from splitbrain.harness.faults.storage.file_damage import (
     await_start_or_exit,
     damage_node_files,
@@ -80,10 +80,10 @@ def _flip_bit_in_largest_file(lifecycle: FaultLifecycle, ctx: FaultContext, node
             # `node.start()` below would assume that the node is still running, and would not restart it.
             node.claim_unexpected_exit()
         node.forbid_exit(lifecycle.fault.id)
-        node.start()
+        start_killed_nodes(lifecycle, [node])
 
     with lifecycle.heal_on_exit(restore_bit_and_start_node):
-        if not lifecycle.poll_until(lambda: bool(node.kill_if_running())):
+        if not lifecycle.poll_until(lambda: try_kill_node(lifecycle, node)):
             raise ClusterError("its node stayed down until the fault ended")
         node.await_exit()
         bit_flip = _plan_flip_in_largest_file(node, DamageParameters.from_fault(lifecycle.fault).place)
@@ -95,7 +95,7 @@ def _flip_bit_in_largest_file(lifecycle: FaultLifecycle, ctx: FaultContext, node
             record_node_files_as_synced(ctx, node.name)
             lifecycle.report_phase(FaultPhase.INSTALLED, mechanism="SIGKILL, then a flipped bit in the node's data")
             lifecycle.report_phase(FaultPhase.TOOK_EFFECT, file=bit_flip.path.name, byte=bit_flip.offset)
-            node.start()
+            start_killed_nodes(lifecycle, [node])
             lifecycle.wait_for_heal_request()
     wait_until_nodes_serve_again(lifecycle, [node])
 

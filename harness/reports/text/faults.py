@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
+from splitbrain.harness.faults.descriptions import format_links
 from splitbrain.harness.reports.records import RecordedFault
 from splitbrain.harness.reports.text.operations import abbreviate_value
 
 FAULT_COLOURS = {"partition": "#E9DCA0", "kill": "#E9A4A0", "pause": "#A0B1E9"}
 OTHER_FAULT_COLOUR = "#D1E8A0"
-BLOCKED_ARROW = "\N{RIGHTWARDS ARROW WITH STROKE}"
 MAX_LISTED_COUNTERS = 3
 
 
@@ -23,33 +23,7 @@ def format_fault_targets(fault: RecordedFault) -> str:
     links = set(fault.affected_links)
     if not links:
         return ", ".join(fault.nodes)
-    nodes = sorted({node for link in links for node in link})
-    if len(nodes) > 2 and len(links) == len(nodes) * (len(nodes) - 1):
-        return f"every link of {' '.join(nodes)}"
-    if sides := _find_partition_sides(nodes, links):
-        return " | ".join(sorted((" ".join(side) for side in sides), key=len))
-    return _format_one_way_links(links)
-
-
-def _find_partition_sides(nodes: list[str], links: set[tuple[str, str]]) -> tuple[list[str], list[str]] | None:
-    """Returns the two sides of a partition, if `links` are exactly the links between two sides, in both directions."""
-    for node in nodes:
-        far_side = [other for other in nodes if (other, node) in links and (node, other) in links]
-        near_side = [other for other in nodes if other not in far_side]
-        crossing_links = {link for near in near_side for far in far_side for link in ((near, far), (far, near))}
-        if far_side and links == crossing_links:
-            return near_side, far_side
-    return None
-
-
-def _format_one_way_links(links: set[tuple[str, str]]) -> str:
-    sources_by_target: dict[str, list[str]] = {}
-    for source, target in sorted(links):
-        sources_by_target.setdefault(target, []).append(source)
-    source_groups = {" ".join(sources) for sources in sources_by_target.values()}
-    if len(source_groups) == 1:
-        return f"{source_groups.pop()} {BLOCKED_ARROW} {' '.join(sources_by_target)}"
-    return "; ".join(f"{' '.join(sources)} {BLOCKED_ARROW} {target}" for target, sources in sources_by_target.items())
+    return format_links(links)
 
 
 def format_observed_fault_effects(evidence: dict[str, Any], omit: Collection[str] = ()) -> list[str]:

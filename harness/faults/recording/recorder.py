@@ -1,0 +1,118 @@
+"""Lets a running fault record its steps, on real nodes and in the simulator.
+
+The start and the undo of a step are each the evidence of a record with the phase `step`, which also has their time.
+They are reported at once, so a fault that is cut short has its steps too. Field names are part of `faults.jsonl`.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.cluster import Edge, FaultProgress
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.step import PREDICATES, Effect, format_clause
+from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFaultContext
+
+# These words tell people and scripts that read `faults.jsonl` how the state of a process has changed.
+START_ACTIONS = {Effect.KILL: "killed", Effect.POWER_CUT: "killed", Effect.PAUSE: "paused"}
+UNDO_ACTIONS = {"killed": "started", "paused": "resumed"}
+
+
+class StepStart(msgspec.Struct, frozen=True, omit_defaults=True):
+    """`FaultStep` explains most fields."""
+
+    step: int  # its number within the fault
+    effect: Effect
+    nodes: tuple[str, ...]
+    text: str
+    links: tuple[Edge, ...] = ()
+    crash_point: str | None = None
+    is_graceful: bool = False
+    age_ns: int = 0  # how long before this record the step began
+    action: str = ""
+
+
+class StepUndo(msgspec.Struct, frozen=True, omit_defaults=True):
+    undoes: int
+    nodes: tuple[str, ...]  # The nodes of one kill may come back at different times.
+    action: str = ""
+
+
+class StepRecorder:
+    """Records the steps of one fault. A step must never seem to start later than it did."""
+
+    def __init__(self, now_ns: Callable[[], int], report: Callable[[dict[str, Any]], None]) -> None:
+        self.now_ns = now_ns
+        self._report = report
+        self._numbers = itertools.count(1)
+        self._downtimes: dict[str, list[StepStart]] = {}
+
+    def begin(
+        self,
+        effect: Effect,
+        nodes: Sequence[str],
+        text: str = "",
+        *,
+        links: Sequence[Edge] = (),
+        since_ns: int | None = None,
+        crash_point: str | None = None,
+        is_graceful: bool = False,
+    ) -> StepStart:
+        """Records a step, unless it has no nodes. Call this before acting, or else pass an earlier `now_ns()`.
+
+        Kills, power cuts and pauses need no text.
+        """
+        start = StepStart(
+            next(self._numbers),
+            effect,
+            tuple(nodes),
+            text or format_clause(nodes, PREDICATES[effect]),
+            tuple(links),
+            crash_point,
+            is_graceful,
+            age_ns=0 if since_ns is None else self.now_ns() - since_ns,
+            action=START_ACTIONS.get(effect, ""),
+        )
+        self._report_record(start)
+        if effect in {Effect.KILL, Effect.POWER_CUT}:
+            for node in nodes:
+                self._downtimes.setdefault(node, []).append(start)
+        return start
+
+    def end(self, start: StepStart) -> None:
+        """Records the undo of any step but a kill or a power cut."""
+        self._report_record(StepUndo(start.step, start.nodes, UNDO_ACTIONS.get(start.action, "")))
+
+    def end_downtime(self, nodes: Collection[str]) -> None:
+        """Records that the nodes were started, as far as this fault had taken them down."""
+        nodes_by_start: dict[StepStart, list[str]] = {}
+        for node in nodes:
+            for start in self._downtimes.pop(node, ()):
+                nodes_by_start.setdefault(start, []).append(node)
+        for start, started in nodes_by_start.items():
+            self._report_record(StepUndo(start.step, tuple(started), UNDO_ACTIONS[start.action]))
+
+    @contextmanager
+    def record_restart(self, node: str, predicate: str = "", effect: Effect = Effect.KILL) -> Iterator[None]:
+        """Surrounds code that takes the node down and starts it again."""
+        self.begin(effect, [node], format_clause([node], predicate or PREDICATES[effect]))
+        try:
+            yield
+        finally:
+            self.end_downtime([node])
+
+    def _report_record(self, record: StepStart | StepUndo) -> None:
+        if record.nodes:
+            self._report({**msgspec.to_builtins(record), "nodes": list(record.nodes)})
+
+
+def make_simulated_recorder(ctx: SimulatedFaultContext, fault_id: str) -> StepRecorder:
+    def report(record: dict[str, Any]) -> None:
+        ctx.step_reports.append(FaultProgress(fault_id, FaultPhase.STEP, ctx.scheduler.now_ns, {}, record))
+
+    return StepRecorder(lambda: ctx.scheduler.now_ns, report)
