@@ -23,16 +23,11 @@ from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_firs
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.process.clock import describe_wall_clock_shift
+from splitbrain.harness.faults.recording.recorded_fault import FaultPhaseRecord, RecordedFault
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.coverage.grid import CoverageMap, build_fault_coverage_grid
-from splitbrain.harness.reports.records import (
-    BrokenInvariantAt,
-    FaultPhaseRecord,
-    NodeInterval,
-    RecordedEvent,
-    RecordedFault,
-    RecordedOperation,
-)
+from splitbrain.harness.reports.records import BrokenInvariantAt, NodeInterval, RecordedEvent, RecordedOperation
 from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
@@ -407,4 +402,7 @@ def _group_phases_by_fault(lines: Iterable[dict[str, Any]]) -> list[RecordedFaul
         fault.resolved = {**fault.resolved, **(line.get("resolved") or {})}
         phase, at_ns = str(line.get("phase", "")), int(line.get("t", 0))
         fault.phases.append(FaultPhaseRecord(phase, at_ns, line.get("evidence") or {}))
+    for fault in faults.values():
+        if seconds := fault.phase_evidence(FaultPhase.INSTALLED).get("wall_clock_ahead_seconds"):
+            fault.description += f", {describe_wall_clock_shift(fault.kind, seconds)}"
     return sorted(faults.values(), key=lambda fault: fault.start_ns)

@@ -29,15 +29,10 @@ import msgspec
 import numpy as np
 import pandas as pd
 
+from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.reports.leader_history import find_latest_election
 from splitbrain.harness.reports.node_outages import list_downtimes
-from splitbrain.harness.reports.records import (
-    COMPLETION_TYPES,
-    UPDATES,
-    RecordedEvent,
-    RecordedFault,
-    RecordedOperation,
-)
+from splitbrain.harness.reports.records import COMPLETION_TYPES, UPDATES, RecordedEvent, RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections, read_run
 from splitbrain.harness.reports.text.operations import format_json, format_value_without_quotes
 from splitbrain.harness.util.units import MILLISECOND, SECOND

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.reports.causes.incident import Symptom
 from splitbrain.harness.reports.causes.story import Story
 from splitbrain.harness.reports.counterexample import (
@@ -23,12 +24,7 @@ from splitbrain.harness.reports.counterexample import (
 )
 from splitbrain.harness.reports.leader_history import list_claimed_leaderships, list_current_leader_over_time
 from splitbrain.harness.reports.node_outages import list_downtimes, list_pauses
-from splitbrain.harness.reports.records import (
-    COMPLETION_TYPES,
-    NodeInterval,
-    RecordedFault,
-    RecordedOperation,
-)
+from splitbrain.harness.reports.records import COMPLETION_TYPES, NodeInterval, RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.text.faults import format_fault_targets
 from splitbrain.harness.reports.text.findings import format_finding_as_line

@@ -111,7 +111,6 @@ class _RealClockSkew:
         self.shift = _describe_monotonic_skew("monotonic clock", lifecycle.fault)
         if self.wall_seconds:
             wall_shift = describe_wall_clock_shift(lifecycle.fault.kind, self.wall_seconds)
-            lifecycle.resolved["label_detail"] = wall_shift
             self.shift = f"{wall_shift}; {self.shift}"
 
     def skew_new_processes(self) -> bool:

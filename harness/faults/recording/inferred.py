@@ -11,7 +11,6 @@ from splitbrain.harness.faults.crashes.records import CRASH_TYPE_NAME, describe_
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_MECHANISM
 from splitbrain.harness.faults.descriptions import format_links
 from splitbrain.harness.faults.network.request import describe_faulty_requests
-from splitbrain.harness.faults.process.clock import describe_wall_clock_shift
 from splitbrain.harness.faults.process.stop import STOP
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.faults.step import PREDICATES, Effect, FaultStep, find_most_affected_nodes, format_clause
@@ -103,6 +102,7 @@ def _classify_node_fault(fault: RecordedFault) -> tuple[Effect, str]:
     if fault_type.kills_nodes:
         effect = Effect.POWER_CUT if fault_type.cuts_power else Effect.KILL
         return effect, format_clause(nodes, fault_type.down_phrase or f"went down ({fault.display_name})")
+    shift = fault.phase_evidence(FaultPhase.INSTALLED).get("shift", fault.description)
     candidates = (
         (
             fault_type.wipes_nodes and fault.took_effect,
@@ -112,7 +112,7 @@ def _classify_node_fault(fault: RecordedFault) -> tuple[Effect, str]:
         (fault_type.pauses_nodes, Effect.PAUSE, format_clause(nodes, "was paused")),
         (fault_type.fails_disks, Effect.DISK_ERROR, f"the syncs of {names} began to fail"),
         (fault_type.is_control, Effect.DISK_ERROR, generic),
-        (fault_type.skews_clocks, Effect.CLOCK, f"the clock of {names} was skewed ({_describe_skew(fault)})"),
+        (fault_type.skews_clocks, Effect.CLOCK, f"the clock of {names} was skewed ({shift})"),
         (fault_type.slows_nodes, Effect.SLOWDOWN, generic),
         (fault_type.select_edges, Effect.BAD_LINKS, generic),
     )
@@ -126,12 +126,3 @@ def _describe_custom_fault(fault: RecordedFault) -> str:
     if reason := fault.phase_evidence(FaultPhase.NO_EFFECT).get("reason"):
         return f"{text}, and did not complete ({reason.removesuffix('.')})"
     return text
-
-
-def _describe_skew(fault: RecordedFault) -> str:
-    evidence = fault.phase_evidence(FaultPhase.INSTALLED)
-    if "shift" in evidence:
-        return str(evidence["shift"])
-    if seconds := evidence.get("wall_clock_ahead_seconds"):  # from an earlier release
-        return f"{fault.description}; {describe_wall_clock_shift(fault.kind, seconds)}"
-    return fault.description

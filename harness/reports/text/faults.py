@@ -6,7 +6,7 @@ from collections.abc import Collection
 from typing import Any
 
 from splitbrain.harness.faults.descriptions import format_links
-from splitbrain.harness.reports.records import RecordedFault
+from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.reports.text.operations import abbreviate_value
 
 FAULT_COLOURS = {"partition": "#E9DCA0", "kill": "#E9A4A0", "pause": "#A0B1E9"}

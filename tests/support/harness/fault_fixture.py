@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import signal
 import threading
+import time
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any
@@ -14,10 +15,14 @@ import pytest
 from splitbrain.harness.adapters.cluster_admin_actions import ClusterOperator
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.clusters.nemesis import INFRASTRUCTURE_ERRORS
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults import fault_lifecycle as lifecycle_module
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
+from splitbrain.harness.faults.recording.decoder import decode_steps
+from splitbrain.harness.faults.recording.recorded_fault import FaultPhaseRecord, RecordedFault
+from splitbrain.harness.faults.step import FaultStep
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
 from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
@@ -141,6 +146,7 @@ class FaultFixture:
         self.network = FakeFaultNetwork()
         self.network.machines_by_address = {node.address: self.machines[name] for name, node in self.nodes.items()}
         self.progress: list[tuple[str, dict[str, Any]]] = []
+        self.recorded = RecordedFault("f", "", "", "")
         self.died: list[ClusterNode] = []
         # These entries are added to each fault's resolved targets. Unless they say otherwise, n1 is the leader.
         self.resolved: dict[str, str] = {}
@@ -195,13 +201,27 @@ class FaultFixture:
     def phases(self) -> list[str]:
         return [phase for phase, _ in self.progress]
 
+    @property
+    def steps(self) -> list[FaultStep]:
+        return decode_steps([self.recorded], NODES)
+
+    def make_lifecycle(self, fault: Fault) -> FaultLifecycle:
+        self.recorded = RecordedFault(fault.id, fault.family, fault.kind, fault.kind)
+
+        def record(_id: str, phase: FaultPhase, resolved: dict[str, Any], evidence: dict[str, Any]) -> None:
+            self.recorded.resolved.update(resolved)
+            self.recorded.phases.append(FaultPhaseRecord(phase, time.monotonic_ns(), evidence))
+            if phase != FaultPhase.STEP:
+                self.progress.append((phase, evidence))
+
+        return FaultLifecycle(fault, record, leader="n1")
+
     def run_fault(self, name: str, nodes: Sequence[str] = (), edges: Sequence[Edge] = (), **parameters: Any) -> None:
         """Runs the whole lifecycle of a fault whose heal is requested at once. `name` is TYPE or TYPE:KIND."""
         fault_type, _, kind = name.partition(":")
         fault = Fault("f", fault_type, kind or fault_type, (), parameters, 0, 0)
-        lifecycle = FaultLifecycle(
-            fault, lambda _id, phase, _resolved, evidence: self.progress.append((phase, evidence)), leader="n1"
-        )
+        lifecycle = self.make_lifecycle(fault)
+        lifecycle.resolved["nodes"] = list(nodes)
         lifecycle.resolved |= self.resolved
         lifecycle.request_heal()
         implementation = FAULT_TYPES[fault_type].real

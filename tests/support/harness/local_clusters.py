@@ -179,7 +179,7 @@ class ClusterObserver:
 
     def phases(self, fault: Fault) -> list[str]:
         steps = [report for report in self.reports if isinstance(report, FaultProgress)]
-        return [step.phase for step in steps if step.fault == fault.id]
+        return [step.phase for step in steps if step.fault == fault.id and step.phase != FaultPhase.STEP]
 
     def run_request(self, request: OperationRequest) -> Completion:
         self.cluster.submit(request)

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.reports.records import FaultPhaseRecord, RecordedFault
+from splitbrain.harness.faults.recording.recorded_fault import FaultPhaseRecord, RecordedFault
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import isolation_of

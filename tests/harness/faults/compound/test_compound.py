@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from splitbrain.harness.analysis.fault_steps import list_logged_steps
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.clusters import local_cluster
 from splitbrain.harness.config.plan import Plan
@@ -17,7 +18,9 @@ from splitbrain.harness.faults.compound.catalog import (
     expand_compound_fault_name,
     list_supported_compound_faults,
 )
-from splitbrain.harness.faults.compound.scenario_scripting_api import Script, parse_script_step
+from splitbrain.harness.faults.compound.scenario_scripting_api import Script
+from splitbrain.harness.faults.recording.legacy import parse_script_step
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.sim.run import simulate
@@ -26,6 +29,13 @@ from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.sampling import tiered_params
 
+TYPE_BY_EFFECT = {
+    Effect.KILL: "kill",
+    Effect.POWER_CUT: "power",
+    Effect.PAUSE: "pause",
+    Effect.CUT_OFF: "partition",
+    Effect.CLOCK: "clock",
+}
 SIMULATED_KINDS = [
     "followers-lose-power",
     *(name for name, compound in COMPOUND_FAULTS.items() if compound.simulated_run is None),
@@ -67,6 +77,9 @@ def read_script_steps(run):
 def test_correct_store_passes_each_simulated_compound_fault(kind, rate):
     run = simulate_compound_fault(kind, rate=rate)
     assert run.outcome == Outcome.PASS, run.analysis.findings
+    assert any("effect" in record.evidence for record in run.log.fault_steps)
+    used_types = {TYPE_BY_EFFECT.get(step.effect) for step in list_logged_steps(run.log)}
+    assert used_types - {None} <= COMPOUND_FAULTS[kind].fault_types, "`chaos,-TYPE` relies on these"
 
 
 @pytest.mark.parametrize("nodes", tiered_params([3, 5], gate=[3]))

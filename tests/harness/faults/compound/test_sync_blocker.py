@@ -23,6 +23,7 @@ from splitbrain.harness.faults.compound.blocked_syncs import (
 )
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
 from splitbrain.harness.faults.compound.scenario_scripting_api import NoLeaderError, Script
+from splitbrain.harness.faults.recording.recorder import StepRecorder
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress
@@ -43,6 +44,7 @@ class FakeSyncCluster:
         self._leader_after = leader_after
         self._seconds = 0.0
         self._traps, self._fired_at, self._seen = {}, {}, {}
+        self.steps = StepRecorder(lambda: 0, lambda _record: None)
         self.script = Script(Fault("f", "compound", "test", ("all",), {"order": NODES}, 0, 1), self, NODES)
 
     def run_coroutine(self, coroutine):

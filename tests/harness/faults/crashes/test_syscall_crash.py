@@ -19,8 +19,8 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.context import FaultTargets
 from splitbrain.harness.faults.crashes import crash
 from splitbrain.harness.faults.crashes.phases import CrashScript
-from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.faults.process.restart import RESTART
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.nodes.cluster_node import NodeProgram
 from splitbrain.harness.nodes.output import STDERR, NodeOutput
 from splitbrain.harness.util.errors import HostError
@@ -33,16 +33,10 @@ def make_crash_fault(parameters, kind="kill"):
     return Fault("crash-1", "crash", kind, ("one",), {"order": ("n1", "n2"), **parameters}, 0, 1)
 
 
-def make_lifecycle(fake_nodes, fault):
-    return FaultLifecycle(
-        fault, lambda _id, phase, _resolved, evidence: fake_nodes.progress.append((phase, evidence)), leader="n1"
-    )
-
-
 def test_succession_that_sees_no_leader_is_not_reached(fake_nodes, mock_disks, monkeypatch):
     fake_nodes.context.admin.find_leader.return_value = None
-    lifecycle = make_lifecycle(
-        fake_nodes, Fault("restart-1", "restart", "succession", ("all",), {"order": ("n1", "n2")}, 0, 1)
+    lifecycle = fake_nodes.make_lifecycle(
+        Fault("restart-1", "restart", "succession", ("all",), {"order": ("n1", "n2")}, 0, 1)
     )
     monkeypatch.setattr(lifecycle, "wait_for_heal_request", Mock(side_effect=[False, True]))
     RESTART.real.run(lifecycle, fake_nodes.context, FaultTargets(("n1", "n2"), ()))
@@ -51,7 +45,7 @@ def test_succession_that_sees_no_leader_is_not_reached(fake_nodes, mock_disks, m
 
 def run_crash(fake_nodes, kind, **parameters):
     """Crashes n2, and returns the parameters with which a replay would repeat that."""
-    lifecycle = make_lifecycle(fake_nodes, make_crash_fault(parameters, kind))
+    lifecycle = fake_nodes.make_lifecycle(make_crash_fault(parameters, kind))
     crash.CRASH.real.run(lifecycle, fake_nodes.context, FaultTargets(("n2",), ()))
     return parameters | lifecycle.resolved["parameters"]
 
@@ -191,7 +185,23 @@ def test_node_that_exits_just_before_script_kills_it_is_reported(fake_nodes, mon
     machine = fake_nodes.machines["n2"]
     monkeypatch.setattr(machine, "send_signal", lambda _signal: setattr(machine, "_exit_status", 1))
     script = CrashScript(
-        make_lifecycle(fake_nodes, make_crash_fault({})), fake_nodes.context, NodePhase.RESTART, preferred="n2"
+        fake_nodes.make_lifecycle(make_crash_fault({})), fake_nodes.context, NodePhase.RESTART, preferred="n2"
     )
     script.kill_nodes([script.victim])
     assert fake_nodes.died == [fake_nodes.nodes["n2"]]
+
+
+def test_power_cut_is_no_mere_kill_if_the_fault_ends_before_reporting_it(fake_nodes, mock_disks):
+    fire_traps(mock_disks)
+    mock_disks.prepare_power_cut.side_effect = [None, HostError("the daemon is gone")]
+    with pytest.raises(HostError):
+        run_crash(fake_nodes, "power", **POWER_CUT_CRASH)
+    outages = [(step.effect, step.crash_point) for step in fake_nodes.steps if step.takes_nodes_down]
+    assert outages == [(Effect.KILL, None), (Effect.POWER_CUT, SYNC_POINT)]
+
+
+def test_maintenance_and_io_error_are_steps_before_the_power_cut(fake_nodes, mock_disks):
+    fire_traps(mock_disks)
+    run_crash(fake_nodes, "error", phase="maintenance", method="error in", point=SYNC_POINT)
+    effects = [step.effect for step in fake_nodes.steps]
+    assert set(effects[: effects.index(Effect.POWER_CUT)]) == {Effect.ADMIN, Effect.DISK_ERROR}

@@ -34,14 +34,14 @@ NODES = ("n1", "n2", "n3")
         ("set_wall_clock_back", ("n1", 5), Effect.CLOCK, ("n1",), 0),
     ],
 )
-def test_each_action_of_a_script_is_read_back(action, arguments, effect, nodes, link_count):
+def test_lines_of_a_script_without_typed_steps_are_read_back(action, arguments, effect, nodes, link_count):
     controls = Mock(failover_seconds=[1.0], **{"now_seconds.return_value": 0})
     script = Script(Fault("f", "compound", "handover", (), {"order": NODES}, 0, 1), controls, NODES)
-    script.record_step("n1 leads")
+    script.record_line("n1 leads")
     getattr(script, action)(*arguments)
     controls.now_seconds.return_value = 2
     script.undo_all()
-    fault = make_fault("compound", {}, (FaultPhase.INSTALLED, 1, {}), (FaultPhase.HEALED, 9, {"steps": script.steps}))
+    fault = make_fault("compound", {}, (FaultPhase.INSTALLED, 1, {}), (FaultPhase.HEALED, 9, {"steps": script.lines}))
     (found,) = list_fault_steps(make_run(fault))
     assert (found.effect, found.nodes, len(found.links)) == (effect, nodes, link_count)
     assert (found.start_ns, found.end_ns) == (SECOND, 3 * SECOND)

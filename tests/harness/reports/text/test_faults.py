@@ -6,7 +6,7 @@ from itertools import permutations
 
 import pytest
 
-from splitbrain.harness.reports.records import RecordedFault
+from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.reports.text.faults import format_fault_targets, format_observed_fault_effects
 
 
