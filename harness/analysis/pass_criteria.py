@@ -105,7 +105,10 @@ class PassCriterion(msgspec.Struct, frozen=True):
 
 def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:
     """Evaluates the conditions that a run must meet to pass, and returns both the met and the unmet ones."""
-    criteria = _criteria_with_baseline(log) if log.baseline_end_ns else _criteria_without_baseline(log)
+    # The control of an experiment is all baseline, and cannot be extended. It has the criteria of the other trials.
+    is_control = not log.fault_types and log.baseline_end_ns == log.planned_faults_end_ns
+    has_baseline = log.baseline_end_ns and not is_control
+    criteria = _criteria_with_baseline(log) if has_baseline else _criteria_without_baseline(log)
     return [*criteria, *_crash_point_criteria(log), *_recovery_criteria(log), *_final_read_criteria(log)]
 
 

@@ -76,7 +76,7 @@ def print_saved_run_summary(
                 "excused_crashes": files.excused_crashes,
                 "rule": rule,
                 "causes": overview.story.lines if overview and overview.story else [],
-                "experiment": read_experiment(folder),
+                "experiment": experiment.summary if (experiment := read_experiment(folder)) else None,
                 "headline": overview.headline if overview else explain_outcome(files)[0],
                 "client_errors": files.client_errors,
                 "operations": build_counterexample_table_rows(files),

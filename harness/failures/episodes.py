@@ -56,7 +56,7 @@ def build_repeating_scenario(scenario: Scenario, episodes: Sequence[Episode], se
         explicit_fields=(),
     )
     round_ns = first_end_ns - LOAD_BEFORE_FAULTS_NS + round(scale * GAP_BETWEEN_ROUNDS_NS)
-    # The run is never extended, so a short baseline without faults would be inconclusive at a low rate.
+    # The pass criteria recognize a control by its baseline, which lasts as long as the faults would.
     baseline_end_ns = 0 if faults else faults_end_ns
     return replace(
         scenario,

@@ -1,9 +1,7 @@
-"""Finds out by further runs on real nodes which faults a failure needs.
+"""Finds out by further runs on real nodes which conditions a failure needs.
 
-`harness/reports/causes/experiment.py` defines the terms, and draws the conclusion. This module chooses the runs. All
-of them have the same load and the same planned length. The control runs first, and then keeps pace with the trial that
-has run most often. Among the trials, the one that is most likely to fail runs next. Once a few faults have
-caused the failure together, each of them is tried alone.
+`harness/reports/causes/experiment.py` defines the terms, and draws the conclusion. `trial_planner.py` chooses the runs.
+This module makes them within a budget, and stores what they show.
 """
 
 from __future__ import annotations
@@ -12,36 +10,33 @@ import logging
 import shutil
 import textwrap
 import zlib
-from collections.abc import Sequence
-from dataclasses import dataclass
-from functools import partial
-from itertools import chain
+from collections.abc import Mapping, Sequence
+from functools import lru_cache, partial
 from pathlib import Path
+from statistics import median
+from typing import NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
+from splitbrain.harness.adapters.declarations.varied_settings import format_setting_as_name_equals_value
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, Finding, find_primary_violation
-from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.episode_names import name_faults
-from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
-from splitbrain.harness.failures.incident_load import focus_load_on_incident
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.evidence import has_failure
+from splitbrain.harness.diagnosis.failure import identify
+from splitbrain.harness.diagnosis.findings import find_primary_violation
+from splitbrain.harness.diagnosis.observation import Observation
+from splitbrain.harness.driver.scenario import default_simulator_parameters
 from splitbrain.harness.failures.other_violations import keep_other_violations
-from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.failures.same_failure import (
-    has_repeat,
-    is_repeat,
-    may_be_repeat,
-)
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
-from splitbrain.harness.failures.suspect_faults import has_failed_before_any_fault, rank_suspect_episodes
-from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.failures.trial_planner import TrialPlanner
+from splitbrain.harness.failures.trial_setups import TrialSetups
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.reports.causes.experiment import (
-    FAILED_BEFORE_ANY_FAULT,
     Conclusion,
     Experiment,
-    OtherViolation,
+    Setup,
     Trial,
     conclude_experiment,
     read_experiment,
@@ -51,51 +46,56 @@ from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.run_report import write_report
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
-from splitbrain.harness.runner.run import run_scenario
+from splitbrain.harness.runner.run import prepare_plan_adapter, run_scenario
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.series import RunSeries, open_series
+from splitbrain.harness.search import history_file
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
+from splitbrain.harness.util.text import join_with_and
 
 logger = logging.getLogger("splitbrain")
 
-# Of the budget of a search or a campaign, experiments take at most this share away from the search for failures.
 EXPERIMENT_BUDGET_SHARE = 1 / 3
 MAX_EXPERIMENT_SECONDS = 600.0
-LOAD_SECONDS = 12.0  # scaled up for slow stores
-ESTIMATED_OVERHEAD_SECONDS = 6.0  # to start and stop the cluster, and to check the history
-# A trial that needs longer runs makes all runs longer. So it may need only this many times as long as the first trial.
-MAX_LENGTH_FACTOR = 1.75
-MIN_RUNS_PER_TRIAL = 3
-MAX_RUNS_PER_TRIAL = 8
-MAX_FAULTS_TO_SPLIT = 4
+# The overhead of a run is the time to start and stop the cluster, and to check the history. The failed run gives a
+# first guess, within these limits: it may have stopped early, or have waited for a broken node.
+MIN_OVERHEAD_SECONDS, MAX_OVERHEAD_SECONDS = 3.0, 7.0
+REPORT_SECONDS = 2.0
+MAX_EXPERIMENTS_PER_FAILURE = 3
 MAX_REASON_LENGTH = 160
+MAX_NAMED_REQUESTS = 3
+EXPECTED_ERRORS = (ClusterError, UsageError, ResultsWriteError, OSError)
 
 
 def can_experiment_with(plan: Plan) -> bool:
-    """Each run needs a new cluster, so an external one is never touched. A run without faults leaves no question."""
-    return plan.cluster in CLUSTER_OPENERS and bool(plan.faults)
+    """Each run needs a new cluster, so an external one is never touched."""
+    return plan.cluster in CLUSTER_OPENERS
 
 
-def run_experiment(failed_run: Path, results_folder: Path, budget_seconds: float, progress: ProgressReporter) -> None:
+def run_experiment(
+    failed_run: Path,
+    results_folder: Path,
+    budget_seconds: float,
+    progress: ProgressReporter,
+    other_runs: Sequence[Observation] = (),
+) -> None:
     """Makes or continues the experiment on a run's primary violation, and adds it to the run's folder and report.
 
+    `other_runs` are evidence that the search history may lack, because it does not record runs with named faults.
     An error is only printed, because it must not hide the violation. Ctrl-C keeps the counts so far, and is raised.
     """
     # The name is short, because nodes may create Unix sockets below it. It does not change, so that the next attempt
     # removes what a killed one has left.
     scratch_folder = results_folder.absolute() / f".{zlib.crc32(failed_run.name.encode()):x}"
     try:
-        run = read_run(failed_run)
-        if not run.operations:
-            return  # The cluster never came up. The run itself has then tried a start without faults.
-        if has_failed_before_any_fault(run):
-            write_experiment(failed_run, FAILED_BEFORE_ANY_FAULT)
-            write_report(failed_run)
-            return
-        with open_series(min(budget_seconds, MAX_EXPERIMENT_SECONDS)) as series:
-            _Experimenter(run, scratch_folder, series, progress).run_trials()
-    except (ClusterError, UsageError, ResultsWriteError, OSError) as error:
+        with open_series(min(budget_seconds, MAX_EXPERIMENT_SECONDS) - REPORT_SECONDS) as series:
+            run = read_run(failed_run)
+            if subject := _find_subject(run, results_folder):
+                _Experimenter(
+                    run, subject._replace(other_runs=other_runs), scratch_folder, series, progress
+                ).run_trials()
+    except EXPECTED_ERRORS as error:
         progress.print_message(f"the experiment could not go on: {error}")
     except Exception:
         logger.exception("internal error in the experiment on %s", failed_run)
@@ -103,171 +103,215 @@ def run_experiment(failed_run: Path, results_folder: Path, budget_seconds: float
         shutil.rmtree(scratch_folder, ignore_errors=True)
 
 
-@dataclass
-class _RunningTrial:
-    scenario: Scenario
-    record: Trial
-    prior_rate: float = 0.0  # the guess at its failure rate before the first run; with 0, it does not run yet
-    runs_without_verdict: int = 0
-    # This saves time. It ends if a run stops at another violation, which may have come before the expected one.
-    stops_at_violation: bool = True
+def estimate_experiment_seconds(
+    failed_run: Path, results_folder: Path, other_runs: Sequence[Observation] = (), *, is_known: bool = False
+) -> float | None:
+    """Returns the least budget with which `run_experiment` makes a run, or None if it has nothing to find out.
 
-    @property
-    def attempts(self) -> int:
-        return self.record.runs + self.runs_without_verdict
-
-    @property
-    def estimated_rate(self) -> float:
-        return (self.record.failed + self.prior_rate) / (self.attempts + 1)
-
-    @property
-    def is_worth_another_run(self) -> bool:
-        if self.record.failed:
-            return self.attempts < MAX_RUNS_PER_TRIAL
-        return self.prior_rate > 0 and self.attempts < MIN_RUNS_PER_TRIAL
-
-
-def _list_suspect_combinations(episodes: Sequence[Episode]) -> list[list[Episode]]:
-    """Returns the main suspect alone, its whole episode, the next episode, both episodes, and the third one."""
-    if not episodes:
-        return []
-    first, *others = episodes
-    combinations = [[first[:1]], [first]] if len(first) > 1 else [[first]]
-    if others:
-        combinations += [[others[0]], [first, others[0]]]
-    return combinations + [[third] for third in others[1:2]]
-
-
-def _plan_trials(run: RunFiles) -> tuple[_RunningTrial, list[_RunningTrial]]:
-    """Returns the control and the other trials."""
-    original = focus_load_on_incident(load_run_or_scenario_to_replay(run.folder.parent, str(run.folder)).scenario, run)
-    seconds = min(original.plan.seconds, LOAD_SECONDS * max(1.0, original.plan.time_scale))
-    combinations = _list_suspect_combinations(rank_suspect_episodes(original, run))
-    lengths = [build_repeating_scenario(original, episodes, seconds).plan.seconds for episodes in combinations]
-    seconds = max((length for length in lengths if length <= MAX_LENGTH_FACTOR * lengths[0]), default=seconds)
-    combinations = [episodes for episodes, length in zip(combinations, lengths, strict=True) if length <= seconds]
-    trials: dict[tuple[str, ...], _RunningTrial] = {}
-
-    def add_trial(episodes: Sequence[Episode], prior_rate: float) -> None:
-        faults = list(chain.from_iterable(episodes))
-        record = Trial(name_faults(faults, original.plan, run.faults), tuple(fault.id for fault in faults))
-        scenario = build_repeating_scenario(original, episodes, seconds)
-        trials.setdefault(record.fault_ids, _RunningTrial(scenario, record, prior_rate))
-
-    for rank, episodes in enumerate(combinations):
-        add_trial(episodes, 1 / (rank + 2))
-    for episodes in combinations:
-        for fault in chain.from_iterable(episodes):
-            add_trial([(fault,)], 0.0)
-    return _RunningTrial(build_repeating_scenario(original, [], seconds), Trial()), list(trials.values())
-
-
-def _has_same_failure(expected: Finding, result: RunResult, *, stops_at_violation: bool) -> bool | None:
-    """Returns None if the run has no verdict on that, for example because another violation has cut it short."""
-    if result.outcome == Outcome.PASS:
-        return False
-    if has_repeat(expected, result):
-        return True
-    if stops_at_violation or any(is_repeat(expected, symptom) for symptom in result.symptoms):
-        return None
-    for found in result.findings:
-        has_ended_load = found.check in {*NODE_FAILURE_CHECKS, Check.LIVENESS}
-        if has_ended_load or not found.is_violation or may_be_repeat(expected, found):
+    A known failure that several experiments have left open is not worth another one.
+    """
+    try:
+        subject = _load_subject(failed_run, results_folder)
+        if subject is None:
             return None
-    return False
+        subject = subject._replace(other_runs=other_runs)
+        observations = subject.load_observations()
+        failed = {each.run for each in observations if has_failure([subject.signature], each)}
+        if is_known and len(failed & {each.experiment for each in observations}) >= MAX_EXPERIMENTS_PER_FAILURE:
+            return None
+        # Only the adapter knows the other values, and they do not change the estimate.
+        planner = subject.create_planner(dict.fromkeys(subject.plan.varied_options, ("",)), read_experiment(failed_run))
+        return _estimate_seconds(planner, subject.overhead_seconds)
+    except EXPECTED_ERRORS:
+        return None  # `run_experiment` reports them.
+    except Exception:
+        logger.exception("internal error in the experiment on %s", failed_run)
+        return None
+
+
+def _estimate_seconds(planner: TrialPlanner, overhead_seconds: float) -> float | None:
+    choices = planner.list_choices(0, overhead_seconds)
+    return min((choice.estimate_seconds(overhead_seconds) + REPORT_SECONDS for choice in choices), default=None)
+
+
+class _Subject(NamedTuple):
+    """The failure that an experiment is about."""
+
+    signature: str
+    observation: Observation
+    plan: Plan  # leads to the store's search history
+    setups: TrialSetups
+    overhead_seconds: float
+    other_runs: Sequence[Observation] = ()
+
+    def load_observations(self) -> list[Observation]:
+        """Returns those of all runs but this experiment's own."""
+        stored = history_file.load_tried_fault_counts(self.plan).observations
+        by_run = {each.run: each for each in (*stored, *self.other_runs, self.observation)}
+        return [each for each in by_run.values() if each.experiment != self.observation.run]
+
+    def create_planner(self, other_values: Mapping[str, Sequence[str]], earlier: Experiment | None) -> TrialPlanner:
+        planner = TrialPlanner(self.signature, self.setups, self.load_observations(), other_values)
+        if earlier:
+            for setup, observation in zip(earlier.setups, earlier.observations, strict=False):
+                planner.add_run(setup, observation)
+        return planner
+
+
+@lru_cache(maxsize=64)
+def _load_subject(failed_run: Path, results_folder: Path) -> _Subject | None:
+    return _find_subject(read_run(failed_run), results_folder)
+
+
+def _find_subject(run: RunFiles, results_folder: Path) -> _Subject | None:
+    """Returns None if the cluster never came up, or if an earlier release made the run and recorded no conditions."""
+    violation = find_primary_violation(run.findings)
+    observation = msgspec.convert(run.metadata.get("observation"), Observation | None)
+    if not (run.operations and violation and observation):
+        return None
+    setups = TrialSetups(run)
+    overhead_seconds = run.metadata.get("wall_seconds", 0) - setups.plan.seconds
+    overhead_seconds = min(MAX_OVERHEAD_SECONDS, max(MIN_OVERHEAD_SECONDS, overhead_seconds))
+    plan = replace(setups.plan, out=str(results_folder))
+    return _Subject(identify(violation).signature, observation, plan, setups, overhead_seconds)
+
+
+def _list_other_values(plan: Plan) -> dict[str, list[str]]:
+    """Returns the alternatives to each setting that chaos drew. Its neighbors come first: they may fail as well."""
+    if not plan.varied_options:
+        return {}
+    adapter = prepare_plan_adapter(plan, default_simulator_parameters(plan), SilentProgress())
+    other_values = {}
+    for name, values in adapter.capabilities.varied.items():
+        settings = list(dict.fromkeys(format_setting_as_name_equals_value(name, value) for value in values))
+        for index, drawn in enumerate(settings):
+            if drawn in plan.varied_options:
+                by_distance = sorted((abs(position - index), other) for position, other in enumerate(settings))
+                other_values[drawn] = [other for _, other in by_distance[1:]]
+    return other_values
 
 
 class _Experimenter:
-    def __init__(self, run: RunFiles, scratch_folder: Path, series: RunSeries, progress: ProgressReporter) -> None:
-        violation = find_primary_violation(run.findings)
-        if violation is None:
-            raise UsageError(f"{run.folder} records no violation")
-        self._folder = run.folder
+    def __init__(
+        self, run: RunFiles, subject: _Subject, scratch_folder: Path, series: RunSeries, progress: ProgressReporter
+    ) -> None:
         self._run = run
-        self._violation = violation
+        self._subject = subject
         self._scratch_folder = scratch_folder
         self._series = series
         self._progress = progress
-        self._control, self._trials = _plan_trials(run)
-        self._other_violations: list[OtherViolation] = []
-        self._earlier_seconds = 0.0
-        self._run_seconds = self._control.scenario.plan.seconds + ESTIMATED_OVERHEAD_SECONDS
+        self._earlier = earlier = read_experiment(run.folder)
+        self._planner = subject.create_planner(_list_other_values(subject.plan), earlier)
+        self._other_violations = list(earlier.other_violations) if earlier else []
+        self._overheads_seconds = [subject.overhead_seconds]
+        # Stopping saves time, but a run that stops at another failure has no verdict on this one.
+        self._stops_at_violation = not any(map(self._has_other_failure, subject.load_observations()))
 
     def run_trials(self) -> None:
-        earlier = read_experiment(self._folder)
-        if earlier and earlier.conclusion != Conclusion.UNDECIDED:
+        earlier = self._earlier
+        if earlier and not earlier.setups and earlier.conclusion != Conclusion.UNDECIDED:
             return
-        if earlier:
-            self._restore_counts(earlier)
-        series = self._series
-        if not series.has_time_for(self._run_seconds):
-            self._progress.print_message("the budget has no time left for an experiment on the cause")
-            return
-        self._progress.print_message(f"finding the cause by experiment, in at most {series.budget_seconds:.0f} s")
+        setup = self._choose_next_setup()
+        budget = f"{max(0, self._series.budget_seconds + REPORT_SECONDS):.0f} s"
+        if setup:
+            self._progress.print_message(f"finding the cause by experiment, in at most {budget}")
+        elif seconds := _estimate_seconds(self._planner, self._subject.overhead_seconds):
+            self._progress.print_message(f"no experiment on the cause: it needs {seconds:.0f} s, and has {budget}")
         try:
-            while (trial := self._choose_next_trial()) and series.has_time_for(self._run_seconds):
-                start_seconds = series.elapsed_seconds
-                series.run_once(partial(self._run_and_count, trial))
-                self._run_seconds = max(self._run_seconds, series.elapsed_seconds - start_seconds)
+            if not earlier and (self._planner.evidence.needed or self._subject.setups.has_failed_before_any_fault):
+                write_experiment(self._run.folder, self._conclude())
+            while setup:
+                self._series.run_once(partial(self._run_and_count, setup))
+                setup = self._choose_next_setup()
         finally:
-            if read_experiment(self._folder) != earlier:
-                write_report(self._folder)
+            if read_experiment(self._run.folder) != earlier:
+                write_report(self._run.folder)
+            if self._planner.runs:
+                observations = [self._subject.observation, *self._planner.list_observations()]
+                history_file.add_observations(self._subject.plan, observations)
 
-    def _restore_counts(self, earlier: Experiment) -> None:
-        records = {record.fault_ids: record for record in (earlier.control, *earlier.trials)}
-        for trial in (self._control, *self._trials):
-            if record := records.get(trial.record.fault_ids):
-                trial.record = replace(trial.record, failed=record.failed, runs=record.runs)
-        self._other_violations = list(earlier.other_violations)
-        self._earlier_seconds = earlier.wall_seconds
+    def _choose_next_setup(self) -> Setup | None:
+        """The decision must fit into the budget at the usual pace, and its next run even at the slowest."""
+        series = self._series
+        usual_seconds, worst_seconds = median(self._overheads_seconds), max(self._overheads_seconds)
+        for choice in self._planner.list_choices(series.budget_seconds - series.elapsed_seconds, usual_seconds):
+            if series.has_time_for(max(choice.estimate_seconds(usual_seconds), choice.setup.seconds + worst_seconds)):
+                return choice.setup
+        return None
 
-    def _conclude(self) -> Experiment:
-        experiment = conclude_experiment(
-            self._control.record, [trial.record for trial in self._trials], self._other_violations
+    def _has_other_failure(self, observation: Observation) -> bool:
+        return any(
+            not has_failure([self._subject.signature], replace(observation, sightings=(sighting,)))
+            for sighting in observation.sightings
+            if not sighting.is_symptom
         )
-        return replace(experiment, wall_seconds=round(self._earlier_seconds + self._series.elapsed_seconds, 1))
 
-    def _choose_next_trial(self) -> _RunningTrial | None:
-        control = self._control
-        if control.record.failed or not self._trials:
-            return control if control.attempts < MIN_RUNS_PER_TRIAL else None
-        if control.runs_without_verdict >= MIN_RUNS_PER_TRIAL:
-            return None  # Nothing can be concluded without the control.
-        if control.record.runs < max(1, *(trial.record.runs for trial in self._trials)):
-            return control
-        if self._conclude().conclusion != Conclusion.UNDECIDED:
-            return None
-        self._prefer_parts_of_failed_trials()
-        open_trials = [trial for trial in self._trials if trial.is_worth_another_run]
-        return max(open_trials, key=lambda trial: trial.estimated_rate, default=None)
-
-    def _prefer_parts_of_failed_trials(self) -> None:
-        failed_ids = [set(trial.record.fault_ids) for trial in self._trials if trial.record.failed]
-        for trial in self._trials:
-            is_part = any(set(trial.record.fault_ids) < ids for ids in failed_ids if len(ids) <= MAX_FAULTS_TO_SPLIT)
-            if is_part and not trial.attempts:
-                trial.prior_rate = 1.0
-
-    def _run_and_count(self, trial: _RunningTrial) -> RunResult:
-        label = f"with {trial.record.faults}" if trial.record.faults else "without faults"
+    def _run_and_count(self, setup: Setup) -> RunResult:
+        start_seconds, label = self._series.elapsed_seconds, self._describe_setup(setup)
+        # Without further updates, nodes that have lost data look as if they lagged, and the examination waits long.
+        restarts_nodes = any(FAULT_TYPES[fault.family].kills_nodes for fault in setup.faults)
         scenario = replace_scenario_fields(
-            trial.scenario, out=str(self._scratch_folder), name="r", stop_at_violation=trial.stops_at_violation
+            self._subject.setups.build_scenario(setup),
+            out=str(self._scratch_folder),
+            name="r",
+            stop_at_violation=self._stops_at_violation and not restarts_nodes,
         )
         result = run_scenario(scenario, _TrialProgress(self._series, self._progress, label), report=False)
-        has_failed = _has_same_failure(self._violation, result, stops_at_violation=trial.stops_at_violation)
-        if has_failed is not None:
-            trial.record = replace(trial.record, failed=trial.record.failed + has_failed, runs=trial.record.runs + 1)
-            self._progress.print_message(f"  {label}: the same failure in {trial.record.counts}")
-        else:
-            trial.runs_without_verdict += 1
-            if result.outcome == Outcome.VIOLATION:
-                trial.stops_at_violation = False
+        self._overheads_seconds.append(max(0, self._series.elapsed_seconds - start_seconds - setup.seconds))
+        observation = result.observation or Observation(Path(result.run).name, ConditionSet(), is_complete=False)
+        self._planner.add_run(setup, replace(observation, experiment=self._subject.observation.run))
+        if self._has_other_failure(observation):
+            self._stops_at_violation = False
+        verdicts = [run.has_failed for run in self._planner.runs if run.setup == setup]
+        if verdicts[-1] is None:
             reason = textwrap.shorten(result.reasons[0], MAX_REASON_LENGTH)
             self._progress.print_message(f"  {label}: not counted ({result.outcome}: {reason})")
+        else:
+            trial = Trial(failed=verdicts.count(True), runs=len(verdicts) - verdicts.count(None))
+            self._progress.print_message(f"  {label}: the same failure in {trial.counts}")
         self._other_violations += keep_other_violations(self._run, result, self._other_violations)
         shutil.rmtree(result.run, ignore_errors=True)
-        write_experiment(self._folder, self._conclude())
+        write_experiment(self._run.folder, self._conclude())
         return result
+
+    def _describe_setup(self, setup: Setup) -> str:
+        parts = [f"with {self._subject.setups.name_faults(setup.faults)}" if setup.faults else "without faults"]
+        if setup.settings:
+            parts.append(f"with {join_with_and(setup.settings)}")
+        if len(setup.omitted_requests) > MAX_NAMED_REQUESTS:
+            parts.append(f"without {len(setup.omitted_requests)} kinds of request")
+        elif setup.omitted_requests:
+            parts.append(f"without {join_with_and(setup.omitted_requests)} requests")
+        return ", ".join(parts)
+
+    def _count_trials(self) -> dict[str, Trial]:
+        """Counts the runs with the usual load by the name of their faults."""
+        trials = {"": Trial()}
+        for setup, _, has_failed in self._planner.runs:
+            if has_failed is not None and setup == setup.with_usual_load():
+                name = self._subject.setups.name_faults(setup.faults)
+                trial = trials.get(name)
+                if trial is None or (has_failed and not trial.failed):
+                    trial = Trial(name, tuple(fault.id for fault in setup.faults), runs=trial.runs if trial else 0)
+                trials[name] = replace(trial, failed=trial.failed + has_failed, runs=trial.runs + 1)
+        return trials
+
+    def _conclude(self) -> Experiment:
+        trials = self._count_trials()
+        experiment = conclude_experiment(
+            trials.pop(""),
+            list(trials.values()),
+            self._other_violations,
+            self._planner.evidence,
+            has_failed_before_any_fault=self._subject.setups.has_failed_before_any_fault,
+        )
+        earlier_seconds = self._earlier.wall_seconds if self._earlier else 0.0
+        return replace(
+            experiment,
+            wall_seconds=round(earlier_seconds + self._series.elapsed_seconds, 1),
+            observations=tuple(self._planner.list_observations()),
+            setups=tuple(run.setup for run in self._planner.runs),
+        )
 
 
 class _TrialProgress(SilentProgress):

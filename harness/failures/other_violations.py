@@ -6,9 +6,10 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
+from splitbrain.harness.diagnosis.failure import Match, identify, match_failure
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
-from splitbrain.harness.failures.same_failure import UNDECIDED_ANOMALIES, is_repeat, may_be_repeat
 from splitbrain.harness.reports.causes.experiment import OtherViolation
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.run_report import write_report
@@ -25,12 +26,15 @@ def keep_other_violations(
     signatures = compute_violation_signatures(result.findings)
     new_signatures = set(signatures) - {other.signature for other in kept}
     folder = failed_run.folder.absolute() / OTHER_VIOLATIONS_FOLDER / Path(result.run).name
+    sightings = result.observation.sightings if result.observation else ()
+    conditions = {sighting.failure.signature: sighting.failure.conditions for sighting in sightings}
     others: dict[str, OtherViolation] = {}
     for finding in result.findings:
         signature = compute_finding_signature(finding)
         if signature in new_signatures and not any(_adds_nothing(earlier, finding) for earlier in failed_run.findings):
             reason, is_primary = format_finding_as_line(finding), signature == signatures[0]
-            others.setdefault(signature, OtherViolation(signature, reason, str(folder), finding, is_primary))
+            other = OtherViolation(signature, reason, str(folder), finding, is_primary, conditions.get(signature))
+            others.setdefault(signature, other)
     if others:
         folder.parent.mkdir(exist_ok=True)
         shutil.move(result.run, folder)
@@ -40,4 +44,7 @@ def keep_other_violations(
 
 def _adds_nothing(earlier: Finding, found: Finding) -> bool:
     """A run that decides an earlier, undecided anomaly is worth keeping: it may be the only proof of a loss."""
-    return is_repeat(earlier, found) or (found.rule in UNDECIDED_ANOMALIES and may_be_repeat(earlier, found))
+    if not earlier.is_store_failure:
+        return False
+    match = match_failure(identify(earlier), identify(found))
+    return match is Match.SAME or (match is Match.POSSIBLE and get_anomaly_type(found.rule).is_undecided)

@@ -15,11 +15,11 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.failures.episodes import Episode
 from splitbrain.harness.faults.crashes.crash import CRASH
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.reports.causes.incident import Symptom, find_incident
-from splitbrain.harness.reports.causes.suspects import rank_suspects
+from splitbrain.harness.reports.causes.suspects import list_suspect_steps
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
-from splitbrain.harness.reports.steps.step import Effect
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.util.units import SECOND
 
@@ -41,15 +41,15 @@ def choose_stand_ins(plan: Plan, run: RunFiles) -> list[Episode]:
     The store need not survive faults that the failed run could not have had, so those are left out.
     """
     incident = find_incident(run)
-    if plan.roles or incident is None:
+    if plan.roles or incident is None or incident.finding is None:
         return []
     names_by_effect: dict[Effect, tuple[str, ...]] = {}
     if incident.symptom in {Symptom.WRONG_STATE, Symptom.NODE_FAILURE}:
         names_by_effect |= STAND_INS_FOR_DAMAGE
-    if incident.finding and incident.finding.rule in {rules.STALE, rules.STALE_VALUE, rules.STALE_OR_LOST}:
+    if incident.finding.rule in {rules.STALE, rules.STALE_VALUE, rules.STALE_OR_LOST}:
         names_by_effect |= STAND_INS_FOR_STALE_READS
     allowed = {name for names in allowed_variants_by_fault_type(plan).values() for name in names}
-    for step, _ in rank_suspects(run, incident, list_fault_steps(run)):
+    for step in list_suspect_steps(run, incident.finding, list_fault_steps(run)):
         if step.effect in names_by_effect and incident.witness in {"", *step.nodes}:
             names = [name for name in names_by_effect[step.effect] if name in allowed]
             return [(_build_stand_in(plan, name, number),) for number, name in enumerate(names, 1)]

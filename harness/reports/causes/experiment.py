@@ -1,7 +1,8 @@
 """Stores what further runs have shown about the cause of a run's primary violation, and puts it into a sentence.
 
 An experiment consists of trials. A trial runs the same load several times with some of the failed run's faults, and
-counts how often the same failure comes back. The control is the trial without faults.
+counts how often the same failure comes back. The control is the trial without faults. Further runs change a
+setting or omit kinds of request. What the failure needs follows from all of them, and from the runs of the search.
 """
 
 from __future__ import annotations
@@ -12,7 +13,9 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.diagnosis.conditions import KILL, POWER, ConditionKind, ConditionSet
+from splitbrain.harness.diagnosis.evidence import Evidence, Support
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.util.files import JSON_READ_ERRORS, write_atomically
@@ -22,12 +25,28 @@ from splitbrain.harness.util.text import format_count
 EXPERIMENT_FILE = "experiment.json"
 # The fewest runs that reach this level are 3 failures in 3 runs, against 0 in 3.
 SIGNIFICANCE_LEVEL = 0.05
+MILDER_FAULTS = {POWER: "a kill", KILL: "a clean restart"}
+NO_EVIDENCE = Evidence()
 
 
 class Conclusion(StrEnum):
+    """What the trials show about the failed run's faults."""
+
     NEEDS_NO_FAULT = "needs-no-fault"
     FAULTS_ARE_ENOUGH = "faults-are-enough"
     UNDECIDED = "undecided"
+
+
+class Setup(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How one run of an experiment differs from the failed run."""
+
+    faults: tuple[Fault, ...]  # one round, each with the id of the fault that it repeats or stands for
+    seconds: float
+    settings: tuple[str, ...] = ()  # in place of those that chaos drew
+    omitted_requests: tuple[str, ...] = ()
+
+    def with_usual_load(self) -> Setup:
+        return Setup(self.faults, self.seconds)
 
 
 class Trial(msgspec.Struct, frozen=True):
@@ -62,6 +81,13 @@ class Experiment(msgspec.Struct, frozen=True):
     other_violations: tuple[OtherViolation, ...] = ()
     wall_seconds: float = 0.0
     observations: tuple[Observation, ...] = ()  # one for each of its runs
+    setups: tuple[Setup, ...] = ()  # of the same runs
+    needs: ConditionSet = ConditionSet()
+
+    @property
+    def summary(self) -> Experiment:
+        """Leaves out the records of single runs, which are too long for a terminal."""
+        return msgspec.structs.replace(self, observations=(), setups=())
 
     @property
     def sufficient_fault_ids(self) -> tuple[str, ...]:
@@ -77,30 +103,44 @@ class Experiment(msgspec.Struct, frozen=True):
         return [self.sentence, *others]
 
 
-FAILED_BEFORE_ANY_FAULT = Experiment(
-    Conclusion.NEEDS_NO_FAULT, "needs no fault: it came before the run's first fault", Trial(), ()
-)
-
-
 def conclude_experiment(
-    control: Trial, trials: Sequence[Trial], other_violations: Sequence[OtherViolation] = ()
+    control: Trial,
+    trials: Sequence[Trial],
+    other_violations: Sequence[OtherViolation] = (),
+    evidence: Evidence = NO_EVIDENCE,
+    *,
+    has_failed_before_any_fault: bool = False,
 ) -> Experiment:
     """Draws the conclusion from the counts. Each run of the control must have had as much load as those of a trial.
 
     One failure without faults proves that none is needed. A failure with faults proves less, because it might have
-    happened anyway. So faults are called enough only if their trial fails significantly more often than the control.
+    happened anyway. So faults are called enough only if their trial fails significantly more often than the control,
+    or if `evidence`, which includes the runs of the search, shows that some fault is needed.
     """
     ranked = sorted(
         (trial for trial in trials if trial.runs), key=lambda trial: (_compute_p_value(control, trial), -trial.failed)
     )
-    if control.failed:
-        conclusion, sentence = Conclusion.NEEDS_NO_FAULT, f"needs no fault: {control.counts} without faults"
-    elif ranked and _compute_p_value(control, ranked[0]) <= SIGNIFICANCE_LEVEL:
+    best = ranked[0] if ranked else Trial()
+    clauses = [_describe_need(support) for support in evidence.needed]
+    if control.failed or has_failed_before_any_fault:
+        conclusion = Conclusion.NEEDS_NO_FAULT
+        proof = f"{control.counts} without faults" if control.failed else "it came before the run's first fault"
+        clauses.append(f"needs no fault: {proof}")
+    elif best.failed and (evidence.conditions.faults or _compute_p_value(control, best) <= SIGNIFICANCE_LEVEL):
         conclusion = Conclusion.FAULTS_ARE_ENOUGH
-        sentence = f"{ranked[0].faults} is enough: {ranked[0].counts}, and 0 of {control.runs} without faults"
+        contrast = "" if evidence.conditions.faults else f", and 0 of {control.runs} without faults"
+        clauses.append(f"{best.faults} is enough: {best.counts}{contrast}")
     else:
-        conclusion, sentence = Conclusion.UNDECIDED, _describe_undecided_counts(control, ranked)
-    return Experiment(conclusion, sentence, control, tuple(ranked), tuple(other_violations))
+        conclusion = Conclusion.UNDECIDED
+    sentence = "; ".join(clauses) or _describe_undecided_counts(control, ranked)
+    return Experiment(conclusion, sentence, control, tuple(ranked), tuple(other_violations), needs=evidence.conditions)
+
+
+def _describe_need(support: Support) -> str:
+    kind, name = support.condition
+    if kind == ConditionKind.FAULT and name in MILDER_FAULTS:
+        return f"{support.describe()} ({MILDER_FAULTS[name]} is not enough)"
+    return support.describe()
 
 
 def _compute_p_value(control: Trial, trial: Trial) -> float:

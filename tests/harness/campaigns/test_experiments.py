@@ -26,11 +26,12 @@ def budgets(monkeypatch):
     """Fakes the experiments, and returns their budgets by the seed of the failed run."""
     budgets = {}
 
-    def run_experiment(folder, _results, seconds, _progress):
+    def run_experiment(folder, _results, seconds, *_):
         budgets[int(folder.name.rpartition("-")[2])] = seconds
         write_experiment(folder, conclude_experiment(Trial(runs=5), [Trial("a <kill>", ("kill-1",), 4, 5)]))
 
     monkeypatch.setattr(experiments, "run_experiment", run_experiment)
+    monkeypatch.setattr(experiments, "estimate_experiment_seconds", lambda *_, **__: 70)
     return budgets
 
 
