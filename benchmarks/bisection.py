@@ -20,6 +20,7 @@ from benchmarks.figures import ROOT, Figure, format_heading, format_table, scrat
 from splitbrain.harness.adapters.builtin.builds import list_commits_changing_raftnode
 from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_function_to_replay_run_on_commit
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures.replay import ReplayStatistics
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_run_or_scenario_to_replay
@@ -92,8 +93,11 @@ def find_flaky_scenario(folder: Path) -> tuple[ReplaySource, float]:
         run = simulate(scenario)
         if run.failure is None:
             continue
-        recorded = build_replay_scenario(scenario, run.log, run.failure)
-        failure_rate = sum(check_reproduction_per_timing_seed(recorded, run.failure, range(1, VARIANTS + 1))) / VARIANTS
+        recorded = build_replay_scenario(scenario, run.log, run.failure, run.analysis.findings)
+        failure_rate = (
+            sum(check_reproduction_per_timing_seed(recorded, Failure(recorded.signature), range(1, VARIANTS + 1)))
+            / VARIANTS
+        )
         if FAILURE_RATE_RANGE[0] <= failure_rate <= FAILURE_RATE_RANGE[1]:
             return _save_as_replay_source(folder, recorded), failure_rate
     raise AssertionError("no seed fails so often")

@@ -6,6 +6,7 @@ The simulator can repeat a run exactly. A run can also be repeated several times
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from pathlib import Path
 from typing import Annotated, NoReturn
 
@@ -20,7 +21,7 @@ from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOptio
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.plan import parse_cluster_type
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.failures.recurrence import Recurrence, replay_until_failure_recurs
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
@@ -149,11 +150,11 @@ def _compare_replay_with_original(replay: SimulatedReplay) -> list[str]:
     if replay.outcome == Outcome.INFRASTRUCTURE and replay.run.failure is None:
         return ["the replay could not run, so nothing is known about the failure"]
     lines = []
-    failure = replay.run.failure or "no failure"
     if replay.same_failure:
-        lines.append(f"the same failure: {failure}")
+        lines.append(f"the same failure: {replay.run.failure}")
     elif replay.same_failure is not None:
-        lines.append(f"{failure}, and not {replay.expected} as before")
+        failure = next(iter(compute_violation_signatures(replay.run.findings)), "no failure")
+        lines.append(f"{failure}, and not {replay.signature or replay.expected} as before")
     lines += [f"different: {difference}" for difference in replay.differences]
     if replay.same_trace:
         lines.append("every event was identical")
@@ -176,7 +177,7 @@ def _print_attempts_and_exit(recurrence: Recurrence, *, json: bool) -> NoReturn:
     for number, (attempt, result) in enumerate(zip(recurrence.attempts, runs, strict=False), 1):
         verdict = str(result.outcome)
         if signatures := compute_violation_signatures(result.findings):
-            verdict = f"{'the same' if attempt.same else 'another'} failure: {', '.join(signatures)}"
+            verdict = f"{_label_failures(attempt, len(signatures), recurrence.statistics)}: {', '.join(signatures)}"
         elif result.outcome != Outcome.PASS:
             verdict += f": {result.reasons[0]}"
         rounds = f", {format_count(attempt.rounds, 'round')}" if attempt.rounds else ""
@@ -184,15 +185,27 @@ def _print_attempts_and_exit(recurrence: Recurrence, *, json: bool) -> NoReturn:
     raise typer.Exit(exit_status_for_runs(runs))
 
 
+def _label_failures(attempt: Attempt, count: int, statistics: ReplayStatistics) -> str:
+    if not (statistics.signature or statistics.expected):
+        return "a failure"
+    if not attempt.same:
+        return "another failure"
+    label = "possibly the same failure" if attempt.possible else "the same failure"
+    return label if count == 1 else f"{label}, among others"
+
+
 def _summarize_attempts(recurrence: Recurrence) -> str:
-    violation, attempts, statistics, seconds = recurrence
-    name = compute_finding_signature(violation) if violation else statistics.expected
+    attempts, statistics, seconds = recurrence
+    name = statistics.signature or statistics.expected
     if not statistics.times:
         return "no run gave a result, so nothing is known about the failure"
     rounds = format_count(sum(attempt.rounds for attempt in attempts), "round")
     effort = f"{format_count(statistics.times, 'run')} with {rounds} of faults, in {seconds:.0f} s"
     if name is None:
         return f"{'a' if statistics.same else 'no'} failure occurred: {effort}"
+    if statistics.possible:
+        seen = ", ".join(compute_violation_signatures(statistics.runs[-1].findings))
+        return f"the failure may have come back ({name} then, {seen} now): {effort}"
     if statistics.same:
         return f"the same failure came back ({name}): {effort}"
     if statistics.another:
@@ -216,17 +229,23 @@ def _print_statistics_and_exit(statistics: ReplayStatistics, *, json: bool) -> N
 
 def _format_recurrence(statistics: ReplayStatistics) -> str:
     """Returns a summary of several replays: how many had the original failure, and how the rest ended."""
-    expected, rate = statistics.expected or "a failure", statistics.rate
+    expected, rate = statistics.signature or statistics.expected, statistics.rate
     if rate.low is None or rate.high is None:
-        return f"{expected}: no run on {statistics.cluster} gave a result; {statistics.could_not_run} could not run"
-    headline = (
-        f"{expected}: the same in {statistics.same} of {format_count(statistics.times, 'run')} on {statistics.cluster}"
-        f" (95 %: {rate.low:.0%} to {rate.high:.0%})"
-    )
+        return f"no run on {statistics.cluster} gave a result; {statistics.could_not_run} could not run"
+    runs = f"{format_count(statistics.times, 'run')} on {statistics.cluster}"
+    counts = f"in {statistics.same} of {runs} (95 %: {rate.low:.0%} to {rate.high:.0%})"
     other_runs = f"another failure in {statistics.another}, none in {statistics.passed}"
+    if not expected:
+        headline = f"a failure {counts}" if statistics.same else f"no failure in {runs}"
+        other_runs = f"none was expected, and there was none in {statistics.passed}"
+    elif statistics.possible:
+        headline = f"{expected}: possibly the same {counts}"
+        other_runs = f"the same signature in {statistics.same - statistics.possible}, {other_runs}"
+    else:
+        headline = f"{expected}: the same {counts}"
     if inconclusive := [record for record in statistics.runs if record.outcome == Outcome.INCONCLUSIVE]:
         other_runs += f" ({len(inconclusive)} of them inconclusive: {inconclusive[0].reasons[0]})"
     details = [f"{other_runs}; {statistics.could_not_run} could not run"]
-    if statistics.failures:
-        details.append(", ".join(f"{failure} {count}" for failure, count in statistics.failures.items()))
+    if seen := Counter(name for run in statistics.runs for name in compute_violation_signatures(run.findings)):
+        details.append(", ".join(f"{signature} in {count}" for signature, count in seen.items()))
     return "\n    ".join([headline, *details])

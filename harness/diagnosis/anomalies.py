@@ -32,6 +32,7 @@ class AnomalyType(msgspec.Struct, frozen=True):
     sign_of: tuple[str, ...] = ()  # the likeliest first
     may_be: tuple[str, ...] = ()  # what else it may turn out to be
     follows_from: tuple[str, ...] = ()  # what can explain it within a run, if evidence links the two
+    shows_as: tuple[str, ...] = ()  # the rules or checks that notice it if its simulated run is replayed on real nodes
     is_damage: bool = False  # The data stays wrong.
     is_wrong_read: bool = False  # A single read is wrong, in the first transaction of the counterexample.
     shows_name: bool = True  # Messages add the name to the phrase, so that it can be looked up.
@@ -100,11 +101,23 @@ _OF_NODES = (
     AnomalyType("log", "a node logged an error"),
     AnomalyType("replicas", "the replicas differ", sign_of=(rules.DIVERGED,)),
     AnomalyType("liveness", "the cluster did not recover after the faults were healed"),
+    *(AnomalyType(f"liveness/{step}", shows_as=("liveness",)) for step in ("election", "commit", "converge")),
     AnomalyType("liveness/first-start", "the cluster did not come up after a crash in its first start"),
     AnomalyType("liveness/slow", "the cluster recovered more slowly than its adapter allows"),
     AnomalyType(f"liveness/{lease.NEVER_EXPIRED}", "a key was still there long after its time was up"),
 )
-_OF_RAFT = (AnomalyType("prevote-quorum", signed_as="vote-quorum"),)
+_VISIBLE_TO_CLIENTS = (
+    *("election-safety", "one-vote-a-term", "up-to-date-vote", "vote-quorum"),
+    *("leader-append-only", "leader-completeness", "log-matching", "state-machine-safety", "commit-on-quorum"),
+    *("promise-kept", "read-safety", "same-state", "exactly-once", "rot-noticed"),
+)
+_OF_RAFT = (
+    *(AnomalyType(invariant, shows_as=(invariant, "history")) for invariant in _VISIBLE_TO_CLIENTS),
+    AnomalyType("prevote-quorum", signed_as="vote-quorum"),
+    # Only the simulator sees the nodes' memory and disks.
+    AnomalyType("match-is-true", shows_as=("commit-on-quorum", "history")),
+    AnomalyType("release-order", shows_as=("promise-kept", "history")),
+)
 _OF_TRANSACTIONS = (
     AnomalyType("duplicate-elements", "a read returned an element twice", is_wrong_read=True),
     AnomalyType("garbage-read", "a read returned a value that no transaction wrote", is_wrong_read=True),

@@ -6,7 +6,7 @@ A signature *covers* itself and its special cases: `stale-read` covers `stale-re
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from enum import Enum, auto
 from functools import lru_cache
 
@@ -15,7 +15,7 @@ import msgspec
 from splitbrain.checker import rules
 from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
 from splitbrain.harness.diagnosis.conditions import ConditionSet
-from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.diagnosis.node_roles import EXPLAINED_ROLES, FOLLOWER
 from splitbrain.harness.diagnosis.signatures import (
     READ_OPTIONS,
@@ -46,6 +46,12 @@ class Match(Enum):
 def identify(finding: Finding) -> Failure:
     """Returns the failure without conditions, which only the whole run can tell."""
     return Failure(compute_finding_signature(finding))
+
+
+def identify_primary(findings: Sequence[Finding]) -> Failure | None:
+    """Returns the failure that a run is named after."""
+    violation = find_primary_violation(findings)
+    return identify(violation) if violation else None
 
 
 def match_failure(expected: Failure, seen: Failure) -> Match:

@@ -108,7 +108,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class FailedCheck(msgspec.Struct, frozen=True):
-    """A coarse description of a failure, used to decide whether another run has failed in the same way.
+    """The `failure` of run.json and of scenarios. It is too coarse to identify a failure; `failure.py` does that.
 
     `check` names the check that found the failure. `kind` adds one detail, which depends on the check:
 

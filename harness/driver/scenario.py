@@ -6,6 +6,7 @@ it smaller. On a deterministic cluster, the same scenario always gives the same 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 import msgspec
@@ -15,7 +16,8 @@ from splitbrain.harness.analysis.run_log import RunLog, build_fault_schedule_for
 from splitbrain.harness.cluster import Fault, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.config.random_sim_run import generate_random_sim_run
-from splitbrain.harness.diagnosis.findings import FailedCheck
+from splitbrain.harness.diagnosis.failure import identify_primary
+from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.faults.admin.members import MEMBERS
 from splitbrain.harness.faults.admin.replace import REPLACE
 from splitbrain.harness.faults.admin.snapshot import SHORT_LOG_LIMITS, SNAPSHOT
@@ -65,6 +67,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The version of the generators that create the operations, unless `operations` lists them.
     generator_version: Annotated[int, msgspec.Meta(ge=1, le=GENERATOR_VERSION)] = 1
     round_ns: int = 0  # If this is set, the faults repeat with this period.
+    signature: str = ""  # of the failure; scenarios of earlier releases have only `failure`
 
 
 def unroll_rounds(scenario: Scenario) -> Scenario:
@@ -138,7 +141,9 @@ def default_simulator_parameters(plan: Plan) -> Conditions:
     return Conditions(limits=limits, host=HostConditions(incarnations=REPLACE.name in fault_types))
 
 
-def build_replay_scenario(scenario: Scenario, log: RunLog, failure: FailedCheck | None) -> Scenario:
+def build_replay_scenario(
+    scenario: Scenario, log: RunLog, failure: FailedCheck | None, findings: Sequence[Finding] = ()
+) -> Scenario:
     """Returns a scenario that replays a finished run, with the same operations and the expected failure.
 
     The scenario describes what actually happened. If the run was extended beyond its planned end, the extra time and
@@ -154,7 +159,12 @@ def build_replay_scenario(scenario: Scenario, log: RunLog, failure: FailedCheck 
         plan = msgspec.structs.replace(scenario.plan, seconds=(scenario.plan.end_ns + log.extended_ns) / SECOND)
         periods = log.baseline_end_ns, log.faults_end_ns, log.planned_faults_end_ns
         scenario = msgspec.structs.replace(scenario, plan=plan, periods=periods)
-    return msgspec.structs.replace(scenario, operations=operations, failure=failure)
+    return record_failure(msgspec.structs.replace(scenario, operations=operations), failure, findings)
+
+
+def record_failure(scenario: Scenario, failure: FailedCheck | None, findings: Sequence[Finding]) -> Scenario:
+    primary = identify_primary(findings)
+    return msgspec.structs.replace(scenario, failure=failure, signature=primary.signature if primary else "")
 
 
 def encode_scenario(scenario: Scenario) -> bytes:

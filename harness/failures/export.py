@@ -19,19 +19,19 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
-from splitbrain.harness.diagnosis.findings import FailedCheck
-from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
+from splitbrain.harness.diagnosis.failure import Failure, Match, identify_primary
+from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, record_failure
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events, simulate_and_summarize_failure
+from splitbrain.harness.failures.same_failure import match_run
 from splitbrain.harness.failures.shrink.metrics import FailureRate
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.sim_to_real import (
     convert_sim_faults_to_real_faults,
-    is_failure_reproduced,
 )
 from splitbrain.harness.failures.trigger_inference import generate_fault_timing_variants
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.descriptions import describe_trigger
-from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.sim.run import SimulatedRun, simulate
 from splitbrain.harness.simenv.environment_parameters import (
     Conditions,
     DiskConditions,
@@ -84,13 +84,14 @@ def convert_scenario_for_real_cluster(scenario: Scenario, cluster: str, progress
         ClusterError: The scenario's build cannot be simulated.
     """
     simulation = simulate_and_record_events(scenario)
-    failure = simulation.run.failure
+    findings = simulation.run.analysis.findings
+    failure = identify_primary(findings)
     if failure is None:
         raise UsageError(
             f"when it was repeated, the run ended as {simulation.run.outcome} and did not fail:"
             " there is nothing to export"
         )
-    scenario = build_replay_scenario(scenario, simulation.run.log, failure)
+    scenario = build_replay_scenario(scenario, simulation.run.log, simulation.run.failure, findings)
     schedule = convert_sim_faults_to_real_faults(scenario.faults, scenario.plan.nodes)
     with_fixed_times = make_simulation_resemble_real_cluster(scenario, cluster, schedule.faults)
     rate_with_fixed_times = measure_failure_rate(with_fixed_times, failure)
@@ -123,7 +124,7 @@ def make_simulation_resemble_real_cluster(scenario: Scenario, cluster: str, faul
 
 
 def _choose_best_triggers(
-    scenario: Scenario, variants_per_fault: list[list[Fault]], failure: FailedCheck, progress: ProgressReporter
+    scenario: Scenario, variants_per_fault: list[list[Fault]], failure: Failure, progress: ProgressReporter
 ) -> tuple[Scenario, FailureRate]:
     """Returns the scenario with the fault timings that reproduce the failure best, and its failure rate.
 
@@ -144,37 +145,36 @@ def _choose_best_triggers(
     return best, best_rate
 
 
-def _find_failing_salt(scenario: Scenario, failure: FailedCheck) -> Scenario | None:
+def _find_failing_salt(scenario: Scenario, failure: Failure) -> Scenario | None:
     """Searches for a seed for the simulator's random timing that makes the scenario reproduce its expected failure.
 
     Returns the scenario with that seed (`salt`) and a summary of the failure, or None if no seed works.
     """
     for salt in (scenario.salt, *MEASUREMENT_SALTS):
         candidate = replace_scenario_fields(scenario, salt=salt)
-        failures = _simulate_for_failures(candidate)
-        if is_failure_reproduced(failure, failures):
-            candidate = replace_scenario_fields(candidate, failure=failures[0])
+        if run := _reproduce_failure(candidate, failure):
+            candidate = record_failure(candidate, run.failure, run.analysis.findings)
             return replace_scenario_fields(candidate, summary=simulate_and_summarize_failure(candidate))
     return None
 
 
-def measure_failure_rate(scenario: Scenario, failure: FailedCheck) -> FailureRate:
+def measure_failure_rate(scenario: Scenario, failure: Failure) -> FailureRate:
     """Simulates the scenario repeatedly with different random timing, and counts the runs that reproduce the failure.
 
     Some failures can be seen only inside the simulator. So a run also counts if it shows what the same bug would cause
     on a real cluster, such as an invalid history.
     """
     variants = (replace_scenario_fields(scenario, salt=salt) for salt in MEASUREMENT_SALTS)
-    failed = sum(is_failure_reproduced(failure, _simulate_for_failures(variant)) for variant in variants)
+    failed = sum(_reproduce_failure(variant, failure) is not None for variant in variants)
     return FailureRate(failed, len(MEASUREMENT_SALTS))
 
 
-def _simulate_for_failures(scenario: Scenario) -> list[FailedCheck]:
+def _reproduce_failure(scenario: Scenario, failure: Failure) -> SimulatedRun | None:
     try:
         run = simulate(scenario)
     except Exception:  # noqa: BLE001 - The cluster may never elect a leader, or a buggy node may raise any exception.
-        return []
-    return run.analysis.failures
+        return None
+    return None if match_run(failure, run.analysis.findings, run.analysis.symptoms) is Match.DIFFERENT else run
 
 
 def _describe_fault_timings(original_faults: Sequence[Fault], exported_faults: Sequence[Fault]) -> Iterator[str]:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator, Sequence
-from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,6 +18,7 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.diagnosis.failure import Match
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import common_name_for_related_violations
 from splitbrain.harness.driver.recorder import read_json_lines
@@ -28,8 +28,7 @@ from splitbrain.harness.failures.incident_load import focus_load_on_incident, in
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
     compute_replay_statistics,
-    find_original_violation,
-    has_original_failure,
+    match_replay,
     prepare_real_replay,
 )
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
@@ -69,10 +68,10 @@ class Attempt(msgspec.Struct, frozen=True):
     faults: str
     rounds: int  # those in which a fault took effect
     same: bool
+    possible: bool = False  # The failure is only possibly the same.
 
 
 class Recurrence(NamedTuple):
-    violation: Finding | None  # that of the original run, if it ran on real nodes
     attempts: list[Attempt]  # one for each of `statistics.runs`
     statistics: ReplayStatistics
     seconds: float
@@ -156,10 +155,8 @@ def replay_until_failure_recurs(
     """
     recorded, schedule, command = prepare_real_replay(source, cluster, results_folder, build, progress)
     command += f" --budget {budget_seconds:g}"
-    violation = find_original_violation(source)
-    is_same = partial(has_original_failure, source, violation)
     scenarios: Iterator[Scenario] = itertools.repeat(recorded)
-    if violation and source.run_folder:
+    if recorded.signature and source.run_folder and source.scenario.plan.cluster != "sim":
         last_resort = [recorded] if recorded.plan.seconds < budget_seconds / 2 else []
         all_series = plan_attempts(recorded, read_run(source.run_folder))
         scenarios = itertools.chain.from_iterable(planned + last_resort for planned in all_series)
@@ -174,16 +171,17 @@ def replay_until_failure_recurs(
         stops = all(result.outcome != Outcome.VIOLATION for result in series.results)
         scenario = replace_scenario_fields(scenario, stop_at_violation=stops)
         result = run_scenario(scenario, progress, argv, command, report="unless-pass")
-        attempts.append(Attempt(faults, _count_effective_rounds(Path(result.run)), is_same(result)))
+        match, rounds = match_replay(recorded, result), _count_effective_rounds(Path(result.run))
+        attempts.append(Attempt(faults, rounds, same=match is not Match.DIFFERENT, possible=match is Match.POSSIBLE))
         return result
 
     with open_series(budget_seconds, keep_interrupted=True) as series:
         for result in series.run_each(scenarios, run_attempt):
             last_outcomes = [earlier.outcome for earlier in series.results[-MAX_ERRORS_IN_A_ROW:]]
-            if is_same(result) or last_outcomes.count(Outcome.INFRASTRUCTURE) == MAX_ERRORS_IN_A_ROW:
+            if attempts[-1].same or last_outcomes.count(Outcome.INFRASTRUCTURE) == MAX_ERRORS_IN_A_ROW:
                 break
-    statistics = compute_replay_statistics(cluster, recorded.failure, series.results, schedule, is_same)
-    return Recurrence(violation, attempts, statistics, series.elapsed_seconds)
+    statistics = compute_replay_statistics(cluster, recorded, series.results, schedule)
+    return Recurrence(attempts, statistics, series.elapsed_seconds)
 
 
 def _describe_faults(scenario: Scenario) -> str:

@@ -4,7 +4,7 @@ A replay in the simulator is exact, and must end in the same failure. If the bui
 unchanged, it must also produce the same trace.
 
 A replay on a real cluster is only approximate, so it is repeated several times. The same bug may cause a different
-symptom there. `sim_to_real.py` decides which symptoms count as the same failure.
+symptom there. `same_failure.py` decides which symptoms count as the same failure.
 """
 
 from __future__ import annotations
@@ -13,8 +13,6 @@ import math
 import shlex
 import warnings
 from collections import Counter
-from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +20,9 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, Plan
-from splitbrain.harness.diagnosis.findings import FailedCheck, Finding, convert_violations_to_failure_records
+from splitbrain.harness.diagnosis.failure import Failure, Match
+from splitbrain.harness.diagnosis.findings import FailedCheck
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures.replay_scenario_loader import (
@@ -32,20 +32,21 @@ from splitbrain.harness.failures.replay_scenario_loader import (
     load_run_or_scenario_to_replay,
     read_recorded_code_versions,
 )
-from splitbrain.harness.failures.same_failure import find_violation_to_reproduce, has_same_violation
+from splitbrain.harness.failures.same_failure import (
+    find_expected_failure,
+    has_headline,
+    match_run,
+)
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.sim_to_real import (
     TranslatedSchedule,
     convert_sim_faults_to_real_faults,
-    is_failure_reproduced,
-    node_error_signature,
 )
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.crashes.records import CrashParameters
-from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
-from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
 from splitbrain.harness.run_dir import relative_to_cwd
@@ -85,6 +86,7 @@ class SimulatedReplay(msgspec.Struct, frozen=True):
     same_trace: bool | None
     differences: list[str] = msgspec.field(name="differs")
     run: RunResult
+    signature: str = ""  # of the expected failure
 
     @property
     def nondeterministic(self) -> bool:
@@ -108,6 +110,8 @@ class ReplayStatistics(msgspec.Struct, frozen=True):
         failures: The number of runs for each failure that occurred.
         changed: Messages about simulated faults that had to be changed to run on real nodes.
         left_out: Messages about simulated faults that real nodes cannot run.
+        signature: That of the expected failure, if the scenario records it.
+        possible: The number of runs among `same` whose failure is only possibly the same.
     """
 
     cluster: str
@@ -122,6 +126,8 @@ class ReplayStatistics(msgspec.Struct, frozen=True):
     changed: tuple[str, ...]
     left_out: tuple[str, ...]
     runs: list[RunResult]
+    signature: str = ""
+    possible: int = 0
 
     @property
     def interrupted(self) -> bool:
@@ -149,11 +155,15 @@ def replay_in_simulator(
     if original.plan.stop_at_violation:
         differences.append("the first run was stopped by --stop-at-violation")
     same_failure = same_trace = None
-    if original.failure:
+    if original.signature:
+        same_failure = has_headline(Failure(original.signature), result.findings)
+    elif original.failure:
         same_failure = result.failure == original.failure
     if source.trace_hash and scenario.plan.build == original.plan.build:
         same_trace = result.trace_hash == source.trace_hash
-    return SimulatedReplay(Outcome(result.outcome), original.failure, same_failure, same_trace, differences, result)
+    return SimulatedReplay(
+        Outcome(result.outcome), original.failure, same_failure, same_trace, differences, result, original.signature
+    )
 
 
 def replay_with_varied_timing(
@@ -175,10 +185,7 @@ def replay_with_varied_timing(
     for salt in range(first_timing_seed, first_timing_seed + replay_count):
         results.append(_simulate_in_memory(msgspec.structs.replace(scenario, salt=salt), command))
         progress.update_progress(len(results), replay_count, f"{len(results)} of {replay_count} simulations")
-    is_same = partial(has_expected_failure, scenario.failure)
-    return compute_replay_statistics(
-        "sim", scenario.failure, results, TranslatedSchedule(scenario.faults, (), ()), is_same
-    )
+    return compute_replay_statistics("sim", scenario, results, TranslatedSchedule(scenario.faults, (), ()))
 
 
 def _simulate_in_memory(scenario: Scenario, command: str) -> RunResult:
@@ -207,23 +214,13 @@ def replay_on_real_cluster(
             range(times), lambda _: run_scenario(scenario, progress, argv, command, report=with_reports)
         )
         for number, result in enumerate(runs, 1):
-            progress.print_message(f"{number} of {times}: {result.outcome}, {result.failure or 'no failure'}")
-    is_same = partial(has_original_failure, source, find_original_violation(source))
-    return compute_replay_statistics(cluster, scenario.failure, series.results, schedule, is_same)
+            failures = ", ".join(compute_violation_signatures(result.findings)) or "no failure"
+            progress.print_message(f"{number} of {times}: {result.outcome}, {failures}")
+    return compute_replay_statistics(cluster, scenario, series.results, schedule)
 
 
-def find_original_violation(source: ReplaySource) -> Finding | None:
-    """Returns None unless the source is a failed run on real nodes."""
-    if source.run_folder is None or source.scenario.plan.cluster == "sim":
-        return None
-    return find_violation_to_reproduce(read_run(source.run_folder))
-
-
-def has_original_failure(source: ReplaySource, violation: Finding | None, result: RunResult) -> bool:
-    """Without the original `violation`, only the scenario's coarse record of the failure can be compared."""
-    if violation is None:
-        return has_expected_failure(source.scenario.failure, result)
-    return has_same_violation(violation, result)
+def match_replay(scenario: Scenario, result: RunResult) -> Match:
+    return match_run(find_expected_failure(scenario), result.findings, result.symptoms)
 
 
 def prepare_real_replay(
@@ -290,33 +287,16 @@ def format_command_to_repeat_run(plan: Plan, run_folder: Path, original_command:
     return shlex.join(command)
 
 
-def has_expected_failure(expected: FailedCheck | None, result: RunResult) -> bool:
-    """Returns whether a replay has failed as its scenario says. If `expected` is None, any failure counts.
-
-    An error that made a node exit is listed both as an exit and as a logged error. The original run may have shown the
-    same bug in either form.
-    """
-    error_signatures = filter(None, map(node_error_signature, result.findings))
-    failures = [
-        *convert_violations_to_failure_records([*result.findings, *result.symptoms]),
-        *(FailedCheck(Check.LOG, signature) for signature in error_signatures),
-    ]
-    return is_failure_reproduced(expected, failures)
-
-
 def compute_replay_statistics(
-    cluster: str,
-    expected: FailedCheck | None,
-    results: list[RunResult],
-    schedule: TranslatedSchedule,
-    is_same: Callable[[RunResult], bool],
+    cluster: str, scenario: Scenario, results: list[RunResult], schedule: TranslatedSchedule
 ) -> ReplayStatistics:
     completed = [result for result in results if result.outcome != Outcome.INFRASTRUCTURE]
     failed = [result for result in completed if result.failure]
-    reproduced_count = sum(map(is_same, failed))
+    matches = Counter(match_replay(scenario, result) for result in failed)
+    reproduced_count = matches[Match.SAME] + matches[Match.POSSIBLE]
     return ReplayStatistics(
         cluster=cluster,
-        expected=expected,
+        expected=scenario.failure,
         times=len(completed),
         same=reproduced_count,
         another=len(failed) - reproduced_count,
@@ -327,6 +307,8 @@ def compute_replay_statistics(
         changed=schedule.changed,
         left_out=schedule.left_out,
         runs=results,
+        signature=scenario.signature,
+        possible=matches[Match.POSSIBLE],
     )
 
 

@@ -10,9 +10,11 @@ import msgspec
 from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan, hide_plan_secrets
+from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
+from splitbrain.harness.failures.same_failure import find_violation_to_reproduce
 from splitbrain.harness.failures.scenario_paths import rebase_plan_paths
 from splitbrain.harness.failures.scenario_validation import validate_scenario
 from splitbrain.harness.failures.scripted_faults import (
@@ -21,6 +23,7 @@ from splitbrain.harness.failures.scripted_faults import (
 )
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.errors import UsageError
@@ -62,7 +65,17 @@ def load_run_or_scenario_to_replay(results_folder: Path, name_or_path: str) -> R
     source = _load_source(results_folder, name_or_path)
     # Releases up to 1.0.0 stored secrets, which must not spread to new runs.
     scenario = msgspec.structs.replace(source.scenario, plan=hide_plan_secrets(source.scenario.plan))
+    if scenario.failure and not scenario.signature and source.run_folder and scenario.plan.cluster != "sim":
+        scenario = msgspec.structs.replace(scenario, signature=_read_signature(source.run_folder))
     return msgspec.structs.replace(source, scenario=scenario)
+
+
+def _read_signature(run_folder: Path) -> str:
+    try:
+        violation = find_violation_to_reproduce(read_run(run_folder))
+    except (OSError, msgspec.DecodeError) as error:
+        raise UsageError(f"{run_folder} cannot be replayed: {error}") from error
+    return identify(violation).signature if violation else ""
 
 
 def _load_source(results_folder: Path, name_or_path: str) -> ReplaySource:

@@ -1,27 +1,23 @@
-"""Decides whether a run on real nodes shows the same failure as an earlier one.
+"""Decides whether the failure of a run or scenario has come back in another run.
 
-`is_same_violation` says whether a failure has come back, perhaps with more evidence. A claim about its cause, such as
-"needs no fault", takes a repeat: the same anomaly, decided equally far, which no worse violation of the run explains.
+It is *possibly* back if it is only a symptom there, or has a related form that proves at least as much: a loss for an
+undecided read, but not the reverse.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
+from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
+from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
-from splitbrain.harness.diagnosis.node_roles import EXPLAINED_ROLES
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature, find_rust_error_kind
-from splitbrain.harness.failures.sim_to_real import node_error_signature
+from splitbrain.harness.diagnosis.signatures import compute_earlier_finding_signature
+from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_loader import RunFiles
-from splitbrain.harness.runner.run_result import RunResult
-
-# What an undecided anomaly may turn out to be.
-POSSIBLE_ANOMALIES = {
-    rules.STALE_OR_LOST: {rules.STALE, rules.LOST, rules.DIVERGED},
-    rules.REPLACED_TWICE: {rules.LOST, rules.DIVERGED},
-}
-UNDECIDED_ANOMALIES = frozenset(POSSIBLE_ANOMALIES)
 
 
 def find_violation_to_reproduce(run: RunFiles) -> Finding | None:
@@ -33,44 +29,54 @@ def find_violation_to_reproduce(run: RunFiles) -> Finding | None:
     return violation
 
 
-def has_same_violation(expected: Finding, result: RunResult) -> bool:
-    """Also counts a violation that a worse one of the new run explains, such as a divergence next to a loss."""
-    return any(is_same_violation(expected, finding) for finding in (*result.findings, *result.symptoms))
+def find_expected_failure(scenario: Scenario) -> Failure | None:
+    """A scenario of an earlier release may name only a check, such as `history`."""
+    failed = scenario.failure
+    if scenario.signature:
+        return Failure(scenario.signature)
+    if failed is None:
+        return None
+    if failed.check == Check.HISTORY or failed.check not in set(Check):
+        return Failure(str(failed.check))
+    return identify(Finding(Outcome.VIOLATION, Check(failed.check), failed.kind))
 
 
-def has_repeat(expected: Finding, result: RunResult) -> bool:
-    return any(is_repeat(expected, finding) for finding in result.findings if finding.is_store_failure)
-
-
-def is_repeat(expected: Finding, found: Finding) -> bool:
-    """An undecided anomaly and a decided one may come from two bugs, so neither proves anything about the other."""
-    is_either_undecided = expected.rule in UNDECIDED_ANOMALIES or found.rule in UNDECIDED_ANOMALIES
-    return may_be_repeat(expected, found) and (expected.rule == found.rule or not is_either_undecided)
-
-
-def may_be_repeat(expected: Finding, found: Finding) -> bool:
+def has_repeat(expected: Failure, findings: Sequence[Finding]) -> bool:
     """Either may be the special case: without faults, a stale read by a restarted node comes back as a follower's."""
-    return is_same_violation(expected, found) or is_same_violation(found, expected)
+    return match_run(expected, findings) is Match.SAME or any(
+        match_failure(identify(finding), expected) is Match.SAME for finding in findings if finding.is_store_failure
+    )
 
 
-def is_same_violation(expected: Finding, actual: Finding) -> bool:
-    """Returns whether two violations probably come from the same bug.
-
-    Both must break the same rule. For stale reads, it also matters whether a leader or a follower served the read (see
-    `EXPLAINED_ROLES`). For example, a stale read from a follower can have the same cause as one from a deposed leader,
-    but not as one from an established leader.
-    """
-    if error_signature := node_error_signature(expected):
-        kinds = {find_rust_error_kind(error_signature, finding.evidence) for finding in (expected, actual)} - {""}
-        return len(kinds) <= 1 and error_signature in {node_error_signature(actual), actual.earlier_error}
-    if (actual.outcome, actual.check) != (expected.outcome, expected.check):
-        return False
-    if _name_anomaly(actual) in POSSIBLE_ANOMALIES.get(_name_anomaly(expected), ()):
-        return True  # The later run has decided what the first one left open.
-    if _name_anomaly(actual) != _name_anomaly(expected):
-        return False
-    return not expected.part or actual.part in {"", expected.part, *EXPLAINED_ROLES.get(expected.part, ())}
+def has_headline(expected: Failure, findings: Sequence[Finding]) -> bool:
+    """Returns whether a run is named after the expected failure."""
+    primary = find_primary_violation(findings)
+    return primary is not None and has_repeat(expected, [primary])
 
 
-def _name_anomaly(finding: Finding) -> str:
-    return compute_finding_signature(replace(finding, part=""))
+def match_run(expected: Failure | None, findings: Sequence[Finding], symptoms: Sequence[Finding] = ()) -> Match:
+    """Returns SAME, POSSIBLE or DIFFERENT. Other failures do not matter. If none is expected, any counts."""
+    matches = set(_match_violations(expected, findings))
+    if Match.SAME in matches:
+        return Match.SAME
+    matches.update(_match_violations(expected, symptoms))
+    return Match.POSSIBLE if matches - {Match.DIFFERENT} else Match.DIFFERENT
+
+
+def _match_violations(expected: Failure | None, findings: Sequence[Finding]) -> Iterator[Match]:
+    return (_match_violation(expected, each) if expected else Match.SAME for each in findings if each.is_store_failure)
+
+
+def _match_violation(expected: Failure, violation: Finding) -> Match:
+    seen = identify(violation)
+    if expected.signature == violation.check != seen.signature:
+        return Match.POSSIBLE
+    match = match_failure(expected, seen)
+    earlier = compute_earlier_finding_signature(violation)
+    if match is Match.SAME or (earlier and match_failure(expected, Failure(earlier)) is Match.SAME):
+        return Match.SAME
+    before, now = get_anomaly_type(expected.signature), get_anomaly_type(seen.signature)
+    proves_as_much = not now.is_undecided and (before.is_undecided or now.severity <= before.severity)
+    if (match is Match.POSSIBLE and proves_as_much) or {violation.check, now.name}.intersection(before.shows_as):
+        return Match.POSSIBLE
+    return Match.DIFFERENT

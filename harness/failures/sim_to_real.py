@@ -1,4 +1,4 @@
-"""Converts a failing simulated run for a real cluster: which faults to inject, and which failure to expect.
+"""Converts the faults of a simulated run for a real cluster.
 
 A simulated fault may run unchanged on real nodes, be replaced by a similar fault, or be left out. Each fault type
 decides that in its `to_real_fault` function; see `harness/faults/`. Two examples:
@@ -15,24 +15,9 @@ from collections.abc import Sequence
 import msgspec
 
 from splitbrain.harness.cluster import Fault, Trigger
-from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.outcome import Check, Outcome
 
 MAX_LISTED_FAULT_IDS = 3
-
-# Maps invariants that only the simulator can check to invariants that reveal the same bugs on real nodes. The simulator
-# sees the nodes' memory and disks, whereas real nodes provide only their event logs.
-REAL_INVARIANT_BY_SIMULATED = {"match-is-true": "commit-on-quorum", "release-order": "promise-kept"}
-# The Raft invariants whose violation can lead to wrong responses for clients. If a simulated run violates one of them,
-# and its replay on real nodes produces an invalid history, the replay counts as reproducing the bug.
-CLIENT_VISIBLE_INVARIANTS = frozenset(
-    {
-        *("election-safety", "one-vote-a-term", "up-to-date-vote", "vote-quorum"),
-        *("leader-append-only", "leader-completeness", "log-matching", "state-machine-safety", "commit-on-quorum"),
-        *("match-is-true", "promise-kept", "release-order", "read-safety", "same-state", "exactly-once", "rot-noticed"),
-    }
-)
 
 
 class TranslatedSchedule(msgspec.Struct, frozen=True):
@@ -111,40 +96,3 @@ def _format_reasons_with_ids(ids_by_reason: dict[str, list[str]]) -> tuple[str, 
             listed_ids += f" and {len(fault_ids) - MAX_LISTED_FAULT_IDS} more"
         lines.append(f"{listed_ids}: {reason}")
     return tuple(lines)
-
-
-def is_failure_reproduced(expected: FailedCheck | None, actual_failures: Sequence[FailedCheck]) -> bool:
-    """Returns whether a run has reproduced the expected failure. If `expected` is None, any failure counts.
-
-    The symptom may differ. For example, a bug that breaks a Raft invariant in the simulator may appear as an invalid
-    history on a real cluster.
-    """
-    if expected is None:
-        return bool(actual_failures)
-    actual_checks = {failure.check for failure in actual_failures}
-    if expected.check == Check.INVARIANT:
-        if expected.kind in CLIENT_VISIBLE_INVARIANTS and Check.HISTORY in actual_checks:
-            return True
-        invariants = {expected.kind, REAL_INVARIANT_BY_SIMULATED.get(expected.kind, expected.kind)}
-        return any(failure.check == Check.INVARIANT and failure.kind in invariants for failure in actual_failures)
-    # For two kinds of failure, the details need not match:
-    # - An invalid history, because it is a matter of chance which workload exposes a bug.
-    # - A liveness failure, because on a real cluster they all look the same: reads get no response.
-    if expected.check in {Check.HISTORY, Check.LIVENESS}:
-        return expected.check in actual_checks
-    return expected in actual_failures
-
-
-def node_error_signature(finding: Finding) -> str | None:
-    """Returns the error text if a violation reports that a node logged an error or exited. Otherwise returns None.
-
-    The text identifies the same bug across runs, even if its symptom differs. For example, a panic may make a node exit
-    in one run. In the next run it may only appear in the log, because a fault kills the node first.
-    """
-    if finding.outcome != Outcome.VIOLATION:
-        return None
-    if finding.check == Check.LOG:
-        return finding.rule or None
-    if finding.check == Check.EXIT:
-        return finding.part or None
-    return None

@@ -177,7 +177,7 @@ def _write_replay_files(folder: RunFolder, scenario: Scenario, log: RunLog, resu
         # schedule.json is rewritten, because faults may have been postponed or prolonged during the run.
         folder.write_json("schedule.json", build_fault_schedule_for_replay(log))
     if is_deterministic or scenario.operations is not None or log.extended_ns:
-        folder.write_json("scenario.json", build_replay_scenario(scenario, log, result.failure))
+        folder.write_json("scenario.json", build_replay_scenario(scenario, log, result.failure, result.findings))
 
 
 def _write_message_trace(scenario: Scenario, folder: RunFolder, progress: ProgressReporter) -> None:

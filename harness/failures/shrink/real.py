@@ -20,9 +20,10 @@ from msgspec.structs import replace
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.load_variation import describe_varied_load, list_enabled_requests, list_optional_requests
+from splitbrain.harness.diagnosis.failure import Match, identify
 from splitbrain.harness.diagnosis.findings import find_primary_violation
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
-from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
+from splitbrain.harness.driver.scenario import Scenario, record_failure, unroll_rounds
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.episodes import Episode
 from splitbrain.harness.failures.other_violations import keep_other_violations
@@ -30,16 +31,15 @@ from splitbrain.harness.failures.recurrence import plan_attempts
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
 from splitbrain.harness.failures.same_failure import (
+    find_expected_failure,
     find_violation_to_reproduce,
     has_repeat,
-    has_same_violation,
-    is_same_violation,
+    match_run,
 )
 from splitbrain.harness.failures.shrink import real_passes
 from splitbrain.harness.failures.shrink.metrics import FailureRate, scenario_digest, scenario_size
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.shrink.simulated import ShrinkBudgetExceeded, ShrinkEnd, ShrinkResult
-from splitbrain.harness.failures.sim_to_real import node_error_signature
 from splitbrain.harness.failures.stand_ins import has_stand_ins
 from splitbrain.harness.failures.suspect_faults import (
     rank_suspect_episodes,
@@ -120,8 +120,9 @@ def shrink_real_cluster_run(
         except KeyboardInterrupt:
             ended_by = ShrinkEnd.INTERRUPT
         rate = FailureRate(0, 0) if ended_by == ShrinkEnd.INTERRUPT else shrinker.measure_and_confirm_best()
+    example_run = shrinker.choose_run_for_bug_report()
     shrunk_scenario = replace_scenario_fields(
-        shrinker.best,
+        record_failure(shrinker.best, scenario.failure, read_run(example_run).findings),
         recurrence=(rate.failed, rate.tried),
         stop_at_violation=False,
         summary=describe_scenario_settings_and_faults(shrinker.best),
@@ -138,7 +139,6 @@ def shrink_real_cluster_run(
         runs=len(series.results),
         wall_seconds=series.elapsed_seconds,
     )
-    example_run = shrinker.choose_run_for_bug_report()
     run_folders = {failed_run, example_run}
     if has_stand_ins(shrinker.best.faults) and not has_stand_ins(scenario.faults):
         run_folders.remove(failed_run)  # A fault that it did not have is not its cause.
@@ -182,8 +182,13 @@ def find_or_reproduce_failed_run(source: ReplaySource, results_folder: Path, pro
 
     with open_series() as series:
         for result in series.run_each(range(MAX_REPRODUCTION_ATTEMPTS), replay_once):
-            if result.outcome == Outcome.VIOLATION:
+            primary = find_primary_violation(result.findings)
+            if primary and match_run(find_expected_failure(source.scenario), [primary]) is not Match.DIFFERENT:
                 return Path(result.run)
+    if other := next((result for result in series.results if result.outcome == Outcome.VIOLATION), None):
+        raise UsageError(
+            f"{source.scenario_path} failed, but not as recorded. To shrink that failure, name {other.run}"
+        )
     raise UsageError(f"{source.scenario_path} did not fail in {MAX_REPRODUCTION_ATTEMPTS} runs")
 
 
@@ -205,7 +210,7 @@ class _RealShrinker:
         self.candidate_count = 0
         self._original_run = self._best_run = run
         self._other_violations: list[OtherViolation] = []
-        self._violation = violation
+        self._violation, self._failure = violation, identify(violation)
         self._scratch_folder = scratch_folder
         self._series = series
         self._progress = progress
@@ -265,7 +270,7 @@ class _RealShrinker:
             folders.insert(0, self._best_run.folder)
         for folder in folders:
             primary = find_primary_violation(read_run(folder).findings)
-            if primary and is_same_violation(self._violation, primary):
+            if primary and match_run(self._failure, [primary]) is not Match.DIFFERENT:
                 return folder
         return self._failed_runs[0]
 
@@ -346,7 +351,7 @@ class _RealShrinker:
         The final measurement of the failure rate still uses the full timeout.
         """
         violation = self._violation
-        exits_with_error = violation.check == Check.EXIT and node_error_signature(violation)
+        exits_with_error = violation.check == Check.EXIT and violation.part
         stays_unavailable = violation.check == Check.LIVENESS and violation.rule in {"reads", "updates"}
         if not exits_with_error and not stays_unavailable:
             return candidate
@@ -396,12 +401,12 @@ class _RealShrinker:
     def _judge_run(self, scenario: Scenario, result: RunResult) -> bool:
         """Returns whether the run has the same failure. Adds a run without faults to the control."""
         if not scenario.faults:
-            is_repeat = has_repeat(self._violation, result)
+            is_repeat = has_repeat(self._failure, result.findings)  # A related form may come from another bug.
             if is_repeat or result.outcome == Outcome.PASS:
                 self._control = Trial(failed=self._control.failed + is_repeat, runs=self._control.runs + 1)
             if self._accepted and self.best.faults:
                 return is_repeat
-        return has_same_violation(self._violation, result)
+        return match_run(self._failure, result.findings, result.symptoms) is not Match.DIFFERENT
 
     def _run_within_budget(self, scenario: Scenario, status: str, budget_share: float) -> RunResult:
         """Runs the scenario once, if there is enough time left.

@@ -27,9 +27,10 @@ from typing import NamedTuple, Self, TypeVar
 
 import msgspec
 
-from splitbrain.harness.diagnosis.findings import FailedCheck
-from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
+from splitbrain.harness.diagnosis.failure import Failure, Match
+from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, record_failure
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events, simulate_and_summarize_failure
+from splitbrain.harness.failures.same_failure import find_expected_failure, has_headline, match_run
 from splitbrain.harness.failures.scenario_validation import explain_unsurvivable_faults
 from splitbrain.harness.failures.shrink import passes
 from splitbrain.harness.failures.shrink.acceptance import AcceptanceRule
@@ -111,27 +112,25 @@ class ShrinkResult(msgspec.Struct):
         return self.rate.share < FRAGILE_BELOW_SHARE
 
 
-def reproduces_failure(scenario: Scenario, failure: FailedCheck, timing_seed: int | None = None) -> bool:
-    """Simulates the scenario once, and returns whether it ends in exactly this failure.
+def reproduces_failure(scenario: Scenario, failure: Failure, timing_seed: int | None = None) -> bool:
+    """Simulates the scenario once, and returns whether it is named after this failure.
 
     If `timing_seed` is given, it replaces the random seed that decides the scenario's timing.
     """
     if timing_seed is not None:
         scenario = replace_scenario_fields(scenario, salt=timing_seed)
     try:
-        return simulate(scenario).failure == failure
+        return has_headline(failure, simulate(scenario).analysis.findings)
     except Exception:  # noqa: BLE001 - A candidate may be impossible to run, for example if it never elects a leader.
         return False
 
 
-def check_reproduction_per_timing_seed(
-    scenario: Scenario, failure: FailedCheck, timing_seeds: Sequence[int]
-) -> list[bool]:
+def check_reproduction_per_timing_seed(scenario: Scenario, failure: Failure, timing_seeds: Sequence[int]) -> list[bool]:
     """Simulates the scenario once per timing seed, and returns whether each run reproduced `failure`."""
     return [reproduces_failure(scenario, failure, salt) for salt in timing_seeds]
 
 
-def _simulate_with_all_salts(scenario: Scenario, failure: FailedCheck) -> list[bool] | None:
+def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool] | None:
     """Simulates the scenario with many random seeds, and returns for each seed whether the failure occurred.
 
     As a quick test, the seed that is stored in the scenario is tried first. If the failure does not occur with that
@@ -166,14 +165,8 @@ def shrink_simulated_run(
     if reason := explain_unsurvivable_faults(scenario):
         raise UsageError(f"Raft does not guarantee anything here: {reason}; so this failure shows no bug")
     start_time = time.monotonic()
-    first_run = simulate(scenario)
-    failure = first_run.failure
-    if failure is None or scenario.failure not in {None, failure}:
-        raise UsageError(
-            f"when it was repeated, the run ended as {failure or first_run.outcome},"
-            f" not as {scenario.failure or 'a violation'}: was it recorded with another revision?"
-        )
-    original = build_replay_scenario(scenario, first_run.log, failure)
+    original = _repeat_recorded_failure(scenario)
+    failure = Failure(original.signature)
     with _SimulationPool(start_time + budget_seconds, progress, processes or os.cpu_count() or 1) as pool:
         shrinker = _SimulatedShrinker(original, failure, pool)
         ended_by = ShrinkEnd.COMPLETED
@@ -183,8 +176,10 @@ def shrink_simulated_run(
             ended_by = ShrinkEnd.BUDGET
         except KeyboardInterrupt:
             ended_by = ShrinkEnd.INTERRUPT
+        last_run = simulate(shrinker.best)
+        best = record_failure(shrinker.best, last_run.failure, last_run.analysis.findings)
         result = ShrinkResult(
-            scenario=replace_scenario_fields(shrinker.best, summary=simulate_and_summarize_failure(shrinker.best)),
+            scenario=replace_scenario_fields(best, summary=simulate_and_summarize_failure(best)),
             before=scenario_size(original),
             after=scenario_size(shrinker.best),
             minimal=ended_by == ShrinkEnd.COMPLETED,
@@ -201,6 +196,18 @@ def shrink_simulated_run(
                 result.minimal = False
     result.wall_seconds = time.monotonic() - start_time
     return result
+
+
+def _repeat_recorded_failure(scenario: Scenario) -> Scenario:
+    """Returns the scenario with the operations and the failure that a simulation of it has now."""
+    run = simulate(scenario)
+    repeated = build_replay_scenario(scenario, run.log, run.failure, run.analysis.findings)
+    if match_run(find_expected_failure(scenario), run.analysis.findings) is Match.DIFFERENT:
+        raise UsageError(
+            f"when it was repeated, the run ended as {repeated.signature or run.outcome},"
+            f" not as {scenario.signature or scenario.failure or 'a violation'}: was it recorded with another revision?"
+        )
+    return repeated
 
 
 class _SimulationPool:
@@ -232,7 +239,7 @@ class _SimulationPool:
             if wait([future], timeout=PROGRESS_INTERVAL_SECONDS, return_when=FIRST_COMPLETED).done:
                 return future.result()
 
-    def measure_failure_rate(self, scenario: Scenario, failure: FailedCheck, salts: Sequence[int]) -> FailureRate:
+    def measure_failure_rate(self, scenario: Scenario, failure: Failure, salts: Sequence[int]) -> FailureRate:
         """Counts how many simulations of the scenario reproduce the failure.
 
         `salts` holds one random seed for each simulation. The time limit for shrinking does not apply here.
@@ -260,7 +267,7 @@ class _PendingCandidate(NamedTuple):
 class _SimulatedShrinker:
     """Shrinks a failing simulated scenario step by step, and remembers the smallest version that still fails."""
 
-    def __init__(self, original: Scenario, failure: FailedCheck, pool: _SimulationPool) -> None:
+    def __init__(self, original: Scenario, failure: Failure, pool: _SimulationPool) -> None:
         self.best = original
         self.required_rates: tuple[FailureRate, ...] = ()
         self.candidate_count = 0

@@ -7,9 +7,10 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.diagnosis.signatures import AFTER_CRASH, compute_violation_signatures
+from splitbrain.harness.diagnosis.failure import Failure, identify_primary
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episode_names import name_faults
+from splitbrain.harness.failures.same_failure import has_repeat
 from splitbrain.harness.failures.shrink.simulated import HELD_OUT_SALTS, ShrinkEnd, ShrinkResult
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import Experiment, Trial, conclude_experiment, write_experiment
@@ -31,17 +32,16 @@ def record_experiment_from_shrinking(failed_run: Path, result: ShrinkResult) -> 
     if _has_faulty_environment(scenario):
         return
     try:
-        # Shrinking keeps only the kind of failure, such as any anomaly of a workload. The cause is that of this one.
-        if signatures := compute_violation_signatures(read_run(failed_run).findings):
-            write_experiment(failed_run, _simulate_experiment(scenario, signatures[0]))
+        if failure := identify_primary(read_run(failed_run).findings):
+            write_experiment(failed_run, _simulate_experiment(scenario, failure))
             write_report(failed_run)
     except OSError as error:
         logger.warning("the cause could not be added to %s: %s", failed_run, error)
 
 
-def _simulate_experiment(scenario: Scenario, signature: str) -> Experiment:
-    control = _simulate_trial(replace(scenario, faults=()), signature)
-    return conclude_experiment(control, [_simulate_trial(scenario, signature)] if scenario.faults else [])
+def _simulate_experiment(scenario: Scenario, failure: Failure) -> Experiment:
+    control = _simulate_trial(replace(scenario, faults=()), failure)
+    return conclude_experiment(control, [_simulate_trial(scenario, failure)] if scenario.faults else [])
 
 
 def _has_faulty_environment(scenario: Scenario) -> bool:
@@ -50,11 +50,9 @@ def _has_faulty_environment(scenario: Scenario) -> bool:
     return bool(network.loss or network.double or conditions.lost_disks)
 
 
-def _simulate_trial(scenario: Scenario, signature: str) -> Trial:
+def _simulate_trial(scenario: Scenario, failure: Failure) -> Trial:
     runs = [simulate(replace(scenario, salt=salt)) for salt in TRIAL_SALTS]
-    # A loss that needs no fault comes back without a crash.
-    same = {signature, signature.removesuffix(f"/{AFTER_CRASH}"), f"{signature}/{AFTER_CRASH}"}
-    failed = sum(not same.isdisjoint(compute_violation_signatures(run.analysis.findings)) for run in runs)
+    failed = sum(has_repeat(failure, run.analysis.findings) for run in runs)
     # A shrunk scenario has too few operations for a pass, but all of them are checked.
     clean = sum(run.outcome in {Outcome.PASS, Outcome.INCONCLUSIVE} for run in runs)
     name = name_faults(scenario.faults, scenario.plan) if scenario.faults else ""

@@ -9,11 +9,12 @@ from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_fai
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.error_signature import error_signature
+from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.diagnosis.signatures import (
     compute_earlier_finding_signature,
     compute_violation_signatures,
 )
-from splitbrain.harness.failures.same_failure import is_same_violation
+from splitbrain.harness.failures.same_failure import has_repeat
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.reports.text.findings import format_finding_as_line, format_finding_for_terminal
 from splitbrain.harness.util.units import SECOND
@@ -295,7 +296,7 @@ def test_error_is_also_recognized_by_its_signature_in_earlier_releases(run, chec
         run.write_output("n1", 1, f"{error}\n")
     (finding,) = run.analyze_findings(log_errors=("FATAL",))
     assert compute_earlier_finding_signature(finding) == f"{check}/{earlier}"
-    assert is_same_violation(replace(finding, **{field: earlier}), finding)
+    assert has_repeat(identify(replace(finding, **{field: earlier})), [finding])
 
 
 @pytest.mark.parametrize(
@@ -320,8 +321,8 @@ def test_another_io_error_of_rust_is_not_the_same_violation(run):
     run.exit_node("n1", 1, error.format("NotFound"), crashed=True)
     run.exit_node("n2", 2, error.format("AlreadyExists"), crashed=True)
     first, second = run.analyze_findings()
-    assert is_same_violation(first, replace(first, node="n3"))
-    assert not is_same_violation(first, second)
+    assert has_repeat(identify(first), [replace(first, node="n3")])
+    assert not has_repeat(identify(first), [second])
 
 
 @pytest.mark.parametrize("cluster, outcome", [("local", "infrastructure"), ("external", "violation")])

@@ -13,6 +13,7 @@ from benchmarks.ordered_histories import Simulation
 from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
 from splitbrain.harness.campaigns import seed_search
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.failure import Failure, identify_primary
 from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.scenario import generate_scenario
@@ -171,12 +172,13 @@ def test_all_commands_give_a_history_the_same_verdict(
     plan = msgspec.structs.replace(make_plan(workload), out=str(tmp_path))
     scenario, failure = generate_scenario(plan), FailedCheck("history", workload)
     result = run_scenario(scenario, SilentProgress())
+    expected = identify_primary(result.findings) or Failure("history")
     check_result = splitbrain("check", result.run, "--json")
     assert {
         "run": result.failure == failure,
         "hunt": seed_search.simulate_seed(plan).failure == failure,
-        "shrink": simulated.reproduces_failure(scenario, failure),
-        "export": export._simulate_for_failures(scenario) == [failure],
+        "shrink": simulated.reproduces_failure(scenario, expected),
+        "export": export._reproduce_failure(scenario, expected) is not None,
         "replay": replay._simulate_in_memory(scenario, "").failure == failure,
         "check": msgspec.json.decode(check_result.stdout)["verdict"] == "invalid",
         "status": check_result.returncode == 1,

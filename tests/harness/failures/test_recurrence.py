@@ -15,7 +15,7 @@ from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures import incident_load, recurrence
 from splitbrain.harness.failures.episodes import build_repeating_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.failures.same_failure import find_violation_to_reproduce, has_same_violation
+from splitbrain.harness.failures.same_failure import find_violation_to_reproduce
 from splitbrain.harness.failures.scenario_validation import find_scenario_problems
 from splitbrain.harness.failures.shrink.real_passes import remove_nodes_and_clients, simplify_scripted_faults
 from splitbrain.harness.failures.stand_ins import has_stand_ins
@@ -157,21 +157,6 @@ def test_former_leader_stays_among_fewer_nodes(episodes):
 def test_invalid_rounds_are_rejected(round_ns, at):
     scenario = replace(SCENARIO, faults=(replace(FAULTS[0], at=at),), round_ns=round_ns)
     assert [problem.path for problem in find_scenario_problems(scenario)] == ["round_ns"]
-
-
-@pytest.mark.parametrize(
-    "expected, rule, symptom, is_same",
-    [
-        ("stale-or-lost", "lost-update", "no-order", True),
-        ("updates-diverged", "lost-update", "updates-diverged", True),
-        ("lost-update", "stale-read", "stale-or-lost", False),
-        ("value-replaced-twice", "stale-read", "no-order", False),
-    ],
-)
-def test_failure_may_come_back_with_more_evidence_but_not_with_less(expected, rule, symptom, is_same):
-    first, found, explained = (Finding(Outcome.VIOLATION, Check.HISTORY, name) for name in (expected, rule, symptom))
-    result = replace(make_run_result(PLAN, Outcome.VIOLATION, []), findings=[found], symptoms=[explained])
-    assert has_same_violation(first, result) == is_same
 
 
 def test_stale_read_of_a_run_that_was_stopped_without_examination_is_undecided(tmp_path):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shlex
-from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -23,18 +22,18 @@ from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding, convert_violations_to_failure_records
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, generate_scenario
-from splitbrain.harness.failures.replay import compute_replay_statistics, has_expected_failure, replay_in_simulator
+from splitbrain.harness.failures.replay import compute_replay_statistics, replay_in_simulator
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.run_timeline import format_run_timeline
 from splitbrain.harness.failures.sim_to_real import (
     TranslatedSchedule,
     convert_sim_faults_to_real_faults,
-    is_failure_reproduced,
 )
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.raftnode.__main__ import parse_raft_settings_option
 from splitbrain.raftnode.bugs import BUGS
@@ -313,38 +312,8 @@ def test_revision_without_support_for_limits_raises_an_error(tmp_path: Path) -> 
     assert add_raft_settings_to_command_line(old, Limits()) == old
 
 
-@pytest.mark.parametrize(
-    "expected, actual_failures, is_reproduced",
-    [
-        (FailedCheck(Check.INVARIANT, "log-matching"), [FailedCheck(Check.INVARIANT, "log-matching")], True),
-        (FailedCheck(Check.INVARIANT, "log-matching"), [FailedCheck(Check.HISTORY, "append")], True),
-        (FailedCheck(Check.INVARIANT, "log-matching"), [FailedCheck(Check.INVARIANT, "one-vote-a-term")], False),
-        (FailedCheck(Check.INVARIANT, "match-is-true"), [FailedCheck(Check.INVARIANT, "commit-on-quorum")], True),
-        (FailedCheck(Check.INVARIANT, "commit-not-late"), [FailedCheck(Check.HISTORY, "append")], False),
-        (FailedCheck(Check.INVARIANT, "log-matching"), [FailedCheck(Check.LIVENESS, "reads")], False),
-        (FailedCheck(Check.HISTORY, "append"), [FailedCheck(Check.HISTORY, "register")], True),
-        (FailedCheck(Check.HISTORY, "append"), [FailedCheck(Check.INVARIANT, "promise-kept")], False),
-        (
-            FailedCheck(Check.HISTORY, "append"),
-            [FailedCheck(Check.INVARIANT, "promise-kept"), FailedCheck(Check.HISTORY, "append")],
-            True,
-        ),
-        (FailedCheck(Check.LIVENESS, "commit"), [FailedCheck(Check.LIVENESS, "reads")], True),
-        (FailedCheck(Check.ASSERTION, "no such command"), [FailedCheck(Check.ASSERTION, "no such command")], True),
-        (FailedCheck(Check.ASSERTION, "no such command"), [FailedCheck(Check.ASSERTION, "term # falls")], False),
-        (FailedCheck(Check.LIVENESS, "commit"), [], False),
-        (None, [FailedCheck(Check.HISTORY, "append")], True),
-        (None, [], False),
-    ],
-)
-def test_failure_is_reproduced_only_by_itself_or_its_real_counterpart(
-    expected: FailedCheck | None, actual_failures: list[FailedCheck], is_reproduced: object
-) -> None:
-    assert is_failure_reproduced(expected, actual_failures) is is_reproduced
-
-
 def test_statistics_count_same_other_passed_and_broken_runs_separately(original_run: RunResult) -> None:
-    expected = FailedCheck(Check.INVARIANT, "log-matching")
+    expected = Scenario(Plan(), Conditions(), (), failure=FailedCheck(Check.INVARIANT, "log-matching"))
 
     def make_result(outcome: Outcome, reason: str, *findings: Finding) -> RunResult:
         failure = next(iter(convert_violations_to_failure_records(findings)), None)
@@ -365,7 +334,6 @@ def test_statistics_count_same_other_passed_and_broken_runs_separately(original_
         expected,
         [same, same, another, passed, idle, broken],
         TranslatedSchedule((), (), ()),
-        partial(has_expected_failure, expected),
     )
     assert (statistics.times, statistics.same, statistics.another) == (5, 2, 1)
     assert (statistics.passed, statistics.could_not_run) == (2, 1)
@@ -373,9 +341,7 @@ def test_statistics_count_same_other_passed_and_broken_runs_separately(original_
     message = _format_recurrence(statistics)
     assert "the same in 2 of 5 runs on local" in message
     assert "another failure in 1, none in 2 (1 of them inconclusive: too few operations); 1 could not run" in message
-    without_results = compute_replay_statistics(
-        "local", expected, [broken, broken], TranslatedSchedule((), (), ()), partial(has_expected_failure, expected)
-    )
+    without_results = compute_replay_statistics("local", expected, [broken, broken], TranslatedSchedule((), (), ()))
     assert without_results.rate.low is None
     assert "2 could not run" in _format_recurrence(without_results)
 

@@ -256,7 +256,7 @@ def test_a_replay_counts_an_exit_with_the_logged_error_as_the_same_failure(faile
 
     monkeypatch.setattr(replay, "run_scenario", run_scenario)
     source = load_run_or_scenario_to_replay(failed_run, str(failed_run))
-    scenario = replace(source.scenario, failure=FailedCheck(Check.LOG, ERROR))
+    scenario = replace(source.scenario, failure=FailedCheck(Check.LOG, ERROR), signature="")
     source = replace(source, scenario_path=tmp_path / "shrunk.json", scenario=scenario)
     recurrence = replay.replay_on_real_cluster(source, "local", 2, tmp_path, "", SilentProgress(), [])
     assert (recurrence.same, recurrence.another) == (1, 1)

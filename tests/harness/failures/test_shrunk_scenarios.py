@@ -9,6 +9,7 @@ import pytest
 from splitbrain.harness.campaigns.bug_detection_stats import read_bug_detection_stats
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
 from splitbrain.harness.failures.failure_summary import MAX_SUMMARY_LINES, simulate_and_summarize_failure
+from splitbrain.harness.failures.same_failure import find_expected_failure
 from splitbrain.harness.failures.shrink.metrics import FailureRate
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.outcome import Outcome
@@ -56,10 +57,11 @@ def test_scenario_file_is_unchanged_by_decoding_and_encoding(bug: str) -> None:
 @pytest.mark.parametrize("bug", SCENARIOS_BY_BUG)
 def test_no_single_part_of_the_scenario_can_be_removed(bug: str) -> None:
     scenario, shrink_record = SCENARIOS_BY_BUG[bug], SHRINK_RECORDS_BY_BUG[bug]
-    assert scenario.failure is not None
+    failure = find_expected_failure(scenario)
+    assert failure is not None
     assert shrink_record is not None
     assert shrink_record.minimal
     required_rates = [FailureRate(*counts) for counts in shrink_record.thresholds]
-    assert salt_if_accepted(scenario, scenario.failure, required_rates) == scenario.salt
+    assert salt_if_accepted(scenario, failure, required_rates) == scenario.salt
     assert single_removal_candidates(scenario)
-    assert find_removable_parts(scenario, scenario.failure, required_rates) == []
+    assert find_removable_parts(scenario, failure, required_rates) == []

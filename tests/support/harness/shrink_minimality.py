@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.diagnosis.findings import FailedCheck
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.shrink import passes
 from splitbrain.harness.failures.shrink.acceptance import AcceptanceRule
@@ -35,7 +35,7 @@ def single_removal_candidates(scenario: Scenario) -> dict[str, Scenario]:
     return candidates
 
 
-def salt_if_accepted(scenario: Scenario, failure: FailedCheck, required_rates: Sequence[FailureRate]) -> int | None:
+def salt_if_accepted(scenario: Scenario, failure: Failure, required_rates: Sequence[FailureRate]) -> int | None:
     """Returns None if the shrinker would reject the scenario, or else a failing salt, preferably the scenario's own."""
     rule = AcceptanceRule(required_rates)
     while salts := rule.next_salts():
@@ -45,7 +45,7 @@ def salt_if_accepted(scenario: Scenario, failure: FailedCheck, required_rates: S
     return scenario.salt if reproduces_failure(scenario, failure) else rule.first_failing_salt
 
 
-def find_removable_parts(scenario: Scenario, failure: FailedCheck, required_rates: Sequence[FailureRate]) -> list[str]:
+def find_removable_parts(scenario: Scenario, failure: Failure, required_rates: Sequence[FailureRate]) -> list[str]:
     """Returns the names of the parts whose removal the shrinker would accept. A minimal scenario has none."""
     return [
         name

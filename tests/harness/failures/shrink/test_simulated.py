@@ -16,7 +16,7 @@ from splitbrain.harness.campaigns import auto_shrink
 from splitbrain.harness.campaigns.tallies import FailureBucket, FailureExample
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.findings import FailedCheck
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events
 from splitbrain.harness.failures.shrink import passes, simulated
@@ -30,7 +30,7 @@ from splitbrain.harness.failures.shrink.simulated import (
     shrink_simulated_run,
 )
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
@@ -75,8 +75,8 @@ def shrunk(original: Scenario) -> ShrinkResult:
 
 def test_no_single_part_of_the_result_can_be_removed(shrunk: ShrinkResult) -> None:
     assert shrunk.minimal
-    scenario, failure = shrunk.scenario, FailedCheck(Check.INVARIANT, "promise-kept")
-    assert scenario.failure == failure
+    scenario, failure = shrunk.scenario, Failure("promise-kept")
+    assert scenario.signature.startswith(failure.signature)
     assert salt_if_accepted(scenario, failure, shrunk.asked) == scenario.salt
     assert len(single_removal_candidates(scenario)) >= 3
     assert find_removable_parts(scenario, failure, shrunk.asked) == []
@@ -86,7 +86,7 @@ def test_result_is_small_and_fails_with_as_many_salts_as_the_original(shrunk: Sh
     assert shrunk.before.faults > 4
     assert shrunk.after.faults <= 4
     assert shrunk.after.operations <= 12
-    failure = FailedCheck(Check.INVARIANT, "promise-kept")
+    failure = Failure("promise-kept")
     for required in shrunk.asked:
         salts = range(1, required.tried + 1)
         assert sum(reproduces_failure(shrunk.scenario, failure, salt) for salt in salts) >= required.failed > 0
@@ -120,9 +120,9 @@ def test_acceptance_does_not_depend_on_the_order_of_the_failing_salts() -> None:
 def test_candidate_with_a_different_failure_does_not_count() -> None:
     """A smaller scenario that breaks another invariant shows another bug."""
     scenario = find_failing_scenario("leader-counts-itself-twice")
-    failure = FailedCheck(Check.INVARIANT, "commit-on-quorum")
+    failure = Failure("commit-on-quorum")
     assert reproduces_failure(scenario, failure)
-    assert not reproduces_failure(scenario, FailedCheck(Check.INVARIANT, "promise-kept"))
+    assert not reproduces_failure(scenario, Failure("promise-kept"))
     assert salt_if_accepted(scenario, failure, [FailureRate(0, 12)]) == 0
     assert salt_if_accepted(scenario, failure, [FailureRate(13, 12)]) is None
 
@@ -131,7 +131,7 @@ def test_exhausted_budget_returns_the_best_scenario_so_far_as_not_minimal(origin
     result = shrink_simulated_run(original, 0.01, SilentProgress())
     assert result.ended_by == ShrinkEnd.BUDGET
     assert not result.minimal
-    assert reproduces_failure(result.scenario, FailedCheck(Check.INVARIANT, "promise-kept"))
+    assert reproduces_failure(result.scenario, Failure("promise-kept"))
 
 
 class InterruptingProgress(SilentProgress):
@@ -152,7 +152,7 @@ def test_ctrl_c_returns_the_best_scenario_so_far_as_not_minimal(original: Scenar
     assert result.ended_by == ShrinkEnd.INTERRUPT
     assert not result.minimal
     assert result.after.faults < result.before.faults
-    assert reproduces_failure(result.scenario, FailedCheck(Check.INVARIANT, "promise-kept"))
+    assert reproduces_failure(result.scenario, Failure("promise-kept"))
     assert result.scenario.summary
 
 
@@ -164,7 +164,7 @@ def test_ctrl_c_during_the_final_measurement_keeps_the_scenario(original: Scenar
         pytest.fail("the interrupt discarded the scenario")
     assert result.ended_by == ShrinkEnd.INTERRUPT
     assert result.rate.tried == 0
-    assert reproduces_failure(result.scenario, FailedCheck(Check.INVARIANT, "promise-kept"))
+    assert reproduces_failure(result.scenario, Failure("promise-kept"))
 
 
 def test_ctrl_c_in_a_campaign_saves_the_current_scenario_and_skips_the_other_failures(original, tmp_path, monkeypatch):
