@@ -22,7 +22,7 @@ from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.plan import parse_cluster_type
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
-from splitbrain.harness.failures.recurrence import Recurrence, replay_until_failure_recurs
+from splitbrain.harness.failures.recurrence import Attempt, Recurrence, replay_until_failure_recurs
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
     SimulatedReplay,

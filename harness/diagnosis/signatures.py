@@ -1,10 +1,8 @@
-"""Computes failure signatures: short texts that are equal for all failures with the same cause.
+"""Computes and parses signatures, the short names under which failures are stored. `failure.py` compares them.
 
-A signature has the form `rule/cause`. For example, `stale-read/follower` means that a follower served a stale read. The
-cause comes from `Finding.part`. A signature never depends on the workload, the build, the seed, or the wording of a
-message.
-
-A list of known failures may contain a rule without a cause, such as `stale-read`. That entry matches every cause.
+A signature has the form `rule/detail`. For example, `stale-read/follower` means that a follower served a stale read.
+The detail comes from `Finding.part`. A signature never depends on the workload, the build, the seed, or the wording of
+one of Splitbrain's messages.
 """
 
 from __future__ import annotations

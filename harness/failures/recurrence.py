@@ -176,7 +176,7 @@ def replay_until_failure_recurs(
         return result
 
     with open_series(budget_seconds, keep_interrupted=True) as series:
-        for result in series.run_each(scenarios, run_attempt):
+        for _ in series.run_each(scenarios, run_attempt):
             last_outcomes = [earlier.outcome for earlier in series.results[-MAX_ERRORS_IN_A_ROW:]]
             if attempts[-1].same or last_outcomes.count(Outcome.INFRASTRUCTURE) == MAX_ERRORS_IN_A_ROW:
                 break

@@ -14,12 +14,12 @@ from splitbrain.checker import rules
 from splitbrain.checker.leases.anomalies import NEVER_EXPIRED
 from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE, SLOW_RULE
+from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
-from splitbrain.harness.diagnosis.signatures import AFTER_CRASH, REMOVED_TWICE
+from splitbrain.harness.diagnosis.signatures import AFTER_CRASH, REMOVED_TWICE, Signature, parse_signature
 from splitbrain.harness.faults.storage.power import POWER, UNSYNCED_NAMES
 from splitbrain.harness.faults.storage.rot import BIT_ROT
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.text.anomaly_phrases import describe_anomaly
 from splitbrain.harness.reports.text.sentences import (
     SENTENCE_GAP,
     capitalize_sentence,
@@ -103,26 +103,21 @@ def describe_failure_signature(signature: str) -> str:
     For any store but Splitbrain's built-in one, the signature has a prefix such as `etcd: `. The result keeps that
     prefix.
     """
-    store, colon, failure = signature.partition(": ")
-    if colon and "/" not in store:
-        return f"{store}: {_describe_rule_and_role(failure)}"
-    return _describe_rule_and_role(signature)
+    parsed = parse_signature(signature)
+    return parsed.store + _describe_anomaly(parsed)
 
 
-def _describe_rule_and_role(failure: str) -> str:
-    rule, slash, detail = failure.partition("/")
+def _describe_anomaly(signature: Signature) -> str:
+    rule, detail = signature.rule, signature.detail
     if rule == rules.BROKEN_INVARIANT and detail:
         return detail
-    if failure in RULE_PHRASES:
-        return RULE_PHRASES[failure]
-    if anomaly := describe_anomaly(rule):
-        return f"{anomaly} ({failure})"
-    phrase = RULE_PHRASES.get(rule, rule)
-    if detail in NODE_ROLE_PHRASES:
-        return f"{phrase} {NODE_ROLE_PHRASES[detail]}"
-    if slash:
-        return f"{phrase}: {detail}"
-    return phrase
+    anomaly = signature.anomaly if signature.anomaly.phrase else get_anomaly_type(rule)
+    if anomaly.phrase and anomaly.shows_name:
+        return f"{anomaly.phrase} ({signature.name})"
+    phrase = anomaly.phrase or rule
+    if anomaly.name == signature.name:
+        return phrase
+    return f"{phrase} {NODE_ROLE_PHRASES[detail]}" if detail in NODE_ROLE_PHRASES else f"{phrase}: {detail}"
 
 
 def format_finding_as_line(finding: Finding) -> str:
