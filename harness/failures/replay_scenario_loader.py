@@ -23,7 +23,6 @@ from splitbrain.harness.failures.scripted_faults import (
 )
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.errors import UsageError
@@ -72,8 +71,8 @@ def load_run_or_scenario_to_replay(results_folder: Path, name_or_path: str) -> R
 
 def _read_signature(run_folder: Path) -> str:
     try:
-        violation = find_violation_to_reproduce(read_run(run_folder))
-    except (OSError, msgspec.DecodeError) as error:
+        violation = find_violation_to_reproduce(decode_json_file(run_folder / "run.json", dict[str, Any]))
+    except msgspec.DecodeError as error:
         raise UsageError(f"{run_folder} cannot be replayed: {error}") from error
     return identify(violation).signature if violation else ""
 

@@ -7,23 +7,24 @@ undecided read, but not the reverse.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
+from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.diagnosis.signatures import compute_earlier_finding_signature
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.run_loader import RunFiles
 
 
-def find_violation_to_reproduce(run: RunFiles) -> Finding | None:
-    """Returns the primary violation. Earlier releases did not examine a stopped run, whose stale read may be a loss."""
-    violation = find_primary_violation(run.findings)
-    is_unexamined = run.stored_plan.get("stop_at_violation") and "examination" not in run.metadata
+def find_violation_to_reproduce(metadata: dict[str, Any]) -> Finding | None:
+    """Takes a run.json. Earlier releases did not examine a stopped run, whose stale read may be a loss."""
+    violation = find_primary_violation(load_stored_findings(metadata))
+    is_unexamined = (metadata.get("plan") or {}).get("stop_at_violation") and "examination" not in metadata
     if violation and violation.rule == rules.STALE and is_unexamined:
         return replace(violation, rule=rules.STALE_OR_LOST, part="")
     return violation

@@ -163,9 +163,9 @@ def test_stale_read_of_a_run_that_was_stopped_without_examination_is_undecided(t
     run = read_run(write_run(tmp_path / "run", ()))
     run.metadata["findings"] = msgspec.to_builtins([Finding(Outcome.VIOLATION, Check.HISTORY, "stale-read")])
     run.metadata["plan"]["stop_at_violation"] = True
-    assert find_violation_to_reproduce(run).rule == "stale-or-lost"
+    assert find_violation_to_reproduce(run.metadata).rule == "stale-or-lost"
     run.metadata["examination"] = []
-    assert find_violation_to_reproduce(run).rule == "stale-read"
+    assert find_violation_to_reproduce(run.metadata).rule == "stale-read"
 
 
 def test_replay_adds_suspects_until_the_failure_is_back(replay):
