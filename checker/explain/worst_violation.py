@@ -24,7 +24,8 @@ from msgspec.structs import replace
 
 from .. import algorithms
 from ..budget import BudgetMeter
-from ..fate.classifier import LASTING, LOSSES, Case, has_enough_readers
+from ..fate.classifier import LASTING, LOSSES, Case
+from ..fate.evidence import has_enough_readers
 from ..fate.trace import get_end
 from ..fate.verdicts import RULE_BY_ANOMALY
 from ..history import FAIL, OK, Op, freeze

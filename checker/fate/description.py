@@ -11,9 +11,10 @@ from ..explain.text_formatting import format_event_time, format_key, format_valu
 from ..history import FAIL, INFO, Op
 from ..models.base import format_frozen_value
 from ..models.revisions.version_fields import READS
-from .classifier import Case, Classifier, is_delete
+from .classifier import Case, Classifier
+from .elements import ElementTrace
 from .record import Anomaly, Event, Fate, LastResponse
-from .trace import Response, get_end
+from .trace import Response, get_end, is_delete
 
 _MAX_VALUE_LENGTH = 24
 _MAX_ELEMENTS = 4
@@ -56,8 +57,8 @@ def describe_case(case: Case, classifier: Classifier, noun: str = "update") -> F
         value=_get_written_value(miss.update),
         update=_describe_update(miss.update) if miss.update else None,
         last_good=_find_sighting(case, before[::-1]) if miss.last_sighting or miss.update is None else None,
-        first_wrong=_describe_response(wrong),
-        earlier_wrong=_describe_response(earliest) if get_end(earliest.op) < get_end(wrong.op) else None,
+        first_wrong=_describe_response(wrong, case),
+        earlier_wrong=_describe_response(earliest, case) if get_end(earliest.op) < get_end(wrong.op) else None,
         seen_again=_find_sighting(case, after) if miss.is_seen_after(wrong) else None,
         unknown_updates=[_describe_update(op) for op in unknown[-_MAX_UNKNOWN_UPDATES:]],
         last_responses=[_describe_last_response(case, last, classifier) for last in last_responses],
@@ -128,7 +129,7 @@ def write_headline(anomaly: Anomaly, update: Op | None, wrong: Op, noun: str = "
 def _find_sighting(case: Case, responses: Sequence[Response]) -> Event | None:
     for response in responses[:_MAX_SEARCHED_RESPONSES]:
         if case.trace.is_sighting(response, case.miss):
-            return _describe_response(response)
+            return _describe_response(response, case)
     return None
 
 
@@ -139,12 +140,22 @@ def _describe_last_response(case: Case, last: Response, classifier: Classifier) 
         has_update = False
     elif (is_final or last.op.invoked > get_end(case.wrong[0].op)) and case.trace.is_sighting(last, case.miss):
         has_update = True
-    event = _describe_response(last)
-    return LastResponse(event=event, value=_shorten(last.value), has_update=has_update, is_final=is_final)
+    event = _describe_response(last, case)
+    return LastResponse(event=event, value=_format_found(last, case), has_update=has_update, is_final=is_final)
 
 
-def _describe_response(response: Response) -> Event:
-    op, value = response.op, _shorten(response.value)
+def _format_found(response: Response, case: Case) -> str:
+    """The end of a long list need not show the element in question."""
+    value, update = response.value, case.miss.update
+    is_cut = isinstance(case.trace, ElementTrace) and isinstance(value, list) and len(value) > _MAX_ELEMENTS
+    if not is_cut or update is None or update.value in value[-_MAX_ELEMENTS:]:
+        return _shorten(value)
+    presence = "with" if case.trace.is_sighting(response, case.miss) else "without"
+    return f"{_shorten(value)} {presence} {_shorten(update.value)}"
+
+
+def _describe_response(response: Response, case: Case) -> Event:
+    op, value = response.op, _format_found(response, case)
     if op.f in READS:
         return _make_event(op, f"{op.f} {value}")
     return _make_event(op, f"{'refused ' if op.type == FAIL else ''}{_name_update(op)}, which found {value}")

@@ -13,10 +13,15 @@ from typing import Any
 
 from ..history import OK, Op
 from ..history_columns import NEVER
+from ..models.revisions.version_fields import DELETES
 
 
 def get_end(op: Op) -> int:
     return NEVER if op.returned is None else op.returned
+
+
+def is_delete(update: Op | None) -> bool:
+    return update is not None and update.f in {*DELETES, "remove"}
 
 
 @dataclass(eq=False, slots=True)

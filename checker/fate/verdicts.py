@@ -16,6 +16,7 @@ from ..verdict import INVALID, Verdict, warn_about_errors
 from .classifier import LASTING, LOSSES, Case, Classifier, compute_op_limit
 from .data_types import TRANSACTION_MODELS, split_transactions
 from .description import describe_case, describe_operations
+from .evidence import Reads
 from .record import Anomaly, Fate
 
 RULE_BY_ANOMALY = {
@@ -75,16 +76,15 @@ def _add_key_fate(
         verdict.fate = verdict.fate or describe_counterexample(verdict)
         return
     objects = split_into_independent_objects(history, model)
-    classifier = Classifier(model, objects, [key for key in objects if key == verdict.key], finals, budget_seconds)
+    reads = Reads.MAY_LAG
+    if model.waits:
+        reads = Reads.FRESH if finals else Reads.LAST_IS_FINAL
+    keys = [key for key in objects if key == verdict.key]
+    classifier = Classifier(model, objects, keys, finals, budget_seconds, reads)
     cases = [case for case in classifier.cases if _find_wrong(case, verdict.first_impossible) is not None]
     if not cases:
         return
     case = cases[0]
-    if case.anomaly in LOSSES and not case.is_proved and not model.waits:
-        case = case.decide(Anomaly.UNDECIDED, "Reads may lag, and no final read shows whether the store still had it.")
-    is_last_read_final = model.waits and not finals and not case.list_unasked_holders()
-    if case.anomaly is Anomaly.UNDECIDED and is_last_read_final:
-        case = case.decide(Anomaly.LOST, "The last read lacks it, and this model takes that read as final.")
     if case.anomaly not in LASTING:
         case = case._replace(wrong=case.wrong[_find_wrong(case, verdict.first_impossible) :])
     verdict.fate = describe_case(case, classifier)

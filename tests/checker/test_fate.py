@@ -142,7 +142,7 @@ def test_loss_does_not_deny_a_later_read_that_missed_an_earlier_write_too() -> N
 
 def test_stale_read_does_not_rule_out_a_loss_if_the_update_is_missing_again() -> None:
     assert find_fate("register", "1w1 1w2 1R1 1R2 1R1").reason.endswith("may also have been lost.")
-    assert find_fate("register", "1w1 1w2 1R1 1R2").reason.startswith("The update was not lost")
+    assert find_fate("register", "1w1 1w2 1R1 1R2").reason == "A later response shows the update."
 
 
 @pytest.mark.parametrize("model, script", [("register", "1w1 1w2 1R2 1R1 1R1"), ("counter", "1i1 1i2 1R3 1R1 1R1")])
@@ -198,7 +198,7 @@ def test_fate_tells_the_story_of_the_value() -> None:
     fate = find_fate("append", "1a1 3r[] 1a2 1r[1,2] 3r[1,2] 1a9? 2r[1] 2a3 1R[1,3]")
     assert fate.headline == "Lost update: the append of 2 on key k was acknowledged by n1, and is gone"
     assert list_fate_lines(fate) == [
-        "No final read has it; n3 had it, and served no further read.",
+        "No final read has it; n3 acknowledged or showed it, and served no further read.",
         "earlier wrong response: read [] (n3, at event 3)",
         "update: append of 2 (n1, at event 5)",
         "last good response: read [1 2] (n3, at event 9)",
@@ -206,6 +206,16 @@ def test_fate_tells_the_story_of_the_value() -> None:
         "wrong response: read [1] (n2, at event 13)",
         "final read, without it: read [1 3] (n1, at event 17)",
     ]
+
+
+def test_shortened_lists_say_whether_they_have_the_element() -> None:
+    fate = find_fate("append", "1a1 1a2 1a3 1a4 1a5 1a6 1R[1,2,3,4,5,6] 2R[1,3,4,5,6]")
+    assert [last.value for last in fate.last_responses] == ["[... 3 4 5 6] with 2", "[... 3 4 5 6] without 2"]
+
+
+def test_acknowledged_cas_is_not_said_to_have_been_applied() -> None:
+    reason = find_fate("cas-register", "1w1 1w2 1c[1,3]").reason
+    assert reason.startswith("A later cas that required the older value was acknowledged, and")
 
 
 def test_final_reads_are_recognized_in_a_file(tmp_path: Path) -> None:
@@ -230,7 +240,9 @@ def test_mere_reads_prove_no_loss_if_they_may_lag() -> None:
 
 
 def test_loss_names_a_holder_that_was_not_observed() -> None:
-    assert find_fate("register", "1w1 1w2 2R1").reason.endswith("n1 had it, and served no further read.")
+    assert find_fate("register", "1w1 1w2 2R1").reason.endswith(
+        "n1 acknowledged or showed it, and served no further read."
+    )
     assert find_fate("register", "1w1 1w2 2R1 1R1").reason == "No final read has it."
 
 
