@@ -7,14 +7,15 @@ writes are not intercepted yet (`harness/disk/file_changes.py`), or submitted th
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
+from splitbrain.harness.analysis.fault_steps import list_logged_steps
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LONGER_RUN, PassCriterion
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.cluster import UnsupportedFault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard, PowerCutLosses
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
@@ -28,6 +29,7 @@ CRITERION_NAME = "a test of durability"
 ADVICE_MOVE_DATA = "keep the store's data in `node.data`, or in a volume of its container"
 NEEDS_IO_URING = "the store started only with io_uring, whose writes Splitbrain cannot see"
 IO_URING_ERROR = re.compile(r"io.?uring|ENOSYS|function not implemented", re.IGNORECASE)
+CHECKS_OF_ONE_NODE = frozenset({Check.EXIT, Check.LOG, Check.UNRESPONSIVE_NODE})
 SAFEGUARD_DESCRIPTIONS = {
     Ext4Safeguard.REPLACED: "replaced without a sync; ext4 starts to flush such a file at once (auto_da_alloc)",
     Ext4Safeguard.DIRECT_IO: "opened with O_DIRECT and not synced; only a disk's volatile cache loses such overwrites",
@@ -94,11 +96,11 @@ def _describe_unpromised_survival(log: RunLog) -> Iterator[str]:
         yield f"not tested: the loss of unsynced data, since no power cut met any; {ADVICE_LONGER_RUN}"
 
 
-def make_notes_about_disk_model(log: RunLog) -> list[Finding]:
+def make_notes_about_disk_model(log: RunLog, violations: Sequence[Finding] = ()) -> list[Finding]:
     """Returns the notes for a violation that may not occur on ext4, or without the interception."""
     lines = []
+    damaged = [item for first in sort_root_causes_first(violations)[:1] for item in _iter_harsh_losses(log, first)]
     for safeguard, description in SAFEGUARD_DESCRIPTIONS.items():
-        damaged = (item for _, losses in log.disks.power_cuts for item in losses.safeguards.items())
         if paths := _format_paths(path for path, reason in damaged if reason is safeguard):
             lines.append(f"{paths}: {description}")
     notes = []
@@ -110,6 +112,16 @@ def make_notes_about_disk_model(log: RunLog) -> list[Finding]:
     if any(node in log.disks.io_uring_nodes and IO_URING_ERROR.search(str(end.fields)) for node, end in exits):
         notes.append(f"{_describe_io_uring_refusal(log)}; that may have caused the exit")
     return [Finding(Outcome.INCONCLUSIVE, Check.CONTROL, subject=POWER.name, evidence=note) for note in notes]
+
+
+def _iter_harsh_losses(log: RunLog, violation: Finding) -> Iterator[tuple[str, Ext4Safeguard]]:
+    """Yields the paths that can matter: those of earlier cuts, and for a node's failure only that node's."""
+    failed_node = violation.node if violation.check in CHECKS_OF_ONE_NODE else ""
+    for step in list_logged_steps(log):
+        if violation.at_ns is None or step.start_ns <= violation.at_ns:
+            for node, safeguards in step.safeguards.items():
+                if failed_node in {"", node}:
+                    yield from safeguards.items()
 
 
 def _describe_io_uring_refusal(log: RunLog) -> str:
@@ -165,9 +177,6 @@ def _iter_power_faults(log: RunLog) -> Iterator[tuple[dict[str, PowerCutLosses],
             idle = [node for node, losses in lost.items() if not losses.has_recent_syncs and not losses.outside_paths]
             start_ns = kill_times_ns.get(step.fault, step.at) - PREPARATION_NS
             restarted = roles.find_restarted_nodes(start_ns, step.at)
-            for other in log.fault_steps:  # A disk fault ends with a cut and a restart of its own.
-                if other.phase == FaultPhase.HEALED and start_ns <= other.at < step.at:
-                    restarted.update(other.evidence.get("lost", {}))
             # A cut waits for an acknowledged update, so not all nodes can still have been catching up.
             if not lost.keys() >= set(log.plan.topology.client_nodes):
                 restarted.update(node for node in idle if roles.has_just_restarted(node, start_ns, step.at))

@@ -22,7 +22,6 @@ from splitbrain.harness.reports.animation.steps import (
     make_animation_event_from_text,
 )
 from splitbrain.harness.reports.causes.incident import Incident
-from splitbrain.harness.reports.causes.log_excerpts import CONTEXT_BEFORE_VIOLATION_NS
 from splitbrain.harness.reports.causes.story import Story
 from splitbrain.harness.reports.counterexample import (
     find_dependency_cycle,
@@ -35,6 +34,7 @@ from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 VIOLATION_CHAPTER_TITLE = "Where it broke"
+CONTEXT_BEFORE_VIOLATION_NS = 4 * SECOND
 MAX_ELECTION_CHAPTERS = 4
 # The maximum number of failed elections that the animation shows before a successful one.
 MAX_FAILED_ELECTIONS = 3

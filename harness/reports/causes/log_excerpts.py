@@ -1,38 +1,39 @@
 """Selects the lines of the nodes' logs that are most likely to explain a violation.
 
-Splitbrain does not know a store's log format. So it goes by a line's template, which is the line without its numbers:
-what the nodes log at every start or election says little, and what was logged once in the run says much.
-nodes/log_times.py records when each line was written.
+The rule: take the lines of the story's window, first those that name the violation's subject, then unusual ones, then
+routine ones. A line that names the written value or a detail of the node's error also counts if it is older.
+
+Splitbrain does not know a store's log format. So it goes by a line's template, which is the line without its numbers.
+A template is unusual if the nodes hardly log it outside the window. nodes/log_times.py records the lines' times.
 """
 
 from __future__ import annotations
 
 import re
-from bisect import bisect_left
 from collections import Counter, deque
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from enum import IntEnum
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
-from splitbrain.harness.faults.step import FaultStep
+from splitbrain.harness.nodes.error_lines import CRASH_LINE, HANDLER_REPORT
 from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR
+from splitbrain.harness.nodes.log_scanner import ANSI_COLOUR_CODE
 from splitbrain.harness.nodes.log_times import read_timestamped_lines
-from splitbrain.harness.reports.causes.incident import Incident
-from splitbrain.harness.reports.counterexample import list_counterexample_operations
+from splitbrain.harness.nodes.output import HANDLER_REPORT_LINES
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.text.operations import ELLIPSIS, format_value_without_quotes
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
-from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.harness.util.units import MILLISECOND
 
-CONTEXT_BEFORE_VIOLATION_NS = 4 * SECOND
-CONTEXT_AFTER_VIOLATION_NS = SECOND
 # A line gets its time when the harness sees it, which may be this much later than it was written.
 LOG_DELAY_NS = 100 * MILLISECOND
-LINES_BEFORE_RESTART = 3
-LINES_AFTER_RESTART = 30
+# A crash handler prints its statistics and advice within this time after its message.
+CRASH_REPORT_NS = 500 * MILLISECOND
 
 # The maximum number of log lines that a report shows. Each node gets an equal share, so that a noisy node cannot crowd
 # out the others.
@@ -43,16 +44,8 @@ LOG_TAIL_LINES = 15
 
 MAX_QUOTES = 3
 TEMPLATE_WORDS = 12
-
-# A line's weight is 1 divided by how often its template occurs in the run, multiplied by the factors that apply.
-ERROR_FACTOR = 2.0
-RESTART_FACTOR = 3.0  # for a suspect node's lines around its restart
-CONTEXT_FACTOR = 0.25  # for lines before the story begins, or after the violation
-ROUTINE_FACTOR = 0.1  # for elections and broken connections, which any fault causes in many variations
-# These are added for a line that mentions the written value, or shares a file name or number with a fatal error.
-WRITTEN_VALUE_WEIGHT = 100.0
-SHARED_TOKEN_WEIGHT = 10.0
-MIN_QUOTE_WEIGHT = 0.5
+MAX_ERRORS_ELSEWHERE = 2  # An error is still unusual if it occurs this often outside the window.
+MAX_LINES_WITH_RARE_TOKEN = 8
 
 ERROR_KEYWORDS = re.compile(
     r"warn|error|fail|fatal|panic|exception|refus|reject|denied|lost|time.?out|timed out|conflict|abort|discard"
@@ -60,23 +53,56 @@ ERROR_KEYWORDS = re.compile(
     re.IGNORECASE,
 )
 ROUTINE_KEYWORDS = re.compile(r"election|candidate|vote|heartbeat|connect|contact|\bpeer\b|\bEOF\b", re.IGNORECASE)
+STATE_KEYWORDS = re.compile(
+    r"step\w* down|\b(bec[ao]m\w+|enter\w*|now|elected) (a |the )?(leader|primary|master)|restor|recover|replay",
+    re.IGNORECASE,
+)
 # Matches a log line that starts a new message: it contains a word and is not indented. An indented line, as in a stack
 # trace, only continues the previous message.
 MESSAGE_LINE = re.compile(r"\S.*[^\W\d]{2}")
 TEMPLATE_WORD = re.compile(r"\b[^\W\d]{2,}\b")
 TIMESTAMP = re.compile(r"\d{4}[-/]\d\d[-/]\d\dT?|\d+:\d\d:\d\d\S*|\d+(\.\d+){3}(:\d+)?|^\w?\d+[: ]")
 FILE_OR_NUMBER = re.compile(r"[\w.-]*\d\d[\w-]*|[\w-]{2,}\.[a-z]{2,}\b")
+DISTINCTIVE_KEY = re.compile(r"(?=..).*[^\W\d]")  # A number or a single letter occurs in too many lines.
 HIDDEN_JSON_LOG_FIELDS = frozenset({"ts", "time", "timestamp", "caller", "logger"})
 
 
-class LogLine(msgspec.Struct, frozen=True):
-    """A line of a node's log. A higher `weight` means that the line is more informative."""
+class Relevance(IntEnum):
+    ROUTINE = 0
+    CHANGE_OF_STATE = 1  # routine too, but it says what the node took itself for, or what it started from
+    UNUSUAL = 2
+    UNUSUAL_ERROR = 3
+    NAMES_KEY = 4
+    NAMES_DETAIL = 5  # the written value with its key, or a rare file name or number of the node's error
 
-    at_ns: int
+
+class LogQuery(msgspec.Struct, frozen=True):
+    """The window of a story, and its subject."""
+
+    start_ns: int
+    end_ns: int
+    nodes: Sequence[str]  # the most suspect first
+    keys: Sequence[str] = ()
+    operations: Sequence[RecordedOperation] = ()  # for their written values
+    error: str = ""  # the message with which the first node has failed
+
+    def contains_time(self, at_ns: int) -> bool:
+        """Times before 0 belong to the first start."""
+        return max(0, self.start_ns) <= at_ns <= self.end_ns + LOG_DELAY_NS
+
+
+class LogLine(msgspec.Struct, frozen=True):
+    at_ns: int  # since the start of the run
     node: str
     file: str
     text: str
-    weight: float
+    relevance: Relevance = Relevance.ROUTINE
+    occurrences: int = 1  # of its template, in the whole run
+
+    @property
+    def rank(self) -> tuple[int, int]:
+        """Returns a key that sorts the most telling lines first."""
+        return -self.relevance, self.occurrences
 
 
 class _WrittenValue(NamedTuple):
@@ -84,53 +110,98 @@ class _WrittenValue(NamedTuple):
     value: str
 
 
-def select_log_lines(
-    run: RunFiles, incident: Incident, suspect_nodes: Collection[str], steps: Sequence[FaultStep]
-) -> list[LogLine]:
+def select_log_lines(run: RunFiles, query: LogQuery) -> list[LogLine]:
     """Returns each node's most telling lines, in the order in which they were logged."""
-    lines = _read_messages(run)
-    operations = [incident.update] if incident.update else list_counterexample_operations(run)
-    written_values = {written for operation in operations for written in _iter_written_values(operation)}
-    templates = [_make_template(line.text) for line in lines]
-    counts = Counter(templates)
-    shared_weights = _weigh_shared_tokens(lines, incident, steps)
-    around_restarts = _find_lines_around_restarts(lines, suspect_nodes, steps)
-    # For each node and template, the weight and the index of the best line. Of equal lines, the latest is the best.
-    best: dict[str, dict[str | _WrittenValue, tuple[float, int]]] = {node: {} for node in run.nodes}
-    for index, (line, template) in enumerate(zip(lines, templates, strict=True)):
-        factor = _weigh_time(line, incident, steps) * (RESTART_FACTOR if index in around_restarts else 1)
-        if not factor and index not in shared_weights:
-            continue
-        if mentioned := next((written for written in written_values if _mentions_value(line.text, written)), None):
-            best[line.node].setdefault(mentioned, (WRITTEN_VALUE_WEIGHT, index))  # when the node got the value
-        elif weight := factor * _weigh_text(line) / counts[template] + shared_weights.get(index, 0):
-            best[line.node][template] = max(best[line.node].get(template, (0.0, 0)), (weight, index))
-    limit = max(MIN_LINES_PER_NODE, MAX_EXCERPT_LINES // max(1, len(best)))
-    weights = {index: weight for own in best.values() for weight, index in sorted(own.values())[-limit:]}
-    return [
-        msgspec.structs.replace(lines[index], text=_shorten_log_line(lines[index].text, written_values), weight=weight)
-        for index, weight in sorted(weights.items())
-    ]
+    values = {written for operation in query.operations for written in _iter_written_values(operation)}
+    lines = list(_rate_lines(_read_messages(run), query, values))
+    limit = max(MIN_LINES_PER_NODE, MAX_EXCERPT_LINES // max(1, len(run.nodes)))
+    best = {line for node in run.nodes for line in _pick_best((own for own in lines if own.node == node), limit)}
+    words = [*(written.value for written in values), *query.keys]
+    return [replace(line, text=_shorten_log_line(line.text, words)) for line in dict.fromkeys(lines) if line in best]
 
 
-def pick_quotes(excerpt: Sequence[LogLine], suspect_nodes: Collection[str], violation_ns: int) -> list[LogLine]:
+def pick_quotes(excerpt: Sequence[LogLine], query: LogQuery) -> list[LogLine]:
     """Returns the few lines of the suspect nodes that are worth showing next to the story."""
-    best_by_template: dict[str, LogLine] = {}
-    for line in sorted(excerpt, key=lambda line: -line.weight):
-        is_in_time = line.at_ns <= violation_ns + LOG_DELAY_NS or line.weight == WRITTEN_VALUE_WEIGHT
-        if is_in_time and line.node in suspect_nodes and line.weight >= MIN_QUOTE_WEIGHT:
-            best_by_template.setdefault(_make_template(line.text), line)
-    quotes = list(best_by_template.values())[:MAX_QUOTES]
+    telling = (
+        line for node in query.nodes for line in excerpt if line.node == node and line.relevance > Relevance.ROUTINE
+    )
+    quotes = _pick_best(telling, MAX_QUOTES)
     return [line for line in excerpt if line in quotes]
 
 
+def _pick_best(lines: Iterable[LogLine], count: int) -> list[LogLine]:
+    """Returns lines with different templates. Of equal lines, the first is the best."""
+    best: dict[str, LogLine] = {}
+    for line in sorted(lines, key=lambda line: line.rank):
+        best.setdefault(_make_template(line.text), line)
+        if len(best) == count:
+            break
+    return list(best.values())
+
+
+def _rate_lines(lines: Sequence[LogLine], query: LogQuery, values: Collection[_WrittenValue]) -> Iterator[LogLine]:
+    """Yields the lines that count, with their relevance."""
+    templated = [(line, _make_template(line.text)) for line in lines]
+    counts = Counter(template for _, template in templated)
+    outside = Counter(template for line, template in templated if not query.contains_time(line.at_ns))
+    of_first_start = {template for line, template in templated if line.at_ns < 0}
+    in_time = [line for line in lines if 0 <= line.at_ns <= query.end_ns + LOG_DELAY_NS]
+    detailed = {*_find_lines_about_values(in_time, values), *_find_lines_about_error(in_time, query)}
+    keys = [key for key in query.keys if DISTINCTIVE_KEY.match(key)]
+    for line, template in templated:
+        if line in detailed:
+            relevance = Relevance.NAMES_DETAIL
+        elif not query.contains_time(line.at_ns):
+            continue
+        elif any(_find_word(line.text, key) for key in keys):
+            relevance = Relevance.NAMES_KEY
+        elif template in of_first_start or _is_routine(line.text, outside[template]):
+            relevance = Relevance.CHANGE_OF_STATE if STATE_KEYWORDS.search(line.text) else Relevance.ROUTINE
+        else:
+            relevance = Relevance.UNUSUAL_ERROR if ERROR_KEYWORDS.search(line.text) else Relevance.UNUSUAL
+        yield replace(line, relevance=relevance, occurrences=counts[template])
+
+
+def _is_routine(text: str, count_elsewhere: int) -> bool:
+    if NETWORK_ERROR.search(text) or ROUTINE_KEYWORDS.search(text):
+        return True  # Any fault causes elections and broken connections, in many variations.
+    is_bare_data = " " not in text
+    return is_bare_data or count_elsewhere > (MAX_ERRORS_ELSEWHERE if ERROR_KEYWORDS.search(text) else 0)
+
+
+def _find_lines_about_values(lines: Sequence[LogLine], values: Collection[_WrittenValue]) -> Iterable[LogLine]:
+    """Returns each node's first line about each value."""
+    first: dict[tuple[str, _WrittenValue], LogLine] = {}
+    for written in values:
+        for line in lines:
+            if written.key in line.text and all(_find_word(TIMESTAMP.sub(" ", line.text), word) for word in written):
+                first.setdefault((line.node, written), line)
+    return first.values()
+
+
+def _find_lines_about_error(lines: Sequence[LogLine], query: LogQuery) -> Iterator[LogLine]:
+    """Yields the failed node's error, and its lines that share a rare file name or number with it."""
+    if not query.error:
+        return
+    own = [line for line in lines if line.node in query.nodes[:1]]
+    for line in own:
+        if query.contains_time(line.at_ns) and (query.error in line.text or _is_crash_message(line.text)):
+            yield line
+    for token in _find_tokens(query.error):
+        sharing = [line for line in own if token in line.text and token in _find_tokens(line.text)]
+        if len(sharing) <= MAX_LINES_WITH_RARE_TOKEN:
+            yield from sharing
+
+
 def read_log_tail(node_folder: Path) -> list[str]:
-    """Returns the last lines of a node's log files."""
+    """Returns the last lines of a node's log files, after the message of a crash if they leave that out."""
     lines: list[str] = []
     for path in sorted(node_folder.glob("*.log")):
         with path.open(encoding="utf-8", errors="replace") as file:
-            lines += [line.rstrip("\n") for line in deque(file, maxlen=LOG_TAIL_LINES)]
-    return lines[-LOG_TAIL_LINES:]
+            lines += [ANSI_COLOUR_CODE.sub("", line.rstrip("\n")) for line in deque(file, HANDLER_REPORT_LINES)]
+    crashes = [line for line in lines[:-LOG_TAIL_LINES] if _is_crash_message(line)]
+    tail = lines[-LOG_TAIL_LINES:]
+    return [crashes[0], ELLIPSIS, *tail] if crashes else tail
 
 
 def _iter_written_values(operation: RecordedOperation) -> Iterator[_WrittenValue]:
@@ -152,91 +223,41 @@ def _read_messages(run: RunFiles) -> list[LogLine]:
     if offset_ns is None:
         return []
     until_ns = offset_ns + run.end_ns  # Later lines belong to the shutdown.
-    lines = [
-        LogLine(clock_ns - offset_ns, node, file, text, 0.0)
-        for node in run.nodes
-        for clock_ns, file, text in read_timestamped_lines(run.folder / "nodes" / node, 0, until_ns)
-        if MESSAGE_LINE.match(text)
-    ]
+    lines = []
+    for node in run.nodes:
+        report_ends_ns: dict[str, int] = {}  # by file
+        for clock_ns, file, raw in read_timestamped_lines(run.folder / "nodes" / node, 0, until_ns):
+            text = _flatten_json_log_line(ANSI_COLOUR_CODE.sub("", raw))
+            if MESSAGE_LINE.match(text) and clock_ns >= report_ends_ns.get(file, 0):
+                lines.append(LogLine(clock_ns - offset_ns, node, file, text))
+                if _is_crash_message(text) and not text.endswith(":"):  # After a colon, the message continues.
+                    report_ends_ns[file] = clock_ns + CRASH_REPORT_NS
     return sorted(lines, key=lambda line: line.at_ns)
 
 
+def _is_crash_message(text: str) -> bool:
+    return bool(CRASH_LINE.search(text) or HANDLER_REPORT.search(text))
+
+
 def _make_template(text: str) -> str:
-    return " ".join(TEMPLATE_WORD.findall(_flatten_json_log_line(text)[:MAX_LINE_LENGTH])[:TEMPLATE_WORDS])
-
-
-def _weigh_time(line: LogLine, incident: Incident, steps: Sequence[FaultStep]) -> float:
-    """Returns 0 for a line outside the story and its context. Times before 0 belong to the first start."""
-    start_ns = min([incident.start_ns, *(step.start_ns for step in steps)])
-    if not max(0, start_ns - CONTEXT_BEFORE_VIOLATION_NS) <= line.at_ns <= incident.end_ns + CONTEXT_AFTER_VIOLATION_NS:
-        return 0.0
-    return 1.0 if start_ns - LOG_DELAY_NS <= line.at_ns <= incident.end_ns + LOG_DELAY_NS else CONTEXT_FACTOR
-
-
-def _find_lines_around_restarts(
-    lines: Sequence[LogLine], nodes: Collection[str], steps: Sequence[FaultStep]
-) -> set[int]:
-    """Returns the indexes of the nodes' last lines before a kill, and of their first lines after it."""
-    indexes: set[int] = set()
-    for node in nodes:
-        own = [index for index, line in enumerate(lines) if line.node == node]
-        for step in steps:
-            if step.takes_nodes_down and node in step.nodes:
-                position = bisect_left(own, step.start_ns, key=lambda index: lines[index].at_ns)
-                indexes.update(own[max(0, position - LINES_BEFORE_RESTART) : position + LINES_AFTER_RESTART])
-    return indexes
-
-
-def _weigh_text(line: LogLine) -> float:
-    if NETWORK_ERROR.search(line.text) or ROUTINE_KEYWORDS.search(line.text):
-        return ROUTINE_FACTOR
-    if ERROR_KEYWORDS.search(line.text):
-        return ERROR_FACTOR
-    # A file in the data folder may hold stored data instead of messages.
-    return CONTEXT_FACTOR if line.file.startswith("data/") else 1.0
-
-
-def _weigh_shared_tokens(lines: Sequence[LogLine], incident: Incident, steps: Sequence[FaultStep]) -> dict[int, float]:
-    """Weighs the failed node's lines that share a file name or number with its error. The keys are indexes."""
-    error_tokens = _find_tokens(incident.error)
-    lost_names = {Path(path).name for step in steps for path in step.lost_files.get(incident.witness, ())}
-    error_names = lost_names.intersection(TEMPLATE_WORD.findall(incident.error))
-    if not error_tokens and not error_names:
-        return {}
-    shared = {
-        index: (_find_tokens(line.text) & error_tokens) | error_names.intersection(TEMPLATE_WORD.findall(line.text))
-        for index, line in enumerate(lines)
-        if line.node == incident.witness and line.at_ns <= incident.end_ns + LOG_DELAY_NS
-    }
-    counts = Counter(token for tokens in shared.values() for token in tokens)
-    return {
-        index: SHARED_TOKEN_WEIGHT / min(counts[token] for token in tokens)
-        for index, tokens in shared.items()
-        if tokens
-    }
+    return " ".join(TEMPLATE_WORD.findall(text[:MAX_LINE_LENGTH])[:TEMPLATE_WORDS])
 
 
 def _find_tokens(text: str) -> set[str]:
     return set(FILE_OR_NUMBER.findall(TIMESTAMP.sub(" ", _flatten_json_log_line(text))))
 
 
-def _mentions_value(text: str, written: _WrittenValue) -> bool:
-    """Returns whether a line contains both the key and the value as whole words."""
-    return all(word in text and re.search(rf"(?<!\w){re.escape(word)}(?!\w)", text) for word in written)
+def _find_word(text: str, word: str) -> re.Match[str] | None:
+    return re.search(rf"(?<!\w){re.escape(word)}(?!\w)", text) if word in text else None
 
 
-def _shorten_log_line(text: str, written_values: Collection[_WrittenValue]) -> str:
-    """Shortens a log line for display.
-
-    The beginning of the line is kept. If the rest mentions a value that a client wrote, the text around that value is
-    kept too.
-    """
-    text = _flatten_json_log_line(text)
+def _shorten_log_line(text: str, words: Sequence[str]) -> str:
+    """Keeps the beginning of a long line, and the text around one of the words if that comes later."""
     if len(text) <= MAX_LINE_LENGTH:
         return text
-    value_offsets = (text.rfind(written.value) for written in written_values if _mentions_value(text, written))
+    offsets = (text.rfind(word) for word in words if _find_word(text, word))
     half = MAX_LINE_LENGTH // 2
-    excerpt_start = max(value_offsets, default=0) - half // 2
+    excerpt_start = max(offsets, default=0) - half // 2
     if excerpt_start <= half:
         return f"{text[:MAX_LINE_LENGTH]}{ELLIPSIS}"
     excerpt_end = excerpt_start + half

@@ -24,7 +24,7 @@ from splitbrain.harness.reports.causes.incident import (
     find_onset,
     list_possible_forwarders,
 )
-from splitbrain.harness.reports.causes.log_excerpts import LogLine, pick_quotes, select_log_lines
+from splitbrain.harness.reports.causes.log_excerpts import LogLine, LogQuery, pick_quotes, select_log_lines
 from splitbrain.harness.reports.causes.observations import (
     FAILURE_PHRASES,
     Observation,
@@ -33,6 +33,7 @@ from splitbrain.harness.reports.causes.observations import (
     summarize_end_state,
 )
 from splitbrain.harness.reports.causes.suspects import Reason, Suspect, is_file_named, rank_suspects
+from splitbrain.harness.reports.counterexample import list_counterexample_operations
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
 from splitbrain.harness.reports.steps.step import Effect, FaultStep
@@ -81,9 +82,12 @@ def tell_story(run: RunFiles) -> Story | None:
     ]
     nodes = _list_suspect_nodes(incident, told, list_possible_forwarders(run, incident))
     start_ns = min([origin.start_ns, *(step.start_ns for step in told)])
-    log_lines = select_log_lines(run, incident, nodes or list(run.nodes), told)
+    operations = [incident.update] if incident.update else list_counterexample_operations(run)
+    keys = [incident.finding.key] if incident.finding else []
+    query = LogQuery(start_ns, incident.end_ns, nodes or run.nodes, keys, operations, incident.error)
+    log_lines = select_log_lines(run, query)
     steps = [suspect.step for suspect in suspects]
-    quotes = pick_quotes(log_lines, nodes or list(run.nodes), incident.end_ns)
+    quotes = pick_quotes(log_lines, query)
     return Story(incident, nodes, lines, steps, told, start_ns, incident.end_ns, log_lines, quotes)
 
 

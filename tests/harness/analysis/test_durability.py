@@ -15,12 +15,15 @@ from splitbrain.harness.analysis.durability import (
     evaluate_durability_criteria,
     make_notes_about_disk_model,
 )
-from splitbrain.harness.analysis.run_log import NodeExit, create_empty_run_log
+from splitbrain.harness.analysis.run_log import NodeExit, RunLog, create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.disk_fault_interface import PowerCutLosses
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard, PowerCutLosses
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.faults.recording.recorder import StepRecorder
+from splitbrain.harness.faults.step import Effect
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
@@ -121,7 +124,7 @@ def test_mere_probe_for_io_uring_does_not_excuse_an_exit() -> None:
     assert not list_caveats(log, {})
     for line, note_count in (("panic during recovery", 0), ("io_uring_setup failed", 1)):
         log.crashes["n1"] = NodeExit(0, {"stderr": line})
-        assert len(make_notes_about_disk_model(log)) == note_count
+        assert len(make_notes_about_disk_model(log, [])) == note_count
 
 
 def test_cut_of_one_node_that_synced_nothing_gets_a_caveat() -> None:
@@ -132,15 +135,23 @@ def test_cut_of_one_node_that_synced_nothing_gets_a_caveat() -> None:
     assert "reached only trace" in caveat
 
 
+def add_restart(log: RunLog, fault_type: str, effect: Effect) -> None:
+    """Restarts n1 at 1 s."""
+    fault = Fault(f"{fault_type}-1", fault_type, fault_type, ("n1",), {}, SECOND, SECOND)
+    log.prepend_fault(fault)
+    records: list[dict] = []
+    with StepRecorder(lambda: SECOND, records.append).record_restart("n1", effect=effect):
+        pass
+    log.fault_steps += [FaultProgress(fault.id, FaultPhase.STEP, SECOND, {}, record) for record in records]
+
+
 def test_cut_of_a_restarting_node_says_nothing_about_its_syncs() -> None:
     log = create_empty_run_log(Plan(nodes=3, faults=("power",)), (POWER_CUT,))
     losses = PowerCutLosses(0, 0, 0, 0, [])
     log.disks.power_cuts.append(("n1", losses))
     evidence = {"lost": {"n1": msgspec.to_builtins(losses)}}
-    log.fault_steps = [
-        FaultProgress("crash-1", FaultPhase.INSTALLED, SECOND, evidence={"action": "started", "nodes": ["n1"]}),
-        FaultProgress(POWER_CUT.id, FaultPhase.TOOK_EFFECT, 2 * SECOND, evidence=evidence),
-    ]
+    add_restart(log, "crash", Effect.KILL)
+    log.fault_steps.append(FaultProgress(POWER_CUT.id, FaultPhase.TOOK_EFFECT, 2 * SECOND, evidence=evidence))
     [criterion] = evaluate_durability_criteria(log)
     assert criterion.observed.endswith("hit n1 only right after a restart")
     assert "node.data" not in criterion.advice
@@ -151,6 +162,7 @@ def test_cut_of_a_restarting_node_says_nothing_about_its_syncs() -> None:
 @pytest.mark.parametrize("uptime_ns, is_tested", [(SECOND // 20, True), (SECOND, False)])
 def test_cut_of_the_only_node_counts_only_if_it_had_time_to_sync(uptime_ns: int, *, is_tested: bool) -> None:
     log = create_empty_run_log(Plan(nodes=1, faults=("power",)), (POWER_CUT,))
+    add_restart(log, "disk", Effect.POWER_CUT)
     for fault, phase, at_ns, losses in (
         ("disk-1", FaultPhase.HEALED, SECOND, PowerCutLosses(0, 0, 9, 0, [], has_recent_syncs=True)),
         (POWER_CUT.id, FaultPhase.TOOK_EFFECT, SECOND + uptime_ns, PowerCutLosses(0, 0, 0, 0, [])),
@@ -171,3 +183,21 @@ def test_pass_without_a_promise_of_durability_says_what_the_cuts_met() -> None:
     assert untested.startswith("not tested: the loss of unsynced data")
     log.disks.power_cuts.append(("n1", PowerCutLosses(1, 1, 7, 0, ["log"], has_recent_syncs=True)))
     assert list_caveats(log, {}) == [unexcused]
+
+
+@pytest.mark.parametrize(
+    "check, node, seconds, note_count",
+    [(Check.EXIT, "n1", 3, 1), (Check.EXIT, "n1", 1, 0), (Check.EXIT, "n2", 3, 0), (Check.HISTORY, "n2", 3, 1)],
+)
+def test_harsh_cut_is_noted_only_if_it_can_matter(check: Check, node: str, seconds: int, note_count: int) -> None:
+    log = create_empty_run_log(Plan(nodes=3, faults=("power",)), (POWER_CUT,))
+    losses = PowerCutLosses(1, 1, 0, 1, ["meta"], safeguards={"meta": Ext4Safeguard.REPLACED})
+    log.disks.power_cuts.append(("n1", losses))
+    log.fault_steps += [
+        FaultProgress(POWER_CUT.id, FaultPhase.INSTALLED, 2 * SECOND, {"nodes": ["n1"]}),
+        FaultProgress(
+            POWER_CUT.id, FaultPhase.TOOK_EFFECT, 2 * SECOND, {}, {"lost": {"n1": msgspec.to_builtins(losses)}}
+        ),
+    ]
+    violation = Finding(Outcome.VIOLATION, check, node=node, at_ns=seconds * SECOND)
+    assert len(make_notes_about_disk_model(log, [violation])) == note_count

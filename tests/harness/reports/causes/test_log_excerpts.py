@@ -1,0 +1,47 @@
+"""Tests which lines of the nodes' logs are shown for a violation."""
+
+import pytest
+
+from splitbrain.harness.reports.causes.log_excerpts import LogQuery, pick_quotes, read_log_tail, select_log_lines
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.util.units import SECOND
+from tests.support.harness.black_box_run import write_black_box_run
+
+OPERATIONS = [(1, 1.1, "write", 1, 1, "n1"), (9, 9.1, "read", None, None, "n1")]
+CRASH = "7:M # Redis 6.2.5 crashed by signal: 11"
+
+
+@pytest.fixture
+def quote(tmp_path):
+    def quote_window(lines, **subject):
+        run = read_run(write_black_box_run(tmp_path, OPERATIONS, logs={"n1": lines}))
+        query = LogQuery(4 * SECOND, 6 * SECOND, ["n1"], **subject)
+        return [line.text for line in pick_quotes(select_log_lines(run, query), query)]
+
+    return quote_window
+
+
+def test_lines_of_other_episodes_and_routine_lines_are_not_quoted(quote):
+    lines = [
+        (2, "wrote table 1"),
+        (3, "error: early"),
+        (5, "wrote table 2"),
+        (5, "skipped a record"),
+        (7, "error: late"),
+    ]
+    assert quote(lines) == ["skipped a record"]
+
+
+def test_coloured_line_about_the_key_beats_those_about_other_keys(quote):
+    lines = [(5, f"\x1b[2mord14-b{number}\x1b[0m: corrupted on transfer") for number in (10, 1, 2)]
+    assert quote(lines, keys=["ord14-b1"]) == ["ord14-b1: corrupted on transfer"]
+
+
+def test_crash_is_quoted_without_its_statistics_and_advice(quote):
+    lines = [(5, CRASH), (5, "cmdstat_get: failed_calls=0"), (5.1, "Suspect RAM error? Use --test-memory")]
+    assert quote(lines, error="crashed by signal: 11") == [CRASH]
+
+
+def test_tail_has_no_colours_and_keeps_the_message_of_a_long_crash_report(tmp_path):
+    (tmp_path / "stdout.log").write_text(f"\x1b[31m{CRASH}\x1b[0m\n" + "used_memory:1\n" * 50)
+    assert read_log_tail(tmp_path)[0] == CRASH
