@@ -45,7 +45,7 @@ LOG_TAIL_LINES = 15
 MAX_QUOTES = 3
 TEMPLATE_WORDS = 12
 MAX_ERRORS_ELSEWHERE = 2  # An error is still unusual if it occurs this often outside the window.
-MAX_LINES_WITH_RARE_TOKEN = 8
+MAX_RARE_LINES = 8
 
 ERROR_KEYWORDS = re.compile(
     r"warn|error|fail|fatal|panic|exception|refus|reject|denied|lost|time.?out|timed out|conflict|abort|discard"
@@ -144,7 +144,7 @@ def _rate_lines(lines: Sequence[LogLine], query: LogQuery, values: Collection[_W
     templated = [(line, _make_template(line.text)) for line in lines]
     counts = Counter(template for _, template in templated)
     outside = Counter(template for line, template in templated if not query.contains_time(line.at_ns))
-    of_first_start = {template for line, template in templated if line.at_ns < 0}
+    common = {template for line, template in templated if line.at_ns < 0 or counts[template] > MAX_RARE_LINES}
     in_time = [line for line in lines if 0 <= line.at_ns <= query.end_ns + LOG_DELAY_NS]
     detailed = {*_find_lines_about_values(in_time, values), *_find_lines_about_error(in_time, query)}
     keys = [key for key in query.keys if DISTINCTIVE_KEY.match(key)]
@@ -155,7 +155,7 @@ def _rate_lines(lines: Sequence[LogLine], query: LogQuery, values: Collection[_W
             continue
         elif any(_find_word(line.text, key) for key in keys):
             relevance = Relevance.NAMES_KEY
-        elif template in of_first_start or _is_routine(line.text, outside[template]):
+        elif template in common or _is_routine(line.text, outside[template]):
             relevance = Relevance.CHANGE_OF_STATE if STATE_KEYWORDS.search(line.text) else Relevance.ROUTINE
         else:
             relevance = Relevance.UNUSUAL_ERROR if ERROR_KEYWORDS.search(line.text) else Relevance.UNUSUAL
@@ -185,11 +185,12 @@ def _find_lines_about_error(lines: Sequence[LogLine], query: LogQuery) -> Iterat
         return
     own = [line for line in lines if line.node in query.nodes[:1]]
     for line in own:
-        if query.contains_time(line.at_ns) and (query.error in line.text or _is_crash_message(line.text)):
+        is_message = query.error in line.text or query.error.endswith(line.text) or _is_crash_message(line.text)
+        if is_message and query.contains_time(line.at_ns):
             yield line
     for token in _find_tokens(query.error):
         sharing = [line for line in own if token in line.text and token in _find_tokens(line.text)]
-        if len(sharing) <= MAX_LINES_WITH_RARE_TOKEN:
+        if len(sharing) <= MAX_RARE_LINES:
             yield from sharing
 
 
