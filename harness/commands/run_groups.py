@@ -78,7 +78,7 @@ def _make_group(learned: LearnedFailure, results: Sequence[RunResult]) -> RunGro
         learned.signature,
         list(own),
         (example or own[min(own)]).run,
-        replace(experiment, observations=()) if experiment else None,
+        experiment.summary if experiment else None,
         learned.evidence.conditions,
         [support.describe() for support in learned.evidence.needed],
         learned.came_without,

@@ -51,7 +51,9 @@ def run_seeds_sequentially(
                 start_seconds = series.elapsed_seconds
                 is_over = not keep_going or result.seed == seeds[-1]
                 _find_cause(
-                    plan, result, _compute_spare_seconds(series, plan, seeds, experiment_seconds, is_over=is_over)
+                    plan,
+                    series.results,
+                    _compute_spare_seconds(series, plan, seeds, experiment_seconds, is_over=is_over),
                 )
                 experiment_seconds += series.elapsed_seconds - start_seconds
             if result.outcome == Outcome.VIOLATION and not keep_going:
@@ -92,9 +94,11 @@ def _compute_spare_seconds(
     return min(remaining_seconds, share * total_seconds - experiment_seconds)
 
 
-def _find_cause(plan: Plan, result: RunResult, budget_seconds: float) -> None:
+def _find_cause(plan: Plan, results: Sequence[RunResult], budget_seconds: float) -> None:
+    result = results[-1]
+    observations = [each.observation for each in results if each.observation]
     progress = make_progress_reporter()
-    run_experiment(Path(result.run), Path(plan.out), budget_seconds, progress)
+    run_experiment(Path(result.run), Path(plan.out), budget_seconds, progress, observations)
     if experiment := read_experiment(Path(result.run)):
         progress.print_message("\n".join(experiment.lines))
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator, Mapping
 from functools import cached_property
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from splitbrain.harness.adapters.declarations.varied_settings import format_setting_as_name_equals_value
 from splitbrain.harness.analysis.analyze import RunAnalysis
+from splitbrain.harness.analysis.fault_steps import list_logged_steps
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.config.load_variation import list_optional_requests
 from splitbrain.harness.diagnosis.conditions import KILL, Condition, ConditionKind, ConditionSet
@@ -22,8 +24,6 @@ from splitbrain.harness.faults.step import FaultStep
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.suspects import list_suspect_steps
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.steps.reader import list_fault_steps
-from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.result_files import list_violation_timeline_lines
 from splitbrain.harness.search.fault_conditions import list_step_conditions
 from splitbrain.harness.search.request_coverage import list_sent_requests
@@ -37,7 +37,7 @@ RECORDING_DELAY_NS = 100 * MILLISECOND  # A step can have its effect a little be
 
 
 def observe_run(
-    folder: RunFolder, log: RunLog, analysis: RunAnalysis, settings: Mapping[str, Any]
+    folder: Path, log: RunLog, analysis: RunAnalysis, settings: Mapping[str, Any]
 ) -> tuple[Observation | None, SuspectFault | None]:
     """`settings` are all of the adapter's, with their secrets hidden."""
     if log.capabilities.is_deterministic:
@@ -51,18 +51,17 @@ def observe_run(
 
 
 class _Observer:
-    def __init__(self, folder: RunFolder, log: RunLog, analysis: RunAnalysis, settings: Mapping[str, Any]) -> None:
+    def __init__(self, folder: Path, log: RunLog, analysis: RunAnalysis, settings: Mapping[str, Any]) -> None:
         self._log = log
         self._analysis = analysis
         self._settings = settings
         self._violations = [each for each in sort_root_causes_first(analysis.findings) if each.is_store_failure]
         # The results include what is observed here, so they have not been written yet.
-        self._run = run = read_run(folder.path)
+        self._run = run = read_run(folder)
         run.metadata.update(outcome=analysis.outcome, findings=msgspec.to_builtins(self._violations))
         run.checks = [{"workload": workload, **verdict.as_dict()} for workload, verdict in analysis.verdicts.items()]
         run.cluster_events += list_violation_timeline_lines(log, analysis)
-        self._faults = {fault.id: fault for fault in (*run.faults, *run.unreached_faults)}
-        self._steps = list_fault_steps(run)
+        self._steps = list_logged_steps(log)
         self._requests = list_sent_requests(log.history)
 
     def observe(self) -> Observation:
@@ -77,7 +76,7 @@ class _Observer:
             failure = Failure(signature, self._select_conditions(_get_time_ns(first)))
             suspects = ConditionSet.of(self._list_suspects(first) if signature in reported else ())
             sightings.append(Sighting(failure, suspects, is_symptom=signature not in reported))
-        has_ended_early = log.interrupted or log.stopped_at_violation or not log.completed
+        has_ended_early = log.interrupted or log.stopped_at_violation or log.abandoned_nodes or not log.completed
         is_checked = all(verdict.verdict != "unknown" for verdict in analysis.verdicts.values())
         is_complete = analysis.outcome in {Outcome.PASS, Outcome.VIOLATION} and is_checked and not has_ended_early
         return Observation(self._run.folder.name, self._select_conditions(NEVER_NS), tuple(sightings), is_complete)
@@ -123,7 +122,7 @@ class _Observer:
                 yield from (Condition(ConditionKind.REQUEST, kind) for kind in request.kinds & optional)
 
     def _list_step_conditions(self, step: FaultStep) -> list[Condition]:
-        fault = self._faults[step.fault_id]
+        fault = self._log.fault_by_id(step.fault_id)
         return list_step_conditions(step, fault.family, fault.kind)
 
 

@@ -186,7 +186,7 @@ def run_scenario(
         # interrupted. Otherwise, later runs would count its faults as tested, and choose them less often.
         log.interrupted = True
 
-    observation, suspect = observe_run(folder, log, analysis, adapter.metadata.get("settings", {}))
+    observation, suspect = observe_run(folder.path, log, analysis, adapter.metadata.get("settings", {}))
     coverage = None
     if search_history is not None and (log.fault_steps or log.completions):
         record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata), suspect)

@@ -28,7 +28,7 @@ CONDITIONS_BY_TYPE = {
     "stop": (RESTART,),
     "restart": (KILL,),
     "disk": ("disk", POWER),
-    "point": (KILL, "disk", POWER),
+    "point": (KILL,),
     "rot": ("rot", KILL),
     "memory": ("memory", KILL),
     "version": ("version", KILL),
@@ -48,7 +48,7 @@ CONDITIONS_BY_EFFECT = {
 SCRIPTED_TYPES_BY_EFFECT = {
     Effect.BAD_LINKS: {"delay", "clog"},
     Effect.SLOWDOWN: {"stall"},
-    Effect.ADMIN: {"members", "transfer"},
+    Effect.ADMIN: {"maintenance", "members", "transfer"},
 }
 
 
@@ -87,5 +87,5 @@ def _list_simple_types(fault_type: str, kind: str) -> Collection[str]:
     if fault_type == COMPOUND.name and kind in COMPOUND_FAULTS:
         return COMPOUND_FAULTS[kind].fault_types
     if fault_type == CRASH.name:
-        return {KILL, *REQUIRED_TYPES_BY_KIND.get(kind, ())}
+        return {KILL, "maintenance", *REQUIRED_TYPES_BY_KIND.get(kind, ())}
     return {fault_type}

@@ -13,6 +13,7 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.observer import observe_run
 from tests.support.harness.black_box_run import write_black_box_run
 from tests.support.harness.run_file_edits import read_jsonl
@@ -24,6 +25,17 @@ LOST_TRANSACTION = [
 ]
 
 
+def make_log(folder):
+    faults = read_run(folder).faults
+    log = create_empty_run_log(Plan(), tuple(Fault(each.id, each.family, each.kind, (), {}, 0, 1) for each in faults))
+    log.fault_steps = [
+        Mock(fault=fault.id, phase=record.phase, at=record.at_ns, resolved=fault.resolved, evidence=record.evidence)
+        for fault in faults
+        for record in fault.phases
+    ]
+    return log
+
+
 @pytest.mark.parametrize("first_kill_seconds, expected", [(2.0, "kill-0"), (0.1, None), (9.0, None)])
 def test_only_a_fault_between_the_update_and_the_wrong_response_is_blamed(tmp_path, first_kill_seconds, expected):
     kills = [("kill", "kill", {"nodes": ["n1"]}, start, start + 0.5) for start in (first_kill_seconds, 28.0)]
@@ -33,24 +45,23 @@ def test_only_a_fault_between_the_update_and_the_wrong_response_is_blamed(tmp_pa
     history = History.from_events(read_jsonl(tmp_path / "history.jsonl"))
     verdicts = {"mine": check(history, make_model("list-append"), Budget(seconds=60))}
     findings = [Finding(Outcome.VIOLATION, Check.HISTORY, subject="mine")]
-    log = create_empty_run_log(Plan(), tuple(Fault(f"kill-{n}", "kill", "kill", ("n1",), {}, 0, 1) for n in (0, 1)))
+    log = make_log(tmp_path)
     analysis = RunAnalysis(Outcome.VIOLATION, findings, verdicts, [], Mock(first_election=None))
-    _, suspect = observe_run(Mock(path=tmp_path), log, analysis, {})
+    _, suspect = observe_run(tmp_path, log, analysis, {})
     assert (suspect and suspect.fault.id) == expected
 
 
 def test_error_while_choosing_the_suspect_does_not_end_the_run(tmp_path, monkeypatch):
     monkeypatch.setattr("splitbrain.harness.runner.observer.read_run", Mock(side_effect=ValueError))
     analysis = RunAnalysis(Outcome.VIOLATION, [], {}, [], Mock())
-    assert observe_run(Mock(path=tmp_path), create_empty_run_log(Plan(), ()), analysis, {}) == (None, None)
+    assert observe_run(tmp_path, create_empty_run_log(Plan(), ()), analysis, {}) == (None, None)
 
 
 def test_a_sighting_has_only_the_conditions_that_came_before_it(tmp_path):
     faults = [("kill", "kill", {"nodes": ["n1"]}, 2.0, 2.5), ("power", "power", {"nodes": ["n1"]}, 9.0, 9.5)]
     write_black_box_run(tmp_path, LOST_TRANSACTION, faults=faults, model="list-append", key="txn")
     findings = [Finding(Outcome.VIOLATION, Check.LOG, "oops", at_ns=seconds * 10**9) for seconds in (12, 6)]
-    schedule = tuple(Fault(f"{name}-{n}", name, name, ("n1",), {}, 0, 1) for n, name in enumerate(("kill", "power")))
     analysis = RunAnalysis(Outcome.VIOLATION, findings, {}, [], Mock(first_election=None))
-    observation, _ = observe_run(Mock(path=tmp_path), create_empty_run_log(Plan(), schedule), analysis, {"sync": False})
+    observation, _ = observe_run(tmp_path, make_log(tmp_path), analysis, {"sync": False})
     assert observation.conditions.describe() == "sync=false and a power cut"
     assert [each.failure.conditions.describe() for each in observation.sightings] == ["sync=false and a kill"]

@@ -124,7 +124,7 @@ def experiments(monkeypatch, tmp_path):
         findings = [Finding(Outcome.VIOLATION, "history", rule, evidence=f"evidence {plan.seed}")]
         return msgspec.structs.replace(make_run_result(plan, Outcome.VIOLATION, []), findings=findings, run=str(folder))
 
-    def fake_experiment(folder, _results, seconds, _progress):
+    def fake_experiment(folder, _results, seconds, *_):
         budgets.append((int(folder.name), round(seconds)))
         durations.append(min(70, seconds))
         write_experiment(folder, conclude_experiment(Trial(failed=3, runs=3), []))
@@ -142,7 +142,7 @@ def experiments(monkeypatch, tmp_path):
         ("--seed 1 --budget 300", [(1, 270)]),
         ("--seeds 1..8 --keep-going", [(1, 120), (3, 50)]),
         ("--seed 1 --budget 300 --skip-experiments", []),
-        ("--seed 1 --budget 300 --faults none", []),
+        ("--seed 1 --budget 300 --faults none", [(1, 270)]),
     ],
 )
 def test_each_new_group_gets_one_experiment_within_the_budget(experiments, options, budgets):
