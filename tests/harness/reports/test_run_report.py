@@ -237,7 +237,6 @@ def test_timestamped_log_lines_are_interleaved_with_responses_faults_and_leaders
     assert [step["text"] for step in steps] == [
         "n1 is the leader now.",
         "A client asks n1 to write 1 at x. The response is: done.",
-        "n1 logs: listens",
         "Fault partition-0: n1 was cut off from n2 and n3.",
         "n2 logs: warn lost n1",
         "n2 is the leader now.",
