@@ -48,6 +48,7 @@ from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import (
     Conclusion,
+    Experiment,
     OtherViolation,
     Trial,
     conclude_experiment,
@@ -192,6 +193,19 @@ def find_or_reproduce_failed_run(source: ReplaySource, results_folder: Path, pro
     raise UsageError(f"{source.scenario_path} did not fail in {MAX_REPRODUCTION_ATTEMPTS} runs")
 
 
+def _merge_experiments(
+    earlier: Experiment | None, measured: Experiment, others: Sequence[OtherViolation]
+) -> Experiment:
+    """Keeps the earlier experiment's runs, and also its conclusion if that says more."""
+    merged = earlier or measured
+    says_more = merged.conclusion == Conclusion.NEEDS_NO_FAULT or measured.conclusion == Conclusion.UNDECIDED
+    is_refuted = merged.needs.faults and measured.conclusion == Conclusion.NEEDS_NO_FAULT
+    other_violations = (*merged.other_violations, *others)
+    if is_refuted or not (says_more or merged.needs):
+        merged = replace(measured, observations=merged.observations, setups=merged.setups)
+    return replace(merged, other_violations=other_violations)
+
+
 class _FailingCandidate(NamedTuple):
     scenario: Scenario
     failed_run: RunFiles
@@ -275,7 +289,7 @@ class _RealShrinker:
         return self._failed_runs[0]
 
     def record_experiment(self, rate: FailureRate, run_folders: Iterable[Path]) -> None:
-        """Adds the measured counts to the runs and their reports. Undecided counts replace no earlier experiment."""
+        """Adds the measured counts to the runs and their reports."""
         if not self._accepted or not rate.tried:
             return
         if faults := self.best.faults:
@@ -286,14 +300,10 @@ class _RealShrinker:
             experiment = conclude_experiment(self._control, [])
         self._progress.print_message(experiment.sentence)
         for folder in run_folders:
-            earlier = read_experiment(folder)
-            if earlier and (
-                earlier.conclusion == Conclusion.NEEDS_NO_FAULT or experiment.conclusion == Conclusion.UNDECIDED
-            ):
-                continue
-            others = (*(earlier.other_violations if earlier else ()), *self._other_violations)
             try:
-                write_experiment(folder, replace(experiment, other_violations=others))
+                write_experiment(
+                    folder, _merge_experiments(read_experiment(folder), experiment, self._other_violations)
+                )
                 if (folder / "report.html").is_file():
                     write_report(folder)
             except OSError as error:

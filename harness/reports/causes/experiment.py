@@ -164,11 +164,6 @@ def read_experiment(run_folder: Path) -> Experiment | None:
         return None
 
 
-def read_other_violations(run_folder: Path) -> tuple[OtherViolation, ...]:
-    experiment = read_experiment(run_folder)
-    return experiment.other_violations if experiment else ()
-
-
 def write_experiment(run_folder: Path, experiment: Experiment) -> None:
     content = msgspec.json.format(msgspec.json.encode(experiment), indent=1).decode()
     write_atomically(run_folder / EXPERIMENT_FILE, f"{content}\n")

@@ -21,6 +21,7 @@ from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.campaigns.regressions import save_failure_as_regression_test
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 from splitbrain.harness.failures import replay
@@ -35,7 +36,12 @@ from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, ShrinkResult
 from splitbrain.harness.failures.stand_ins import has_stand_ins
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.causes.experiment import read_experiment, read_other_violations
+from splitbrain.harness.reports.causes.experiment import (
+    Setup,
+    Trial,
+    conclude_experiment,
+    read_experiment,
+)
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.simenv.environment_parameters import Conditions
@@ -188,7 +194,7 @@ def test_earlier_violation_of_another_kind_does_not_hide_the_expected_one(
     monkeypatch.setattr(real, "run_scenario", run_scenario)
     result, _ = shrink_real_cluster_run(SCENARIO, failed_run, failed_run / "t", 3600.0, SilentProgress())
     assert ran_to_end.count(False) == 1
-    (other,) = read_other_violations(failed_run)
+    (other,) = read_experiment(failed_run).other_violations
     assert Path(other.run, "report.html").is_file()
     assert result.rate.share == 1.0
 
@@ -441,3 +447,11 @@ def test_failed_run_of_the_example_store_shrinks_to_a_small_scenario(
     assert shrunk_scenario.plan.concurrency <= real_passes.SMALL_CLIENT_COUNT
     assert shrunk_scenario.recurrence[0] >= real.MIN_MEASURED_FAILURE_SHARE * shrunk_scenario.recurrence[1] > 0
     assert not list(tmp_path.glob("results/shrink-*"))
+
+
+@pytest.mark.parametrize("failed_without_faults", [0, 1])
+def test_needs_of_an_earlier_experiment_stay_unless_they_are_refuted(failed_without_faults):
+    measured = conclude_experiment(Trial(failed=failed_without_faults, runs=3), [Trial("a kill", ("f1",), 8, 8)])
+    earlier = replace(conclude_experiment(Trial(), []), needs=ConditionSet(faults=("kill",)), setups=(Setup((), 5),))
+    merged = real._merge_experiments(earlier, measured, ())
+    assert merged == (replace(measured, setups=earlier.setups) if failed_without_faults else earlier)
