@@ -17,6 +17,7 @@ from .explain import precedence_graph
 from .fate.record import Fate
 from .history import Op
 from .ignored_input import Ignored, IgnoredKind, describe_ignored_input
+from .occurrence import Occurrence
 
 VALID, INVALID, UNKNOWN = "valid", "invalid", "unknown"
 SUPPORTING = "is_supporting"
@@ -88,6 +89,7 @@ class Verdict(msgspec.Struct, kw_only=True):
     - `fate`: whether an update was lost, only late, and so on, with a headline (see `fate/record.py`).
     - `witness`: a linearization of each key, if the history is valid and one was requested.
     - `anomalies`: the anomalies found by a model that checks all keys together, such as the transaction models.
+    - `occurrences`: for ordered keys, watches and leases, a sample of the wrong responses (see `occurrence.py`).
     - `consistency`: for transactions, which consistency models those anomalies rule out.
     """
 
@@ -114,6 +116,7 @@ class Verdict(msgspec.Struct, kw_only=True):
     witness: list[dict[str, Any]] = []
     per_key: list[dict[str, Any]] = []
     anomalies: dict[str, Any] = {}
+    occurrences: list[Occurrence] = []
     consistency: dict[str, Any] = {}
     warnings: list[str] = []
     ignored: list[Ignored] = []

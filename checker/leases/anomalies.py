@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import msgspec
+
 from ..explain import rules
 from ..explain.text_formatting import format_completion_time, format_invocation_time
 from ..history import FAIL, OK, Op, freeze
 from ..models.base import format_frozen_value
+from ..occurrence import Occurrence, measure_window, sample_evenly
 from ..verdict import INVALID, Verdict
 from .timers import get_ttl_seconds
 
@@ -39,32 +42,45 @@ class LeaseAnomaly(NamedTuple):
     evidence: Sequence[Op] = ()
     loss_start_ns: int | None = None  # Losing updates between this time and the read would explain it.
 
+    @property
+    def core(self) -> list[Op]:
+        return [*sorted({op.invoked: op for op in self.evidence}.values(), key=lambda op: op.invoked), self.read]
+
 
 def add_anomalies(verdict: Verdict, anomalies: Sequence[LeaseAnomaly]) -> None:
     """Counts each rule, and explains its earliest violation."""
-    for rule, read, evidence, _ in sorted(anomalies, key=lambda anomaly: anomaly.read.returned or 0):
-        if rule in verdict.anomalies:
-            verdict.anomalies[rule]["count"] += 1
+    anomalies = sorted(anomalies, key=lambda anomaly: anomaly.read.returned or 0)
+    verdict.occurrences += map(_describe_occurrence, sample_evenly(anomalies, lambda anomaly: anomaly.rule))
+    for anomaly in anomalies:
+        if anomaly.rule in verdict.anomalies:
+            verdict.anomalies[anomaly.rule]["count"] += 1
             continue
-        core = [*sorted({op.invoked: op for op in evidence}.values(), key=lambda op: op.invoked), read]
-        key = "nil" if read.key is None else str(read.key)
-        headline = _HEADLINES[rule].format(node=read.node or "the store", key=key)
-        explanation = " ".join(map(_describe_operation, core))
-        if rule == NEVER_EXPIRED:
-            quiet = f"{read.value['quiet']:g} s without a fault or a new leader"
-            explanation = f"The key {key} was still there after {quiet}. {explanation}"
-        example = {"headline": headline, "explanation": explanation, "node": read.node, "time": read.return_time}
-        windows = [[each.loss_start_ns, each.read.return_time] for each in anomalies if each.rule == rule]
-        details = {
-            "key": key,
-            "proof": [op.invoke_index for op in core],
-            "loss_windows": [] if any(None in window for window in windows) else windows,
-        }
-        verdict.anomalies[rule] = {"count": 1, "forbidden": True, "example": {**example, **details}}
+        example = _describe_occurrence(anomaly)
+        verdict.anomalies[anomaly.rule] = {"count": 1, "forbidden": True, "example": msgspec.to_builtins(example)}
         if verdict.verdict != INVALID:
-            verdict.verdict, verdict.key = INVALID, read.key
-            verdict.reason = verdict.explanation = f"{headline}. {explanation}"
-            verdict.core, verdict.first_impossible = [op.as_dict() for op in core], read.as_dict()
+            verdict.verdict, verdict.key = INVALID, anomaly.read.key
+            verdict.reason = verdict.explanation = f"{example.headline}. {example.explanation}"
+            verdict.core, verdict.first_impossible = [op.as_dict() for op in anomaly.core], anomaly.read.as_dict()
+
+
+def _describe_occurrence(anomaly: LeaseAnomaly) -> Occurrence:
+    rule, read, _, loss_start_ns = anomaly
+    key = "nil" if read.key is None else str(read.key)
+    explanation = " ".join(map(_describe_operation, anomaly.core))
+    if rule == NEVER_EXPIRED:
+        quiet = f"{read.value['quiet']:g} s without a fault or a new leader"
+        explanation = f"The key {key} was still there after {quiet}. {explanation}"
+    return Occurrence(
+        rule=rule,
+        headline=_HEADLINES[rule].format(node=read.node or "the store", key=key),
+        explanation=explanation,
+        key=key,
+        node=read.node,
+        time=read.return_time,
+        proof=[op.invoke_index for op in anomaly.core],
+        window=measure_window(anomaly.core) if rule in rules.GENERAL else (loss_start_ns, read.return_time),
+        may_be_loss=loss_start_ns is not None,
+    )
 
 
 def _describe_operation(op: Op) -> str:

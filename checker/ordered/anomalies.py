@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -17,6 +17,7 @@ from ..explain.text_formatting import (
 from ..fate.record import Fate
 from ..fate.verdicts import RULE_BY_ANOMALY
 from ..history import OK, Op
+from ..occurrence import Occurrence, measure_window, sample_evenly
 from ..verdict import INVALID, Verdict
 from .records import Call, Request, Response, list_request_kinds
 from .wording import describe_request, describe_response, quote
@@ -70,7 +71,6 @@ OF_ONE_RESPONSE = frozenset({UNSORTED, REPEATED, OUT_OF_RANGE, OVER_LIMIT, MALFO
 _OF_FATE = frozenset(RULE_BY_ANOMALY.values())
 _MAX_RESPONSE_LENGTH = 200
 _MAX_DESCRIBED_OPERATIONS = 12
-_MAX_LOSS_WINDOWS = 200
 
 
 class Evidence(NamedTuple):
@@ -93,23 +93,18 @@ class Anomaly(NamedTuple):
 
 
 class Anomalies:
-    """Counts anomalies, and keeps the earliest one for each rule and combination of kinds."""
+    """Collects anomalies, and explains the earliest one for each rule and combination of kinds."""
 
     def __init__(self, operations: Sequence[Op]) -> None:
         self._operations = operations
         self._counts: Counter[str] = Counter()
         self._earliest: dict[tuple[str, tuple[str, ...]], Anomaly] = {}
-        self._loss_windows: dict[tuple[str, tuple[str, ...]], list[list[int | None]]] = defaultdict(list)
-        self._without_loss: set[tuple[str, tuple[str, ...]]] = set()
+        self._all: list[Anomaly] = []  # without their explanations, which would keep their rounds in memory
 
     def add(self, anomaly: Anomaly) -> None:
         self._counts[anomaly.rule] += 1
+        self._all.append(anomaly._replace(explain=_omit_explanation))
         identity = anomaly.rule, anomaly.kinds
-        if anomaly.loss is None:
-            self._without_loss.add(identity)
-        elif len(windows := self._loss_windows[identity]) < _MAX_LOSS_WINDOWS:
-            update, wrong = (self._operations[row] for row in anomaly.loss)
-            windows.append([update.invoke_time, wrong.return_time])
         if identity not in self._earliest or anomaly.returned < self._earliest[identity].returned:
             self._earliest[identity] = anomaly
 
@@ -133,68 +128,103 @@ class Anomalies:
         rows = (loss[0].row, loss[1].row) if loss else None
         self.add(Anomaly(rule, kinds, call.row, call.returned, key, explain, loss=rows))
 
-    def fill_verdict(self, verdict: Verdict, complete: Callable[[set[int], int], set[int]]) -> None:
+    def fill_verdict(
+        self, verdict: Verdict, rounds: Mapping[Hashable, Sequence[int]], complete: Callable[[set[int], int], set[int]]
+    ) -> None:
         """Explains the worst anomaly, and lists an example for each rule and kind of request in `anomalies`.
 
         `complete` turns the rows of the evidence and of the wrong response into those of a counterexample.
         """
-        shown = [anomaly for anomaly in self._earliest.values() if not self._is_symptom(anomaly)]
-        for anomaly in sorted(shown, key=lambda anomaly: (rules.severity(anomaly.rule), anomaly.returned)):
-            summary = {"count": self._counts[anomaly.rule], "forbidden": True, "examples": {}}
-            examples = verdict.anomalies.setdefault(anomaly.rule, summary)["examples"]
-            kind = anomaly.kinds[0] if anomaly.kinds else ""
-            if kind in examples:
-                continue
+        kinds = {identity: self._find_simplest_kind(anomaly) for identity, anomaly in self._earliest.items()}
+        # Such a scan has covered another range.
+        misplaced = {(KEY_OMITTED, anomaly.row) for anomaly in self._all if anomaly.rule == OUT_OF_RANGE}
+        examples: dict[tuple[str, str], Anomaly] = {}
+        for anomaly in sorted(self._earliest.values(), key=self._rank):
+            if not self._list_simpler(anomaly) and (anomaly.rule, anomaly.row) not in misplaced:
+                examples.setdefault((anomaly.rule, kinds[anomaly.rule, anomaly.kinds]), anomaly)
+        for (rule, kind), anomaly in examples.items():
             wrong, evidence = self._operations[anomaly.row], anomaly.explain()
             rows = {*evidence.rows, anomaly.row}
             all_rows = rows if verdict.verdict == INVALID else complete(rows, anomaly.row)
             if len(all_rows) <= _MAX_DESCRIBED_OPERATIONS:
-                rows = all_rows
-            core = [self._operations[row] for row in sorted(rows)]
-            if anomaly.fate:
-                headline = anomaly.fate.headline
-            else:
-                key = quote(get_prefix(wrong) + anomaly.key)
-                headline = _HEADLINES[anomaly.rule].format(key=key, node=wrong.node or "the store", kind=kind)
-            if evidence.is_disputed:
-                headline += ", or a later response is wrong"
-            example = examples[kind] = {
-                "headline": headline,
-                "explanation": "\n".join([evidence.text, *map(_describe_operation, core)]),
-                "key": get_prefix(wrong) + anomaly.key,
-                "node": wrong.node,
-                "time": wrong.return_time,
-                "invoke_time": wrong.invoke_time,
-                "return_index": wrong.return_index,
-                "proof": [op.invoke_index for op in (*core, wrong)],
-                "update_index": anomaly.fate.update.invoke_index if anomaly.fate and anomaly.fate.update else None,
-                "loss_windows": self._list_loss_windows(anomaly.rule, kind),
-                "may_be_skipped": anomaly.fate is not None and anomaly.fate.may_be_skipped,
-            }
+                evidence = evidence._replace(rows=list(all_rows))
+            example = self._describe(anomaly, kind, evidence, rounds)
+            verdict.occurrences.append(example)
+            if not self._is_probable_effect(anomaly):
+                summary = {"count": self._counts[rule], "forbidden": True, "examples": {}}
+                verdict.anomalies.setdefault(rule, summary)["examples"][kind] = msgspec.to_builtins(example)
             if verdict.verdict != INVALID:
                 verdict.verdict, verdict.key, verdict.fate = INVALID, wrong.key, anomaly.fate
-                lead = "" if anomaly.fate else f"{headline}.\n"
-                verdict.reason = verdict.explanation = f"{lead}{example['explanation']}"
+                lead = "" if anomaly.fate else f"{example.headline}.\n"
+                verdict.reason = verdict.explanation = f"{lead}{example.explanation}"
                 verdict.core = [self._operations[row].as_dict() for row in sorted(all_rows)]
                 verdict.first_impossible = wrong.as_dict()
+        skipped = misplaced | {(anomaly.rule, anomaly.row) for anomaly in examples.values()}
+        others = [anomaly for anomaly in self._all if (anomaly.rule, anomaly.row) not in skipped]
+        others.sort(key=lambda anomaly: anomaly.returned)
+        for anomaly in sample_evenly(others, lambda each: (each.rule, kinds[each.rule, each.kinds], not each.loss)):
+            evidence = anomaly.explain()._replace(rows=anomaly.loss or ())
+            verdict.occurrences.append(self._describe(anomaly, kinds[anomaly.rule, anomaly.kinds], evidence, rounds))
 
-    def _list_loss_windows(self, rule: str, kind: str) -> list[list[int | None]]:
-        """Returns when an update would have to be lost for each occurrence, or nothing if one has another cause."""
-        identities = [(name, kinds) for name, kinds in self._earliest if name == rule and (not kind or kind in kinds)]
-        if not self._without_loss.isdisjoint(identities):
-            return []
-        return [window for identity in identities for window in self._loss_windows[identity]]
+    def _describe(
+        self, anomaly: Anomaly, kind: str, evidence: Evidence, rounds: Mapping[Hashable, Sequence[int]]
+    ) -> Occurrence:
+        wrong, fate = self._operations[anomaly.row], anomaly.fate
+        core = [self._operations[row] for row in sorted({*evidence.rows, anomaly.row})]
+        key = get_prefix(wrong) + anomaly.key
+        if fate:
+            headline = fate.headline
+        else:
+            headline = _HEADLINES[anomaly.rule].format(key=quote(key), node=wrong.node or "the store", kind=kind)
+        if evidence.is_disputed:
+            headline += ", or a later response is wrong"
+        return Occurrence(
+            rule=anomaly.rule,
+            kind=kind,
+            headline=headline,
+            explanation="\n".join([evidence.text, *map(_describe_operation, core)]),
+            key=key,
+            node=wrong.node,
+            time=wrong.return_time,
+            invoke_time=wrong.invoke_time,
+            return_index=wrong.return_index,
+            proof=[op.invoke_index for op in (*core, wrong)],
+            update_index=fate.update.invoke_index if fate and fate.update else None,
+            window=self._find_window(anomaly, int(rounds[wrong.key][0])),
+            may_be_loss=anomaly.loss is not None,
+            may_be_skipped=fate is not None and fate.may_be_skipped,
+        )
 
-    def _is_symptom(self, anomaly: Anomaly) -> bool:
-        is_failed_update = anomaly.rule == rules.REFUSED and ":if-" not in anomaly.kinds[0]
-        is_independent = is_failed_update or anomaly.rule in OF_ONE_RESPONSE | _OF_FATE
+    def _find_window(self, anomaly: Anomaly, first_row_of_round: int) -> tuple[int | None, int | None]:
+        if anomaly.fate and anomaly.fate.update:
+            return anomaly.fate.update.invoke_time, anomaly.fate.first_wrong.return_time
+        # Without a loss, a condition can still seem ignored if a version stands for two values.
+        if anomaly.rule in IGNORED_CONDITIONS and not anomaly.loss and not self.has_rule(REVISION_REUSED):
+            return None, None
+        return measure_window([self._operations[row] for row in anomaly.loss or (first_row_of_round, anomaly.row)])
+
+    def _rank(self, anomaly: Anomaly) -> tuple[bool, int, int]:
+        return self._is_probable_effect(anomaly), rules.severity(anomaly.rule), anomaly.returned
+
+    def _find_simplest_kind(self, anomaly: Anomaly) -> str:
+        simplest = min(self._list_simpler(anomaly), key=lambda kinds: (len(kinds), kinds), default=anomaly.kinds)
+        return simplest[0] if simplest else ""
+
+    def _list_simpler(self, anomaly: Anomaly) -> list[tuple[str, ...]]:
+        """Returns the kinds of the simpler requests that go wrong in the same way."""
+        return [
+            other.kinds
+            for other in self._earliest.values()
+            if other.rule == anomaly.rule and set(other.kinds) < set(anomaly.kinds)
+            if _is_failed_update(other) or not _is_failed_update(anomaly)
+        ]
+
+    def _is_probable_effect(self, anomaly: Anomaly) -> bool:
+        """This guess only shortens `Verdict.anomalies`. The anomaly stays among the occurrences."""
+        is_independent = _is_failed_update(anomaly) or anomaly.rule in OF_ONE_RESPONSE | _OF_FATE
         for other in self._earliest.values():
             if anomaly.rule == REVISION_REUSED and other.rule == rules.LOST:
                 return True
-            if other.rule == anomaly.rule and set(other.kinds) < set(anomaly.kinds):
-                return True  # A simpler request goes wrong in the same way.
-            if anomaly.rule == KEY_OMITTED and other.rule == OUT_OF_RANGE and other.row == anomaly.row:
-                return True  # The scan has covered another range.
             if anomaly.rule == REVISION_WENT_BACK and other.rule in {REVISION_REUSED, rules.LOST, rules.DIVERGED}:
                 return True
             if anomaly.rule == REVISION_WENT_BACK and other.rule in _OF_FATE and anomaly.kinds == ("read",):
@@ -204,6 +234,15 @@ class Anomalies:
             if other.rule == REVISION_REUSED and is_later and not is_independent:
                 return True
         return False
+
+
+def _omit_explanation() -> Evidence:
+    return Evidence("This contradicts the other responses.")
+
+
+def _is_failed_update(anomaly: Anomaly) -> bool:
+    """Tells an update that ended in an error from one whose condition did not hold."""
+    return anomaly.rule == rules.REFUSED and ":if-" not in anomaly.kinds[0]
 
 
 def get_prefix(op: Op) -> str:

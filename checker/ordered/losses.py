@@ -56,5 +56,6 @@ def report_rollback(
                     f" change got revision {revision}."
                 )
                 explain = partial(Evidence, text, [update.call.row, row])
-                anomalies.add(Anomaly(rules.LOST, (), wrong.call.row, wrong.call.returned, key.name, explain))
+                call, loss = wrong.call, (update.call.row, wrong.call.row)
+                anomalies.add(Anomaly(rules.LOST, (), call.row, call.returned, key.name, explain, loss=loss))
             return

@@ -82,7 +82,7 @@ class Ordered(BuiltInModel):
             check.undecided.insert(0, str(error))
         check.classify_wrong_gets()
         check.report_rollbacks()
-        check.anomalies.fill_verdict(verdict, partial(self._complete, history, rounds, meter))
+        check.anomalies.fill_verdict(verdict, rounds, partial(self._complete, history, rounds, meter))
         verdict.warnings += sorted(check.warnings)
         if check.undecided:
             reason = check.undecided[0]

@@ -9,6 +9,7 @@ from ..explain import rules
 from ..explain.text_formatting import capitalize_first, format_completion_time, format_invocation_time
 from ..history import Op
 from ..models.base import format_frozen_value
+from ..occurrence import Occurrence, measure_window, sample_evenly
 from ..verdict import INVALID, VALID, Verdict
 from .watch_event_types import KeyChange
 
@@ -37,6 +38,9 @@ PROGRESS_BEFORE_START = "watch-progress-before-start"
 PARTLY_CHECKED = "watch-partly-checked"
 ALLOWED = frozenset({SILENT_STREAM, PROGRESS_BEFORE_START, PARTLY_CHECKED})
 
+# The cause of an unexpected delete event. Only its revision ties it to a request, so that may be all that is wrong.
+DELETE_EVENT = "delete-event"
+
 ALGORITHM = "watches"
 
 
@@ -49,7 +53,7 @@ class WatchAnomaly(NamedTuple):
     cause: str = ""
     """The kind of changes that a watch skipped, if any: "delete" if all were deletes, and otherwise "write".
 
-    The two cases point to different bugs in the store.
+    The two cases point to different bugs in the store. An unexpected event may have the cause `DELETE_EVENT`.
     """
     may_be_symptom: bool = False
     """If true, it is left out when clients saw a divergence, which explains it."""
@@ -82,7 +86,10 @@ def build_watch_verdict(
     verdict = Verdict(verdict=VALID, model=model_name, way=ALGORITHM, operations=operation_count)
     if any(anomaly.kind == DIVERGED for anomaly in anomalies):
         anomalies = [anomaly for anomaly in anomalies if not anomaly.may_be_symptom]
-    for anomaly in sorted(anomalies, key=lambda anomaly: anomaly.operations[-1].returned or 0):
+    anomalies = sorted(anomalies, key=lambda anomaly: anomaly.operations[-1].returned or 0)
+    samples = sample_evenly(anomalies, lambda anomaly: (anomaly.kind, anomaly.cause))
+    verdict.occurrences = [_describe_occurrence(each, restore) for each in samples if each.kind not in ALLOWED]
+    for anomaly in anomalies:
         is_forbidden = anomaly.kind not in ALLOWED
         message = capitalize_first(anomaly.message)
         if not is_forbidden and anomaly.kind not in verdict.anomalies:
@@ -101,3 +108,16 @@ def build_watch_verdict(
             verdict.core = [restore(op).as_dict() for op in {op.invoked: op for op in anomaly.operations}.values()]
             verdict.first_impossible = restore(last).as_dict()
     return verdict
+
+
+def _describe_occurrence(anomaly: WatchAnomaly, restore: Callable[[Op], Op]) -> Occurrence:
+    operations = list(map(restore, anomaly.operations))
+    return Occurrence(
+        rule=anomaly.kind,
+        kind=anomaly.cause,
+        explanation=capitalize_first(anomaly.message),
+        node=operations[-1].node,
+        time=operations[-1].return_time,
+        proof=[op.invoke_index for op in operations],
+        window=measure_window(operations),
+    )

@@ -104,7 +104,7 @@ class ChangeLog:
             self.anomalies.append(WatchAnomaly(anomalies.DIVERGED, message, [self.get_witness(other), receiver]))
         elif (failed := self._failed.get(content)) and failed.invoked < (receiver.returned or 0):
             message = f"{delivered} But the store refused that update to {describe_process_and_time(failed)}."
-            self.anomalies.append(WatchAnomaly(anomalies.REFUSED, message, [failed, receiver]))
+            self.anomalies.append(WatchAnomaly(anomalies.REFUSED, message, [failed, receiver], _name_cause(change)))
         else:
             self.anomalies.append(_describe_invented_event(change, stream, receiver))
 
@@ -279,4 +279,8 @@ def _describe_invented_event(change: KeyChange, stream: Stream, receiver: Op) ->
         f"{stream.name} delivered {describe_key_change(change)} to {describe_process_and_time(receiver)}."
         " No update that had been requested by then can have made that change."
     )
-    return WatchAnomaly(anomalies.INVENTED, message, [receiver])
+    return WatchAnomaly(anomalies.INVENTED, message, [receiver], _name_cause(change))
+
+
+def _name_cause(unexpected: KeyChange) -> str:
+    return anomalies.DELETE_EVENT if unexpected.value is None else ""

@@ -12,7 +12,7 @@ saved run, also calls `check_workload_history`. So a history gets the same verdi
 | `replica_comparison.py` | replicas that stay different |
 | `pass_criteria.py`, `durability.py`, `resource_growth.py` | runs that have tested too little to pass |
 
-`symptoms.py` then sets aside the violations that others explain.
+`harness/diagnosis/symptoms.py` then sets aside the violations that others explain.
 """
 
 from __future__ import annotations
@@ -32,7 +32,6 @@ from splitbrain.harness.analysis.corrupted_nodes import (
     list_damage_that_nodes_ran_with,
     make_note_about_file_damage,
 )
-from splitbrain.harness.analysis.crash_losses import mark_losses_after_crash
 from splitbrain.harness.analysis.durability import evaluate_durability_criteria, make_notes_about_disk_model
 from splitbrain.harness.analysis.excused_crashes import ExcusedCrash, merge_excused_crashes
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings, correct_responding_nodes
@@ -58,13 +57,14 @@ from splitbrain.harness.analysis.resource_growth import (
     check_resource_growth,
     should_check_resource_growth,
 )
+from splitbrain.harness.analysis.run_facts import collect_run_facts
 from splitbrain.harness.analysis.run_log import (
     RunLog,
     describe_fault_with_actual_target,
     is_membership_restored,
     list_started_faults,
 )
-from splitbrain.harness.analysis.symptoms import separate_symptoms
+from splitbrain.harness.diagnosis.damage import name_damage
 from splitbrain.harness.diagnosis.findings import (
     FailedCheck,
     Finding,
@@ -73,6 +73,7 @@ from splitbrain.harness.diagnosis.findings import (
     worst_outcome,
 )
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.diagnosis.symptoms import separate_symptoms
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.storage.power import UNSYNCED_NAMES
@@ -154,7 +155,8 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     excused = _list_excused_crashes([*log.excused_crashes, *excused_errors], findings)
     symptoms: list[Finding] = []
     if outcome == Outcome.VIOLATION:
-        findings, symptoms = separate_symptoms(log, mark_losses_after_crash(log, findings))
+        facts = collect_run_facts(log, findings)
+        findings, symptoms = separate_symptoms(name_damage(findings, facts), facts)
         findings = _add_notes(log, findings)
     return RunAnalysis(
         outcome, findings, verdicts, criteria, raft, disks, raft_logs, resources, caveats, symptoms, failures, excused
@@ -362,7 +364,7 @@ def _add_notes(log: RunLog, findings: list[Finding]) -> list[Finding]:
     last_violation_ns = max(NEVER_NS if finding.at_ns is None else finding.at_ns for finding in violations)
     if file_damage := list_damage_that_nodes_ran_with(log, before_ns=last_violation_ns):
         notes.append(make_note_about_file_damage(file_damage))
-    findings = [*violations, *notes, *make_notes_about_disk_model(log), *others]
+    findings = [*violations, *notes, *make_notes_about_disk_model(log, violations), *others]
     if any(FAULT_TYPES[fault.family].is_control for fault in log.schedule):
         return [Finding(Outcome.INCONCLUSIVE, Check.CONTROL), *findings]
     return findings

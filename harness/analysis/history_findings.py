@@ -1,4 +1,4 @@
-"""Turns the checker's verdict on a history into findings. `symptoms.py` then reduces them to one for each bug.
+"""Turns the checker's verdict on a history into findings, one for each wrong response that is sampled.
 
 The checker explains only one anomaly, on one key. If a known bug caused that anomaly, a new bug could go unnoticed. So
 this module also reports the other invalid keys, and the other responses that lack an update.
@@ -7,7 +7,8 @@ this module also reports the other invalid keys, and the other responses that la
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator
+from bisect import bisect
+from collections.abc import Hashable, Iterable, Iterator
 
 from msgspec.structs import asdict, replace
 
@@ -17,8 +18,6 @@ from splitbrain.checker.fate.description import write_headline
 from splitbrain.checker.fate.record import Anomaly
 from splitbrain.checker.fate.verdicts import RULE_BY_ANOMALY, classify_invalid_keys
 from splitbrain.checker.leases import anomalies as lease_anomalies
-from splitbrain.checker.ordered.anomalies import ALGORITHM as ORDERED_ALGORITHM
-from splitbrain.checker.ordered.anomalies import IGNORED_CONDITIONS
 from splitbrain.checker.verdict import SUPPORTING
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
 from splitbrain.harness.adapters.api import READ_AFTER_WRITE
@@ -31,27 +30,28 @@ from splitbrain.harness.analysis.consistency import (
     get_required_consistency_model,
     make_workload_model,
 )
-from splitbrain.harness.analysis.crash_losses import rename_if_due_to_crashes
 from splitbrain.harness.analysis.final_state import LATE_UPDATE, drop_reads_before_heal
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
+from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.findings import MISSED_UPDATE, Finding
-from splitbrain.harness.diagnosis.node_roles import DEPOSED_LEADER, NEW_LEADER, UP_TO_DATE
+from splitbrain.harness.diagnosis.node_roles import DEPOSED_LEADER, NEW_LEADER, UNKNOWN_ROLE, UP_TO_DATE
 from splitbrain.harness.diagnosis.signatures import (
     REMOVED_TWICE,
-    common_name_for_related_violations,
+    compute_finding_signature,
     mask_run_specific_values,
 )
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.util.units import SECOND
+from splitbrain.harness.util.units import NEVER_NS, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.invariant_checker import INVARIANTS_HOLD, MODEL_NAME
 from splitbrain.workloads.queues import PILE_MODELS
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
-MAX_SAMPLES = 100  # for each anomaly, node and role
+MAX_SAMPLES = 100  # of the responses that are alike
 MAX_PROOF_LENGTH = 50
+RULES_THAT_A_PREFIX_DECIDES = frozenset({rules.REPLACED_TWICE, rules.REFUSED_WRONGLY, rules.REFUSED, rules.TWICE})
 
 
 def correct_responding_nodes(log: RunLog) -> Events:
@@ -78,12 +78,8 @@ def convert_verdict_to_findings(log: RunLog, workload: str, verdict: Verdict) ->
         yield Finding(Outcome.INCONCLUSIVE, Check.UNDECIDED, subject=workload, evidence=evidence)
     elif verdict.rule == rules.BROKEN_INVARIANT:
         yield from _broken_invariant_findings(workload, verdict)
-    elif verdict.way == WATCH_ALGORITHM:
-        yield from _watch_findings(workload, verdict)
-    elif verdict.way == ORDERED_ALGORITHM:
-        yield from _ordered_findings(log, workload, verdict)
-    elif verdict.way == lease_anomalies.ALGORITHM:
-        yield from _lease_findings(log, workload, verdict)
+    elif verdict.occurrences:
+        yield from _convert_occurrences(log, workload, verdict)
     elif verdict.verdict == "invalid":
         yield from _anomaly_findings(log, workload, verdict)
 
@@ -106,73 +102,33 @@ def _broken_invariant_findings(workload: str, verdict: Verdict) -> Iterator[Find
         )
 
 
-def _watch_findings(workload: str, verdict: Verdict) -> Iterator[Finding]:
-    """Yields a finding for each distinct violation in the store's watch events, earliest first."""
-    for rule, summary in verdict.anomalies.items():
-        if summary["forbidden"]:
-            for cause, example in summary["examples"].items():
-                node, evidence = example["node"] or "", example["explanation"]
-                yield Finding(
-                    Outcome.VIOLATION,
-                    Check.HISTORY,
-                    rule,
-                    cause,
-                    workload,
-                    WATCH_GUARANTEES,
-                    node,
-                    evidence,
-                    example["time"],
-                    proof=_make_proof(example["proof"]),
-                )
-
-
-def _ordered_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
-    """Yields a finding for each rule and kind of request, worst first."""
-    if not verdict.anomalies:
-        return
+def _convert_occurrences(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
+    promises = {WATCH_ALGORITHM: WATCH_GUARANTEES, lease_anomalies.ALGORITHM: WORKLOADS[workload].promise}
+    promise = promises.get(verdict.way) or get_required_consistency_model(workload, log.plan.promises)
     roles = NodeRoles(log)
-    consistency = get_required_consistency_model(workload, log.plan.promises)
-    for rule, summary in verdict.anomalies.items():
-        for kind, example in summary["examples"].items():
-            finding = Finding(
-                Outcome.VIOLATION,
-                Check.HISTORY,
-                rule=rule,
-                part=kind,
-                subject=workload,
-                promise=consistency,
-                node=example["node"] or "",
-                evidence=example["explanation"],
-                at_ns=example["time"],
-                key=example["key"],
-                headline=example["headline"],
-                proof=_make_proof(example["proof"]),
-                update_index=example["update_index"],
-                occurs_without_loss=rule in IGNORED_CONDITIONS and not example["loss_windows"],
-            )
-            finding = _add_role(finding, example["invoke_time"], example["return_index"], roles)
-            if example["may_be_skipped"]:
-                finding = _allow_for_skip(finding)
-            yield rename_if_due_to_crashes(finding, example["loss_windows"], roles)
-
-
-def _lease_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
-    for rule, summary in verdict.anomalies.items():
-        example = summary["example"]
+    overdue = [each for each in verdict.occurrences if each.rule == lease_anomalies.NEVER_EXPIRED]
+    for occurrence in verdict.occurrences:
+        if occurrence in overdue[1:]:
+            continue
         finding = Finding(
             Outcome.VIOLATION,
-            Check.LIVENESS if rule == lease_anomalies.NEVER_EXPIRED else Check.HISTORY,
-            rule=rule,
+            Check.LIVENESS if occurrence in overdue else Check.HISTORY,
+            rule=occurrence.rule,
+            part=occurrence.kind,
             subject=workload,
-            promise=WORKLOADS[workload].promise,
-            node=example["node"] or "",
-            evidence=example["explanation"],
-            at_ns=example["time"],
-            key=example["key"],
-            headline=example["headline"],
-            proof=_make_proof(example["proof"]),
+            promise=promise,
+            node=occurrence.node or "",
+            evidence=occurrence.explanation,
+            at_ns=occurrence.time,
+            key=occurrence.key,
+            headline=occurrence.headline,
+            proof=_make_proof(occurrence.proof),
+            update_index=occurrence.update_index,
+            window_ns=_make_window(*occurrence.window),
+            may_be_loss=occurrence.may_be_loss,
         )
-        yield rename_if_due_to_crashes(finding, example["loss_windows"], NodeRoles(log))
+        finding = _add_role(finding, occurrence.invoke_time, occurrence.return_index, roles)
+        yield _allow_for_skip(finding) if occurrence.may_be_skipped else finding
 
 
 def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[Finding]:
@@ -181,9 +137,9 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
     roles = NodeRoles(log)
     main = _convert_verdict(base, verdict, roles)
     if _is_unproved_stale_read(log, verdict):
-        main = replace(main, rule=rules.STALE_OR_LOST)
+        main = replace(main, rule=rules.STALE_OR_LOST, part="")
     if consistency in SESSION_CONSISTENCY_LEVELS:
-        yield main if main.part == REMOVED_TWICE else replace(main, part="")
+        yield main if main.role is None else _set_role(main, UNKNOWN_ROLE)
         return
     yield main
     if log.findings_of_checks(Check.INVARIANT):  # A broken invariant of Raft explains all anomalies.
@@ -199,7 +155,7 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
 
 def _is_unproved_stale_read(log: RunLog, verdict: Verdict) -> bool:
     """Without a traced update, a cycle of transactions or a wrong final read may just as well show a loss."""
-    if verdict.fate or common_name_for_related_violations(verdict.rule or "") != rules.STALE:
+    if verdict.fate or not _is_stale_read(verdict.rule or ""):
         return False
     index = (verdict.first_impossible or {}).get("invoke_index")
     return verdict.rule != rules.STALE or any(event.get("final") and event["i"] == index for event in log.history)
@@ -215,12 +171,24 @@ def _further_findings(
     for other in explain_other_invalid_keys(workload, binding_events, verdict, consistency):
         # The classifier knows better than the check of a single key what became of a missing update.
         is_classified = other.key in classifier.traces and other.rule in RULE_BY_ANOMALY.values()
-        if other.verdict == "invalid" and other.rule and other.rule not in rules.GENERAL and not is_classified:
+        is_specific = other.rule == rules.REPLACED_TWICE or other.rule not in rules.GENERAL
+        if other.verdict == "invalid" and other.rule and is_specific and not is_classified:
             yield _convert_verdict(base, other, roles)
     if consistency in LEVELS_WITH_FRESH_READS | LEVELS_WITH_LINEARIZABLE_UPDATES:
         for finding in _sample_missed_updates(base, classifier, roles):
             if finding.at_ns != reported_ns:
                 yield finding
+        yield from _check_before_crashes(base, binding_events, verdict, roles)
+
+
+def _check_before_crashes(base: Finding, events: Events, verdict: Verdict, roles: NodeRoles) -> Iterator[Finding]:
+    """The checker explains only the worst anomaly of a key, so a loss in a crash would hide an earlier one."""
+    earlier = [event for event in events if event["t"] < roles.crashes[0][0]] if roles.crashes else []
+    keys = {event["key"] for event in earlier}
+    used_keys = replace(verdict, key=None, per_key=[row for row in verdict.per_key if row["key"] in keys])
+    for early in explain_other_invalid_keys(base.subject, earlier, used_keys, base.promise):
+        if early.rule in RULES_THAT_A_PREFIX_DECIDES:
+            yield _convert_verdict(base, early, roles)
 
 
 def _convert_verdict(base: Finding, verdict: Verdict, roles: NodeRoles) -> Finding:
@@ -238,6 +206,7 @@ def _convert_verdict(base: Finding, verdict: Verdict, roles: NodeRoles) -> Findi
         proof=_make_proof(op.get("invoke_index") for op in (*verdict.core, wrong) if SUPPORTING not in op),
         update_index=fate.update.invoke_index if fate and fate.update else None,
         is_update_unknown=fate is not None and fate.update is None,
+        window_ns=_find_window(verdict),
     )
     if rule == rules.DIVERGED and not fate and verdict.model == "grow-only-set":
         return replace(finding, headline=f"Two reads of {key} disagree: each has an element that the other lacks")
@@ -250,10 +219,26 @@ def _convert_verdict(base: Finding, verdict: Verdict, roles: NodeRoles) -> Findi
 
 def _allow_for_skip(finding: Finding) -> Finding:
     """Keeps a known stale read from covering a skipped update, unless a change of leader explains the lag."""
-    if common_name_for_related_violations(finding.rule) != rules.STALE or finding.part in {DEPOSED_LEADER, NEW_LEADER}:
+    if not _is_stale_read(finding.rule) or finding.part in {DEPOSED_LEADER, NEW_LEADER}:
         return finding
     headline = finding.headline.replace("Stale read:", "Stale read or skipped update:", 1)
-    return replace(finding, rule=rules.STALE_OR_LOST, headline=headline)
+    return replace(finding, rule=rules.STALE_OR_LOST, part="", headline=headline)
+
+
+def _find_window(verdict: Verdict) -> tuple[int, int] | None:
+    """If a traced update cannot be identified, as in a counter, it may be any earlier one."""
+    if fate := verdict.fate:
+        return _make_window(fate.update.invoke_time if fate.update else 0, fate.first_wrong.return_time)
+    wrong = verdict.first_impossible or {}
+    operations = [op for op in verdict.core if SUPPORTING not in op]
+    others = [op for op in operations if op.get("invoke_index") != wrong.get("invoke_index")]
+    start_ns = min((op.get("invoke_time") or 0 for op in others), default=0)
+    end_ns = max((op.get("return_time") or 0 for op in operations), default=NEVER_NS)
+    return start_ns, wrong.get("return_time") or end_ns
+
+
+def _make_window(start_ns: int | None, end_ns: int | None) -> tuple[int, int] | None:
+    return None if start_ns is None or end_ns is None else (start_ns, end_ns)
 
 
 def _make_proof(indexes: Iterable[int | None]) -> tuple[int, ...]:
@@ -270,39 +255,61 @@ def _violated_rule(verdict: Verdict) -> str:
     if verdict.anomalies and rule == rules.LOST and verdict.way != READ_AFTER_WRITE:
         return MISSED_UPDATE
     # A cycle such as G-single-realtime has the signature of a stale read, which must not cover anything worse.
-    is_signed_as_stale = common_name_for_related_violations(rule) == rules.STALE
+    is_signed_as_stale = _is_stale_read(rule)
     if is_signed_as_stale and verdict.fate and verdict.fate.anomaly is not Anomaly.STALE:
         return RULE_BY_ANOMALY.get(verdict.fate.anomaly, rule)
     return rule
 
 
 def _add_role(finding: Finding, invoked_ns: int | None, return_index: int | None, roles: NodeRoles) -> Finding:
-    # In a cycle of transactions, only a traced update shows which one was the reader.
-    rule = common_name_for_related_violations(finding.rule) if finding.headline else finding.rule
-    if rule not in {rules.STALE, rules.STALE_OR_LOST} or invoked_ns is None or finding.at_ns is None:
+    if rules.STALE not in get_anomaly_type(compute_finding_signature(finding)).follows_from:
         return finding
+    # In a cycle of transactions, only a traced update shows which one was the reader.
+    is_reader_known = finding.headline or not get_anomaly_type(finding.rule).signed_as
+    if not is_reader_known or invoked_ns is None or finding.at_ns is None:
+        return _set_role(finding, UNKNOWN_ROLE)
     node = roles.addressed_nodes.get(return_index, finding.node)
-    return replace(finding, part=roles.role_during(node, invoked_ns, finding.at_ns))
+    return _set_role(finding, roles.role_during(node, invoked_ns, finding.at_ns))
+
+
+def _set_role(finding: Finding, role: str) -> Finding:
+    """Only a stale read is named after the role. If the update was lost, the reader was just a witness."""
+    return replace(finding, role=role, part=role if _is_stale_read(finding.rule) else finding.part)
+
+
+def _is_stale_read(rule: str) -> bool:
+    return get_anomaly_type(rule).canonical_name == rules.STALE
 
 
 def _sample_missed_updates(base: Finding, classifier: Classifier, roles: NodeRoles) -> Iterator[Finding]:
-    """Yields findings for the responses that lack an update: for each anomaly, node and role, at most one a second."""
-    sampled_seconds: dict[tuple[str, str, str], set[int]] = {}
+    """Yields findings for the responses that lack an update: of those that are alike, one a second."""
+    crashes_ns = [at_ns for at_ns, _ in roles.crashes]
+    sampled_seconds: dict[Hashable, set[int]] = {}
     for case in classifier.cases:
+        update = case.miss.update
+        window_ns = _make_window(update.invoke_time if update else 0, case.wrong[0].op.return_time)
+        epochs = tuple(bisect(crashes_ns, at_ns) for at_ns in window_ns or ())
+        of_case = replace(
+            base,
+            rule=RULE_BY_ANOMALY[case.anomaly],
+            key=str(case.key),
+            window_ns=window_ns,
+            update_index=update.invoke_index if update else None,
+            is_update_unknown=update is None,
+        )
         for wrong in case.wrong:
             op = wrong.op
             if op.return_time is None or not (base.promise in LEVELS_WITH_FRESH_READS or classifier.is_final(wrong)):
                 continue
             if wrong in case.miss.disputed:  # It conflicts with another response, and either may be the wrong one.
                 continue
-            rule = RULE_BY_ANOMALY[case.anomaly]
-            finding = replace(base, rule=rule, node=op.node or "", at_ns=op.return_time, key=str(case.key))
+            finding = replace(of_case, node=op.node or "", at_ns=op.return_time)
             finding = _add_role(finding, op.invoke_time, op.return_index, roles)
             if case.is_overtaken:
-                finding = replace(finding, part=UP_TO_DATE)
+                finding = _set_role(finding, UP_TO_DATE)
             if case.may_be_skipped:
                 finding = _allow_for_skip(finding)
-            seconds = sampled_seconds.setdefault((finding.rule, finding.node, finding.part), set())
+            seconds = sampled_seconds.setdefault((finding.rule, finding.key, finding.node, finding.role, epochs), set())
             if op.return_time // SECOND in seconds or len(seconds) >= MAX_SAMPLES:
                 continue
             seconds.add(op.return_time // SECOND)
@@ -310,8 +317,7 @@ def _sample_missed_updates(base: Finding, classifier: Classifier, roles: NodeRol
                 f"At {op.return_time / SECOND:.3f} s, {op.node or 'a node'} responded to a {op.f} of {case.key} without"
                 f" an earlier update. {case.reason}"
             )
-            proof = _make_proof(each.invoke_index for each in (case.miss.update, *case.miss.proof, op) if each)
+            proof = _make_proof(each.invoke_index for each in (update, *case.miss.proof, op) if each)
             if case.anomaly is Anomaly.DIVERGED:
-                finding = replace(finding, headline=write_headline(case.anomaly, case.miss.update, op))
-            finding = replace(finding, evidence=evidence, proof=proof, is_update_unknown=case.miss.update is None)
-            yield replace(finding, update_index=case.miss.update.invoke_index if case.miss.update else None)
+                finding = replace(finding, headline=write_headline(case.anomaly, update, op))
+            yield replace(finding, evidence=evidence, proof=proof)

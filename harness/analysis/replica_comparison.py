@@ -26,6 +26,7 @@ MIN_STABLE_ROUNDS = 3
 MAX_RECOVERY_TIMEOUTS = 3
 UNREADABLE_REPLICA_TIMEOUT_NS = 3 * SECOND
 MAX_VALUE_LENGTH = 80
+MAX_LISTED_KEYS = 100
 
 ReadReplica = Callable[[str], Mapping[str, Any] | None]
 """Returns a node's own copy of the data, or None if it cannot be read now."""
@@ -146,7 +147,15 @@ def _divergence_finding(differences: Differences, since_ns: int, stable_ns: int)
     lines.append(f"all faults had healed, and the difference did not change for {stable_ns / SECOND:.0f} s")
     (_, rarest), (_, next_rarest), *_ = minority_first
     outlier = rarest[0] if len(rarest) == 1 < len(next_rarest) else ""
-    return Finding(Outcome.VIOLATION, Check.REPLICAS, node=outlier, evidence="\n".join(lines), at_ns=since_ns, key=key)
+    return Finding(
+        Outcome.VIOLATION,
+        Check.REPLICAS,
+        node=outlier,
+        evidence="\n".join(lines),
+        at_ns=since_ns,
+        key=key,
+        other_keys=tuple(differences)[1:MAX_LISTED_KEYS],
+    )
 
 
 def _format_differing_value(value: str, all_values: Collection[str]) -> str:

@@ -10,7 +10,8 @@ from __future__ import annotations
 from bisect import bisect
 from functools import cached_property
 
-from splitbrain.harness.analysis.run_log import RunLog, is_node_killing_fault
+from splitbrain.harness.analysis.fault_steps import list_logged_steps
+from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.diagnosis.node_roles import (
     DEPOSED_LEADER,
     FOLLOWER,
@@ -19,7 +20,6 @@ from splitbrain.harness.diagnosis.node_roles import (
     RESTARTED,
     UNKNOWN_ROLE,
 )
-from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
@@ -38,22 +38,13 @@ class NodeRoles:
             node: log.elections_in(role) for role in log.plan.topology.roles_with_leader for node in role.nodes
         }
         self._log = log
-        killing_ids = {fault.id for fault in log.schedule if is_node_killing_fault(fault)}
-        # Crashes and compound faults report each kill and start, also those of nodes other than their target.
-        actions = [step for step in log.fault_steps if step.evidence.get("action") in {"killed", "started"}]
-        killing_ids -= {step.fault for step in actions}
-        steps = [step for step in log.fault_steps if step.fault in killing_ids]
-        kills = [step for step in steps if step.phase == FaultPhase.INSTALLED]
-        heals = [step for step in steps if step.phase == FaultPhase.HEALED]
-        targets = {kill.fault: kill.resolved.get("nodes", ()) for kill in kills}
-        self._restarts = [(heal.at, node) for heal in heals for node in targets.get(heal.fault, ())]
+        outages = [(step, node) for step in list_logged_steps(log) if step.takes_nodes_down for node in step.nodes]
+        self._restarts = [(step.end_ns, node) for step, node in outages if step.end_ns]
+        exits = [(at_ns, node) for node, times_ns in log.crash_times.items() for at_ns in times_ns]
+        kills = [(step.start_ns, node) for step, node in outages if step.start_ns]  # not those of the first start
+        self.crashes = sorted([*kills, *exits, *self._restarts])  # when which node went down, or started again
         self._resignations = log.resignations
-        self._kills = [(kill.at, node) for kill in kills for node in targets[kill.fault]]
-        for step in actions:
-            times = self._restarts if step.evidence["action"] == "started" else self._kills
-            times.extend((step.at, node) for node in step.evidence["nodes"])
-        self._leadership_ends = [*log.resignations, *self._kills]
-        self._client_nodes = set(log.plan.topology.client_nodes)
+        self._leadership_ends = [*log.resignations, *self._restarts]
 
     @cached_property
     def addressed_nodes(self) -> dict[int | None, str]:
@@ -70,15 +61,6 @@ class NodeRoles:
             for event in self._log.history
             if event["type"] == "ok" and not WORKLOADS[event["workload"]].is_read(event["f"], event["value"])
         ]
-
-    def were_all_killed(self, start_ns: int, end_ns: int) -> bool:
-        return self._client_nodes <= {node for at_ns, node in self._kills if start_ns <= at_ns <= end_ns}
-
-    def was_any_killed_or_restarted(self, start_ns: int, end_ns: int) -> bool:
-        return any(start_ns <= at_ns <= end_ns for at_ns, _ in (*self._kills, *self._restarts))
-
-    def were_all_restarted(self, start_ns: int, end_ns: int) -> bool:
-        return self._client_nodes <= self.find_restarted_nodes(start_ns, end_ns)
 
     def find_restarted_nodes(self, start_ns: int, end_ns: int) -> set[str]:
         return {node for at_ns, node in self._restarts if start_ns <= at_ns <= end_ns}

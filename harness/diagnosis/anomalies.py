@@ -22,6 +22,8 @@ MISSED_UPDATE = "missed-update"
 AFTER_CRASH = "after-crash"  # the detail of a loss, if a node went down between the update and the wrong response
 REMOVED_TWICE = "or-lost-removal"  # the detail of an element that came out of a queue twice
 CAS_REQUESTS = ("put:if-value", "put:if-version", "transaction:if-value", "transaction:if-version")
+EXTRA_UPDATES = (rules.REFUSED, rules.TWICE)
+AMBIGUOUS_REVISIONS = (ordered.REVISION_REUSED, watch.DIVERGED)
 
 
 class AnomalyType(msgspec.Struct, frozen=True):
@@ -52,7 +54,12 @@ class AnomalyType(msgspec.Struct, frozen=True):
 
 
 _DAMAGE = (rules.LOST, rules.DIVERGED)
+_TWO_STATES = (rules.DIVERGED, *AMBIGUOUS_REVISIONS)
+_WRONG_STATE = (rules.LOST, *_TWO_STATES, rules.VANISHED, ordered.REVISION_WENT_BACK)
+_MISSING_VALUE = (*_DAMAGE, rules.VANISHED, rules.STALE_OR_LOST)
+_MISSING_REVISION = (*_WRONG_STATE, rules.STALE_OR_LOST)  # for what may also rest on versions
 _IGNORED_CAS = tuple(f"{ordered.CONDITION_IGNORED}/{request}" for request in CAS_REQUESTS)
+_CONDITIONAL_PUTS = (*CAS_REQUESTS, "put:if-absent", "put:if-exists", "transaction:if-absent", "transaction:if-exists")
 
 _OF_ANY_WORKLOAD = (
     AnomalyType(rules.LOST, "an update was lost", is_damage=True),
@@ -60,38 +67,65 @@ _OF_ANY_WORKLOAD = (
     AnomalyType(rules.LOST_WRITE, signed_as=rules.LOST, is_damage=True),  # in transactions and logs
     AnomalyType("lost", signed_as=rules.LOST, is_damage=True),  # in sets and queues
     # The checker ranks a divergence low, because it reveals no cause.
-    AnomalyType(rules.DIVERGED, "the nodes diverged", ranked_as=rules.INVENTED, is_damage=True),
     AnomalyType(
-        rules.VANISHED, "an unacknowledged update was read, and then vanished", sign_of=(rules.LOST,), is_damage=True
+        rules.DIVERGED, "the nodes diverged", ranked_as=rules.INVENTED, is_damage=True, follows_from=(rules.LOST,)
     ),
-    AnomalyType(rules.STALE, "a stale read"),
-    AnomalyType(rules.STALE_OR_LOST, "a stale read or a lost update", sign_of=_DAMAGE, may_be=(rules.STALE,)),
+    AnomalyType(
+        rules.VANISHED,
+        "an unacknowledged update was read, and then vanished",
+        sign_of=(rules.LOST,),
+        is_damage=True,
+        follows_from=_DAMAGE,
+    ),
+    AnomalyType(rules.STALE, "a stale read", follows_from=(rules.STALE, rules.LOST, *_TWO_STATES)),
+    AnomalyType(
+        rules.STALE_OR_LOST,
+        "a stale read or a lost update",
+        sign_of=_DAMAGE,
+        may_be=(rules.STALE,),
+        follows_from=(*_WRONG_STATE, rules.STALE, *EXTRA_UPDATES),
+    ),
     AnomalyType(
         rules.REPLACED_TWICE,
         "two updates took the same value away, so one of them was lost",
         sign_of=(*_IGNORED_CAS, *_DAMAGE),
+        follows_from=(*_MISSING_REVISION, *EXTRA_UPDATES),
     ),
-    AnomalyType(rules.NO_ORDER, "responses that fit no valid order", sign_of=_IGNORED_CAS, may_be=_DAMAGE),
-    AnomalyType(MISSED_UPDATE, "a transaction that missed what another one did"),
+    AnomalyType(
+        rules.NO_ORDER,
+        "responses that fit no valid order",
+        sign_of=_IGNORED_CAS,
+        may_be=_DAMAGE,
+        follows_from=(*_MISSING_REVISION, *EXTRA_UPDATES),
+    ),
+    AnomalyType(MISSED_UPDATE, "a transaction that missed what another one did", follows_from=_MISSING_REVISION),
     AnomalyType(rules.REFUSED, "an update that was refused took effect"),
     AnomalyType(rules.TWICE, "an update took effect twice"),
     AnomalyType(
         f"{rules.TWICE}/{REMOVED_TWICE}",
         "an element came out twice: a lost removal, or a duplicated insertion",
         sign_of=(rules.LOST,),
+        follows_from=_MISSING_REVISION,
     ),
-    AnomalyType(rules.REORDERED, "two clients saw the same updates in different orders"),
+    AnomalyType(
+        rules.REORDERED, "two clients saw the same updates in different orders", follows_from=_MISSING_REVISION
+    ),
     AnomalyType(rules.INVENTED, "a value that nobody had written"),
     AnomalyType(rules.EARLY, "a value was read before it was written"),
     AnomalyType(rules.ABSURD, "a response that is impossible in any state"),
     AnomalyType(
-        rules.WRONG_SUM, "a counter had a wrong sum", may_be=(rules.STALE, rules.LOST, rules.TWICE, rules.REFUSED)
+        rules.WRONG_SUM,
+        "a counter had a wrong sum",
+        may_be=(rules.STALE, rules.LOST, rules.TWICE, rules.REFUSED),
+        follows_from=_MISSING_VALUE,
     ),
-    AnomalyType(rules.OUT_OF_ORDER, "elements came out in the wrong order"),
-    AnomalyType(rules.FOUND_NOTHING, "a queue or stack seemed empty although it held an element"),
-    AnomalyType(rules.HELD_BY_TWO, "two clients held a lock at once"),
-    AnomalyType(rules.NOT_HELD),
-    AnomalyType(rules.NOT_GREATER),
+    AnomalyType(rules.OUT_OF_ORDER, "elements came out in the wrong order", follows_from=_MISSING_VALUE),
+    AnomalyType(
+        rules.FOUND_NOTHING, "a queue or stack seemed empty although it held an element", follows_from=_MISSING_VALUE
+    ),
+    AnomalyType(rules.HELD_BY_TWO, "two clients held a lock at once", follows_from=_MISSING_VALUE),
+    AnomalyType(rules.NOT_HELD, follows_from=_MISSING_VALUE),
+    AnomalyType(rules.NOT_GREATER, follows_from=_MISSING_VALUE),
     AnomalyType(rules.BROKEN_INVARIANT),
     AnomalyType("bank", "money was made or lost"),
 )
@@ -99,11 +133,21 @@ _OF_NODES = (
     AnomalyType("exit", "a node exited unexpectedly"),
     AnomalyType("assertion", "an assertion of a node failed"),
     AnomalyType("log", "a node logged an error"),
-    AnomalyType("replicas", "the replicas differ", sign_of=(rules.DIVERGED,)),
-    AnomalyType("liveness", "the cluster did not recover after the faults were healed"),
-    *(AnomalyType(f"liveness/{step}", shows_as=("liveness",)) for step in ("election", "commit", "converge")),
-    AnomalyType("liveness/first-start", "the cluster did not come up after a crash in its first start"),
-    AnomalyType("liveness/slow", "the cluster recovered more slowly than its adapter allows"),
+    AnomalyType(
+        "replicas",
+        "the replicas differ",
+        sign_of=(rules.DIVERGED,),
+        follows_from=(*_DAMAGE, rules.VANISHED, *EXTRA_UPDATES),
+    ),
+    AnomalyType("liveness", "the cluster did not recover after the faults were healed", follows_from=("exit",)),
+    AnomalyType(
+        "liveness/first-start", "the cluster did not come up after a crash in its first start", follows_from=("exit",)
+    ),
+    AnomalyType("liveness/slow", "the cluster recovered more slowly than its adapter allows", follows_from=("exit",)),
+    *(
+        AnomalyType(f"liveness/{step}", shows_as=("liveness",), follows_from=("exit",))
+        for step in ("election", "commit", "converge")
+    ),
     AnomalyType(f"liveness/{lease.NEVER_EXPIRED}", "a key was still there long after its time was up"),
 )
 _VISIBLE_TO_CLIENTS = (
@@ -127,10 +171,19 @@ _OF_TRANSACTIONS = (
     AnomalyType("missed-own-write", "a transaction did not see its own write", is_wrong_read=True),
     AnomalyType("future-read", "a transaction read what it wrote only later", is_wrong_read=True),
     AnomalyType("dirty-update", "a committed update built on an aborted one"),
-    AnomalyType("incompatible-order", "two reads disagree on the order of a list", may_be=_DAMAGE),
-    AnomalyType("cyclic-versions", "the values of a key fit no single order"),
-    AnomalyType("G0", "the writes of some transactions fit no order"),
-    AnomalyType("G1c", "the reads and writes of some transactions depend on each other in a cycle"),
+    AnomalyType(
+        "incompatible-order",
+        "two reads disagree on the order of a list",
+        may_be=_DAMAGE,
+        follows_from=_MISSING_REVISION,
+    ),
+    AnomalyType("cyclic-versions", "the values of a key fit no single order", follows_from=_MISSING_REVISION),
+    AnomalyType("G0", "the writes of some transactions fit no order", follows_from=_MISSING_REVISION),
+    AnomalyType(
+        "G1c",
+        "the reads and writes of some transactions depend on each other in a cycle",
+        follows_from=_MISSING_REVISION,
+    ),
     AnomalyType("G-single", "a transaction missed a write that came before it", signed_as=MISSED_UPDATE),
     AnomalyType(
         "G-nonadjacent", "several transactions missed writes, so that they fit no order", signed_as=MISSED_UPDATE
@@ -146,49 +199,118 @@ _OF_TRANSACTIONS = (
     AnomalyType("long-fork", "two transactions saw writes in opposite orders"),
 )
 _OF_WATCHES = (
-    AnomalyType(watch.MISSING, "a watch skipped a change"),
-    AnomalyType(watch.RESUME_GAP, "a new watch skipped changes at its start"),
-    AnomalyType(watch.STALLED, "a new watch stayed silent about an acknowledged change"),
+    AnomalyType(watch.MISSING, "a watch skipped a change", follows_from=_MISSING_REVISION),
+    AnomalyType(watch.RESUME_GAP, "a new watch skipped changes at its start", follows_from=_MISSING_REVISION),
+    AnomalyType(
+        watch.STALLED, "a new watch stayed silent about an acknowledged change", follows_from=_MISSING_REVISION
+    ),
     AnomalyType(watch.DUPLICATE, "a watch delivered a change twice"),
-    AnomalyType(watch.REORDERED, "a watch delivered a change after a later one"),
+    AnomalyType(
+        watch.REORDERED,
+        "a watch delivered a change after a later one",
+        follows_from=(rules.LOST, ordered.REVISION_WENT_BACK),
+    ),
     AnomalyType(watch.BEFORE_START, "a watch delivered a change from before its start"),
     AnomalyType(watch.WRONG_KEY, "a watch delivered a change of a key that it does not cover"),
-    AnomalyType(watch.DIVERGED, "responses disagree on what happened at one revision", may_be=(rules.DIVERGED,)),
-    AnomalyType(watch.EARLY_PROGRESS, "a watch reported progress beyond a change that it had not delivered"),
-    AnomalyType(watch.PROGRESS_WENT_BACK, "the progress of a watch went back"),
+    AnomalyType(
+        watch.DIVERGED,
+        "responses disagree on what happened at one revision",
+        may_be=(rules.DIVERGED,),
+        follows_from=(*_DAMAGE, ordered.REVISION_REUSED, ordered.REVISION_WENT_BACK),
+    ),
+    AnomalyType(
+        watch.EARLY_PROGRESS,
+        "a watch reported progress beyond a change that it had not delivered",
+        follows_from=(rules.LOST, ordered.REVISION_WENT_BACK),
+    ),
+    AnomalyType(
+        watch.PROGRESS_WENT_BACK,
+        "the progress of a watch went back",
+        follows_from=(rules.LOST, ordered.REVISION_WENT_BACK),
+    ),
     AnomalyType(watch.SPLIT_REVISION, "a watch delivered one revision in two responses"),
-    AnomalyType(watch.WRONG_PREVIOUS_VALUE, "a watch event contradicted the previous state of its key"),
+    AnomalyType(
+        watch.WRONG_PREVIOUS_VALUE,
+        "a watch event contradicted the previous state of its key",
+        follows_from=_MISSING_REVISION,
+    ),
+    AnomalyType(f"{rules.INVENTED}/{watch.DELETE_EVENT}", follows_from=_TWO_STATES),
+    AnomalyType(f"{rules.REFUSED}/{watch.DELETE_EVENT}", follows_from=_TWO_STATES),
+    AnomalyType(
+        f"{watch.REVISION_WENT_BACK}/{RESTARTED}",
+        sign_of=(rules.LOST,),
+        follows_from=(*_DAMAGE, ordered.REVISION_REUSED),
+    ),
 )
 _OF_ORDERED_KEYS = (
-    AnomalyType(rules.REFUSED_WRONGLY, "an update was refused although its condition held"),
-    AnomalyType(rules.STALE_VALUE, "an update was refused because of a stale value", may_be=(rules.STALE, rules.LOST)),
-    AnomalyType(ordered.CONDITION_IGNORED, "an update was applied although its condition did not hold"),
     AnomalyType(
-        ordered.MISSING_KEY_MATCHED, "a conditional update was applied although its key was missing or different"
+        rules.REFUSED_WRONGLY, "an update was refused although its condition held", follows_from=_MISSING_REVISION
     ),
-    AnomalyType(ordered.KEY_OMITTED, "a response left out a key that existed"),
-    AnomalyType(ordered.WRONG_ENTRY, "a response had an entry that the key did not have then"),
-    AnomalyType(ordered.WRONG_VERSION, "a version did not fit its value"),
-    AnomalyType(ordered.WRONG_COUNT, "a response had a wrong number of keys"),
-    AnomalyType(ordered.NOT_ATOMIC, "a response showed a state that the keys never had together"),
+    AnomalyType(
+        rules.STALE_VALUE,
+        "an update was refused because of a stale value",
+        may_be=(rules.STALE, rules.LOST),
+        follows_from=_MISSING_REVISION,
+    ),
+    AnomalyType(
+        ordered.CONDITION_IGNORED,
+        "an update was applied although its condition did not hold",
+        follows_from=(*_MISSING_REVISION, rules.REFUSED),
+    ),
+    AnomalyType(
+        ordered.MISSING_KEY_MATCHED,
+        "a conditional update was applied although its key was missing or different",
+        follows_from=(*_MISSING_REVISION, rules.REFUSED),
+    ),
+    AnomalyType(
+        ordered.KEY_OMITTED, "a response left out a key that existed", follows_from=(*_MISSING_REVISION, rules.REFUSED)
+    ),
+    AnomalyType(
+        ordered.WRONG_ENTRY,
+        "a response had an entry that the key did not have then",
+        follows_from=(*_MISSING_REVISION, rules.REFUSED),
+    ),
+    AnomalyType(
+        ordered.WRONG_VERSION, "a version did not fit its value", follows_from=(*_MISSING_REVISION, rules.REFUSED)
+    ),
+    AnomalyType(
+        ordered.WRONG_COUNT, "a response had a wrong number of keys", follows_from=(*_MISSING_REVISION, rules.REFUSED)
+    ),
+    AnomalyType(
+        ordered.NOT_ATOMIC,
+        "a response showed a state that the keys never had together",
+        follows_from=(*_MISSING_REVISION, rules.REFUSED),
+    ),
     AnomalyType(ordered.OWN_WRITE_MISSED, "a transaction did not see its own update"),
     AnomalyType(ordered.UNSORTED, "a listing was not sorted"),
     AnomalyType(ordered.REPEATED, "a listing had a key twice"),
     AnomalyType(ordered.OUT_OF_RANGE, "a response had a key that was not asked for"),
     AnomalyType(ordered.MALFORMED, "a response broke its protocol"),
-    AnomalyType(ordered.EMPTY_GROUP, "a listing had a common prefix without keys"),
+    AnomalyType(ordered.EMPTY_GROUP, "a listing had a common prefix without keys", follows_from=_MISSING_REVISION),
     AnomalyType(ordered.OVER_LIMIT, "a listing had more keys than its limit"),
-    AnomalyType(ordered.REVISION_WENT_BACK, "the store's revision went back"),
-    AnomalyType(ordered.REVISION_REUSED, "two changes got the same revision"),
+    AnomalyType(
+        ordered.REVISION_WENT_BACK, "the store's revision went back", follows_from=(*_DAMAGE, ordered.REVISION_REUSED)
+    ),
+    AnomalyType(ordered.REVISION_REUSED, "two changes got the same revision", follows_from=_DAMAGE),
+    AnomalyType(f"{ordered.REVISION_WENT_BACK}/read", follows_from=(*_MISSING_REVISION, rules.STALE)),
+    AnomalyType(f"{ordered.REVISION_WENT_BACK}/read/{RESTARTED}", follows_from=(*_MISSING_REVISION, rules.STALE)),
+    # A condition may fail at the node that responds, and hold at another.
+    *(AnomalyType(f"{rules.REFUSED}/{request}", follows_from=_TWO_STATES) for request in _CONDITIONAL_PUTS),
     # This is all that shows of a rollback if each of its keys is overwritten before it is read.
-    AnomalyType(f"{ordered.REVISION_WENT_BACK}/update/{RESTARTED}", sign_of=(rules.LOST,)),
-    AnomalyType(f"{ordered.REVISION_REUSED}/{RESTARTED}", sign_of=(rules.LOST,)),
+    AnomalyType(
+        f"{ordered.REVISION_WENT_BACK}/update/{RESTARTED}",
+        sign_of=(rules.LOST,),
+        follows_from=(*_DAMAGE, ordered.REVISION_REUSED),
+    ),
+    AnomalyType(f"{ordered.REVISION_REUSED}/{RESTARTED}", sign_of=(rules.LOST,), follows_from=_DAMAGE),
 )
 _OF_TIMERS = (
-    AnomalyType(lease.EXPIRED_EARLY, "a key was gone before its time was up"),
-    AnomalyType(lease.PERMANENT_KEY_GONE, "a key without a lease or a time to live was gone"),
-    AnomalyType(lease.SURVIVED_REVOCATION, "a key outlived the revocation of its lease"),
-    AnomalyType(lease.CAME_BACK, "a key came back after it was gone"),
+    AnomalyType(lease.EXPIRED_EARLY, "a key was gone before its time was up", follows_from=(rules.LOST,)),
+    AnomalyType(
+        lease.PERMANENT_KEY_GONE, "a key without a lease or a time to live was gone", follows_from=_MISSING_VALUE
+    ),
+    AnomalyType(lease.SURVIVED_REVOCATION, "a key outlived the revocation of its lease", follows_from=_MISSING_VALUE),
+    AnomalyType(lease.CAME_BACK, "a key came back after it was gone", follows_from=_MISSING_VALUE),
 )
 _ORDER_PHRASES = {"process": "given each client's order", "realtime": "given their order in real time"}
 

@@ -77,8 +77,15 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     proof: tuple[int, ...] = ()  # the invocations in the history that show an anomaly; the wrong response is last
     update_index: int | None = None  # the invocation of the update that the response lacks, if it was traced
     is_update_unknown: bool = False  # The response does not show which update it lacks, as in a counter.
-    occurs_without_loss: bool = False  # The checker has found an occurrence that no lost update explains.
     earlier_error: str = ""  # the node's error as releases before 1.0 wrote it in `rule` or `part`, if that differs
+    # From the operation that the response contradicts, to the first response that did. It is None if unknown, or if no
+    # rollback of the store can explain the anomaly.
+    window_ns: tuple[int, int] | None = None
+    may_be_loss: bool = False  # The checker has found an update in that window whose loss would explain the anomaly.
+    role: str | None = None  # of the node, if a lag may explain its response
+    other_keys: tuple[str, ...] = ()  # in which the replicas differ too
+    explained_by: str = ""  # for a symptom, the signature of the finding that explains it
+    link: str = ""  # for a symptom, the `Link` to that finding or to another of its symptoms
 
     @property
     def is_violation(self) -> bool:

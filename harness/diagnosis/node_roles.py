@@ -6,9 +6,6 @@ deposed leaders and restarted nodes. `EXPLAINED_ROLES` lists these cases.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable
-
 # These role names are stored in failure signatures, as in `stale-read/follower`, and in lists of known failures.
 LEADER = "leader"
 NEW_LEADER = "new-leader"
@@ -31,15 +28,3 @@ EXPLAINED_ROLES = {
 
 For example, a bug that lets followers serve stale reads also explains stale reads from a deposed leader.
 """
-
-
-def merge_node_roles_with_same_likely_bug(roles: Iterable[str]) -> list[str]:
-    """Groups stale reads by their likely bug, and returns one node role for each bug, the most frequent role first.
-
-    `roles` has one entry per stale read: the role of the node that served the read. For example, ["follower",
-    "deposed-leader"] gives just ["follower"]. One bug explains both reads: if followers serve reads without asking the
-    leader, deposed leaders will do so too.
-    """
-    counts = Counter(roles)
-    explained = {other for role in counts for other in EXPLAINED_ROLES.get(role, ())}
-    return [role for role, _ in counts.most_common() if role not in explained]

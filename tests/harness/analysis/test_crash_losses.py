@@ -7,18 +7,19 @@ from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 from splitbrain.harness.adapters.watch_api import Compacted
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings
+from splitbrain.harness.analysis.run_facts import collect_run_facts
 from splitbrain.harness.analysis.run_log import create_empty_run_log
-from splitbrain.harness.analysis.symptoms import separate_symptoms
-from splitbrain.harness.cluster import FaultProgress
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.damage import name_damage
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signature_groups import find_group_signature
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
-from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.diagnosis.symptoms import separate_symptoms
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 from tests.support.checker.ordered_stores import CreatesTwice
 
+CRASH_LOSS = "lost-update/after-crash"
 BY_KEY = OrderedGuarantees()
 
 
@@ -37,14 +38,11 @@ class RollsBack(MemoryStore):
 
 def list_signatures(workload, events, crash_seconds, nodes=1, others=()):
     log = create_empty_run_log(Plan(nodes=nodes, faults=()), ())
-    log.fault_steps = [
-        FaultProgress("f", FaultPhase.INSTALLED, round(at * SECOND), evidence={"action": action, "nodes": ["n1"]})
-        for at in crash_seconds
-        for action in ("killed", "started")
-    ]
+    log.crash_times["n1"] = [round(at * SECOND) for at in crash_seconds]
     verdict = check(History.from_events(events), make_model(workload), Budget(seconds=None))
     findings = [*convert_verdict_to_findings(log, workload, verdict), *others]
-    return set(compute_violation_signatures(separate_symptoms(log, findings)[0]))
+    facts = collect_run_facts(log, findings)
+    return set(compute_violation_signatures(separate_symptoms(name_damage(findings, facts), facts)[0]))
 
 
 def simulate(store, guarantees, seed, lost_changes, clients=3):
@@ -61,7 +59,7 @@ def simulate(store, guarantees, seed, lost_changes, clients=3):
 def test_rollbacks_form_one_group(guarantees):
     runs = [simulate(RollsBack(), guarantees, seed, (2, 8, 30)[seed % 3]) for seed in (*range(6), 9, 28, 39)]
     signatures = set().union(*runs)
-    assert {find_group_signature(signature, signatures) for signature in signatures} == {"lost-update"}
+    assert {find_group_signature(signature, signatures) for signature in signatures} == {CRASH_LOSS}
 
 
 def test_element_that_came_out_twice_may_be_a_loss():
@@ -84,7 +82,7 @@ def test_rollbacks_do_not_hide_another_bug():
     class Store(RollsBack, CreatesTwice):
         pass
 
-    expected = {"lost-update", "condition-ignored/put:if-absent"}
+    expected = {CRASH_LOSS, "condition-ignored/put:if-absent"}
     assert any(simulate(Store(), BY_KEY, seed, 8) >= expected for seed in range(9))
 
 
@@ -98,8 +96,8 @@ def test_reused_revision_is_a_loss_only_if_an_update_is_missing(exists, signatur
     events = call(0, "put", {"key": "a", "value": 1}, {"revision": 5})
     events += call(9, "put", {"key": "a", "value": 2, "if": {"exists": exists}}, {"revision": 5})
     assert list_signatures("ordered", events, []) == {signature}
-    late_loss = Finding(Outcome.VIOLATION, Check.HISTORY, "lost-update", at_ns=60 * SECOND)
-    assert list_signatures("ordered", events, [8], others=[late_loss]) == {"lost-update"}
+    late_loss = Finding(Outcome.VIOLATION, Check.HISTORY, "lost-update", window_ns=(0, 60 * SECOND))
+    assert list_signatures("ordered", events, [8], others=[late_loss]) == {CRASH_LOSS}
 
 
 @pytest.mark.parametrize("revision", [4, 5])
@@ -118,7 +116,7 @@ LEASED = call(0, "grant", 20, 20, "a") + call(1, "write", {"value": 7, "lease": 
 @pytest.mark.parametrize(
     "events, nodes, signature",
     [
-        (call(9, "read"), 1, "lost-update"),
+        (call(9, "read"), 1, CRASH_LOSS),
         (call(9, "read"), 3, "expired-early"),
         (call(3, "read"), 1, "expired-early"),
         (call(9, "read") + call(10, "read", None, 7), 1, "expired-early"),

@@ -109,7 +109,10 @@ def test_leader_that_a_compound_fault_has_restarted_is_not_healthy() -> None:
     fault = Fault("compound-1", "compound", "all-disks-fail", ("all",), {}, 0, 1)
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3), (fault,))
     log.history, log.elections = make_history("w1@1 w2@1 r1@1 R2@1 R2@2"), [(-SECOND, "n1", 1)]
-    log.fault_steps = [FaultProgress(fault.id, FaultPhase.STEP, 3 * SECOND, {}, {"action": "started", "nodes": ["n1"]})]
+    log.fault_steps = [
+        FaultProgress(fault.id, FaultPhase.STEP, 3 * SECOND, {}, {"action": action, "nodes": ["n1"]})
+        for action in ("killed", "started")
+    ]
     assert compute_violation_signatures(analyze_run(log).findings) == ("stale-read/restarted",)
 
 
@@ -275,3 +278,35 @@ def test_crash_between_the_old_value_and_the_lost_update_does_not_count(
         event.update(workload="ordered", f=f, value=request if event["type"] == "invoke" else response)
     log.crash_times["n3"] = [round(kill_seconds * SECOND)]
     assert compute_violation_signatures(analyze_run(log).findings) == (signature,)
+
+
+def analyze_with_crash(history: list[dict[str, Any]], crash_seconds: float) -> dict[str, float]:
+    """Returns the time of each signature that remains, in seconds."""
+    plan = Plan(workloads=(history[0]["workload"],), system="my_store.py", nodes=1, faults=())
+    log = create_empty_run_log(plan, ())
+    log.history, log.completed = history, True
+    log.crash_times["n1"] = [round(crash_seconds * SECOND)]
+    violations = [finding for finding in analyze_run(log).findings if finding.is_violation]
+    return {compute_violation_signatures([finding])[0]: finding.at_ns / SECOND for finding in violations}
+
+
+def test_losses_with_and_without_a_crash_keep_their_own_names() -> None:
+    history = make_history("w1@1 w2@1 r2@1 w3@1/b w4@1/b R4@1/b R2@1", "append")
+    assert analyze_with_crash(history, 4.7) == {"lost-update": 3.5, "lost-update/after-crash": 6.5}
+
+
+def test_loss_that_showed_before_a_crash_is_no_loss_after_it() -> None:
+    assert analyze_with_crash(make_history("w1@1 w2@1 r2@1 r2@1 R2@1", "append"), 3.7) == {"lost-update": 3.5}
+
+
+@pytest.mark.parametrize("are_concurrent", [False, True])
+@pytest.mark.parametrize("rest", ["w4@1 R4@1", "R3@1", "R2@1", "w4@1 w5@1 R4@1"])
+def test_wrong_cas_before_any_fault_is_not_blamed_on_a_later_crash(rest: str, *, are_concurrent: bool) -> None:
+    history = make_history(f"w1@1 w2@1 w3@1 w1@1/b w2@1/b {rest} R1@1/b")
+    for event in history[2:6]:
+        event.update(f="cas", value=[1, event["value"]])
+    if are_concurrent:
+        history[3:5] = {**history[4], "i": 3, "t": history[3]["t"]}, {**history[3], "i": 4, "t": history[4]["t"]}
+    seconds = analyze_with_crash(history, history[-4]["t"] / SECOND - 0.1)
+    assert seconds.pop("lost-update/after-crash") > 5
+    assert 3.5 in seconds.values()

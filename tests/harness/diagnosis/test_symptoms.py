@@ -1,0 +1,165 @@
+"""Tests that a violation is set aside only if evidence links it to one from which it can follow."""
+
+from __future__ import annotations
+
+from itertools import combinations, permutations
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.run_facts import collect_run_facts
+from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
+from splitbrain.harness.diagnosis.damage import name_damage
+from splitbrain.harness.diagnosis.failure import find_group_signature
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.links import Link, RunFacts
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.diagnosis.symptoms import separate_symptoms
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.util.units import SECOND
+
+FACTS = RunFacts(
+    client_nodes=frozenset({"n1", "n2", "n3"}),
+    crashes=[(10 * SECOND, "n1"), (30 * SECOND, "n1")],
+    elections_ns=[40 * SECOND],
+    final_reads_ns=60 * SECOND,
+)
+
+
+def parse_finding(text: str) -> Finding:
+    """Reads "signature node key start-end [role]", with the window in seconds."""
+    signature, node, key, window, *role = text.split()
+    rule, _, part = signature.partition("/")
+    start_ns, end_ns = (int(seconds) * SECOND for seconds in window.split("-"))
+    finding = Finding(Outcome.VIOLATION, Check.HISTORY, node=node, key=key, at_ns=end_ns)
+    if rule in set(Check):
+        return replace(finding, check=Check(rule))
+    return replace(finding, rule=rule, part=part, window_ns=(start_ns, end_ns), role=role[0] if role else part)
+
+
+def separate(text: str, facts: RunFacts = FACTS) -> tuple[list[Finding], list[Finding]]:
+    return separate_symptoms(name_damage(list(map(parse_finding, text.split(","))), facts), facts)
+
+
+def list_signatures(text: str, facts: RunFacts = FACTS) -> str:
+    """Also requires the same result for every order of the findings."""
+    results = (separate(",".join(order), facts)[0] for order in permutations(text.split(",")))
+    (signatures,) = {" ".join(sorted(set(map(compute_finding_signature, result)))) for result in results}
+    return signatures
+
+
+@pytest.mark.parametrize(
+    "cause, effect, link",
+    [
+        ("lost n1 a 1-5", "wrong-refusal n2 a 3-4", Link.KEY),
+        ("lost n1 a 1-5", "replicas n2 a 70-70", Link.KEY),
+        ("refused-update-happened n1 a 1-5", "replicas n2 a 70-70", Link.KEY),
+        ("lost-update n1 a 5-61", "stale-or-lost n2 b 9-11", Link.ROLLBACK),
+        ("lost-write n1 a 35-61", "lock-held-by-two n2 b 39-41", Link.ROLLBACK),
+        ("lost-update n1 a 5-11", "update-happened-twice/or-lost-removal n2 b 9-20", Link.ROLLBACK),
+        ("revision-went-back n1 a 9-11", "watch-resume-gap n2 b 9-20", Link.ROLLBACK),
+        ("lost-update n1 a 2-8", "stale-or-lost n1 b 2-3", Link.GAP),
+        ("updates-diverged n1 a 4-5", "stale-read/leader n1 b 20-21", Link.NODE),
+        ("updates-diverged n1 a 4-5", "refused-update-happened/put:if-version n1 b 20-21", Link.NODE),
+        ("revision-reused n1 a 4-5", "value-from-nowhere/delete-event n2 b 20-21", Link.REVISIONS),
+        ("stale-read/follower n1 a 4-5", "stale-read/restarted n2 b 60-61", Link.ROLE),
+        ("stale-read/restarted n1 a 4-5", "stale-read/deposed-leader n2 b 1-2", Link.ROLE),
+        ("stale-read/follower n1 a 4-5", "stale-or-lost n2 b 20-21 follower", Link.ROLE),
+    ],
+)
+def test_symptom_records_its_cause_and_link(cause: str, effect: str, link: Link) -> None:
+    signature = list_signatures(cause)
+    assert list_signatures(f"{cause}, {effect}") == signature
+    assert separate(f"{cause}, {effect}")[1] == [replace(parse_finding(effect), explained_by=signature, link=link)]
+
+
+@pytest.mark.parametrize(
+    "findings",
+    [
+        "updates-diverged n1 a 4-5, lock-held-by-two n2 b 54-55",
+        "lost-update n1 a 9-11, lock-held-by-two n2 b 12-13",
+        "update-happened-twice n1 a 9-11, stale-or-lost n2 b 9-61",
+        "lost-update n1 a 9-11, stale-or-lost n1 a 29-31",
+        "lost-update n1 a 1-11, value-replaced-twice n1 a 1-2",
+        "lost-update n1 a 1-11, lost-update n1 a 1-2",
+        "lost-update n1 a 1-61, updates-diverged n2 b 9-11",
+        "lost-update n1 a 9-11, stale-read/follower n2 b 9-11",
+        "lost-update n1 a 9-11, replicas n1 b 70-70",
+        "lost-update n1 a 4-5, value-from-nowhere n1 a 4-5",
+        "lost-update n1 a 4-5, keys-unsorted n1 a 4-5",
+        "lost-update n1 a 4-5, broken-invariant n1 a 4-5",
+        "lost-update n1 a 4-5, rule-of-a-custom-model n1 a 4-5",
+        "updates-diverged n1 a 4-5, expired-early n1 b 6-7",
+        "updates-diverged n1 a 4-5, watch-early-progress n1 b 6-7",
+        "updates-diverged n1 a 4-5, refused-update-happened/transaction:old n1 a 4-5",
+        "updates-diverged n1 a 19-20, watch-resume-gap n1 b 4-5",
+        "revision-reused n1 a 9-11, key-omitted n1 b 19-20",
+        "revision-reused n1 a 4-5, lock-held-by-two n2 b 54-55",
+        "stale-read/follower n1 a 4-5, stale-read/leader n1 a 4-5",
+        "stale-read/follower n1 a 4-5, stale-or-lost n2 b 4-5 leader",
+        "stale-read/follower n1 a 4-5, stale-or-lost n1 a 4-61 follower",
+        "stale-read/follower n1 a 4-5, replicas n1 a 70-70",
+    ],
+)
+def test_violations_without_a_link_or_a_possible_cause_both_remain(findings: str) -> None:
+    assert list_signatures(findings).split() == sorted(map(list_signatures, findings.split(",")))
+
+
+def test_one_occurrence_without_a_link_is_reported() -> None:
+    remaining, symptoms = separate("lost n1 a 9-11, key-omitted n1 b 9-11, key-omitted n1 c 20-21")
+    assert ([each.key for each in remaining], [each.key for each in symptoms]) == (["a", "c"], ["b"])
+
+
+def test_undecided_value_passes_on_a_loss_but_no_lag() -> None:
+    others = "stale-or-lost n1 a 9-31 follower, wrong-refusal n1 b 29-31"
+    assert list_signatures(f"lost n2 c 9-11, {others}") == "lost-update/after-crash"
+    assert list_signatures(f"stale-read/follower n2 c 1-2, {others}") == "stale-read/follower wrong-refusal"
+
+
+def test_ambiguous_revisions_are_a_divergence_if_the_replicas_differ() -> None:
+    findings = "revision-reused n2 a 4-5, watch-diverged n1 b 6-7, watch-resume-gap n3 c 50-51"
+    assert list_signatures(findings) == "revision-reused"
+    assert list_signatures(f"{findings}, replicas n2 d 70-70") == "updates-diverged"
+
+
+@pytest.mark.parametrize(
+    "exited, unresponsive, signatures",
+    [("n1 n2", "n1 n2 n3", "exit"), ("n1", "n1 n2 n3", "exit liveness"), ("n1 n2", "n3", "exit liveness")],
+)
+def test_exits_explain_an_outage_only_without_a_majority(exited: str, unresponsive: str, signatures: str) -> None:
+    findings = [*(f"exit {node} - 1-1" for node in exited.split()), "liveness n3 - 9-9"]
+    log = create_empty_run_log(Plan(nodes=3, faults=()), ())
+    log.unresponsive_nodes = [("register", node) for node in unresponsive.split()]
+    assert list_signatures(",".join(findings), collect_run_facts(log, list(map(parse_finding, findings)))) == signatures
+
+
+def test_every_signature_is_kept_and_its_explanation_remains() -> None:
+    names = [name for name, anomaly in ANOMALY_TYPES.items() if anomaly.follows_from or anomaly.is_damage]
+    for findings in combinations([parse_finding(f"{name} n1 a 9-11") for name in names], 2):
+        remaining, symptoms = separate_symptoms(findings, FACTS)
+        reported = set(map(compute_finding_signature, remaining))
+        assert {symptom.explained_by for symptom in symptoms} <= reported
+        assert reported.union(map(compute_finding_signature, symptoms)) == set(map(compute_finding_signature, findings))
+
+
+@pytest.mark.parametrize(
+    "signature, other, joins",
+    [
+        ("s: key-omitted/scan:paged", "s: key-omitted/scan", True),
+        ("s: key-omitted/scan:paged", "s: key-omitted/scan:prefix", False),
+        ("s: no-order", "s: condition-ignored/put:if-version", True),
+        ("s: no-order", "s: condition-ignored/transaction:if-value", True),
+        ("s: value-replaced-twice", "t: condition-ignored/put:if-version", False),
+    ],
+)
+def test_groups_across_runs(signature: str, other: str, *, joins: bool) -> None:
+    assert find_group_signature(signature, {signature, other}) == (other if joins else signature)
+
+
+def test_example_names_its_update_and_the_earliest_occurrence_is_kept() -> None:
+    unnamed, named, middle, earliest = (parse_finding(f"lost-update n1 a 1-{end}") for end in (4, 5, 3, 2))
+    findings = [replace(unnamed, is_update_unknown=True), replace(named, headline="Lost update"), middle, earliest]
+    repeat = replace(earliest, explained_by="lost-update", link=Link.SIGNATURE)
+    assert separate_symptoms(findings, FACTS) == ([findings[1]], [repeat])
