@@ -28,6 +28,7 @@ from splitbrain.harness.util.progress import ProgressReporter
 
 # Not every run of an experiment goes as hoped, and a second condition takes further runs.
 RESERVE_FACTOR = 3
+MIN_RESERVE_FACTOR = 1.5
 
 
 class _Subject(NamedTuple):
@@ -59,7 +60,7 @@ def _compute_reserved_seconds(
     wanted_seconds = sum(min(RESERVE_FACTOR * seconds, MAX_EXPERIMENT_SECONDS) for seconds in feasible)
     # The last run ends within the reserve, and must leave enough of it.
     run_seconds = max(record.wall_seconds for each in subjects for record in results.records_by_cell[each.cell][-1:])
-    return min(share_seconds, wanted_seconds) + run_seconds
+    return max(min(share_seconds, wanted_seconds), min(share_seconds, MIN_RESERVE_FACTOR * feasible[0]) + run_seconds)
 
 
 def run_experiments_on_new_failures(report: CampaignReport, progress: ProgressReporter) -> None:

@@ -10,9 +10,9 @@ from splitbrain.harness.disk.crash_point_coverage import SERVING_PHASES, NodePha
 from splitbrain.harness.failures.fault_times import scheduled_start_time_ns
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.crashes.records import parse_crashes_from_fault_parameters
+from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.faults.scheduling.rounds import split_round_from_id
 from splitbrain.harness.faults.storage.power import OPT_IN_LABELS
-from splitbrain.harness.reports.records import RecordedFault
 from splitbrain.harness.util.text import join_with_and
 
 # Other fault types are called by their name and label.

@@ -118,8 +118,9 @@ class TrialPlanner:
         )
 
         def count_tries(start: Setup) -> int:
-            shorter = [other.seconds for other in starts if other.faults == start.faults and other != start]
-            limit = max((seconds for seconds in shorter if seconds < start.seconds), default=0)
+            # The length of a start follows the remaining time, so earlier tries need not be equal to it.
+            lengths = [other.seconds for other in starts if other.faults == start.faults]
+            limit = max((seconds for seconds in lengths if seconds < start.seconds), default=0)
             return sum(run.setup.faults == start.faults and run.setup.seconds > limit for run in self.runs)
 
         for start in sorted(starts, key=count_tries):
@@ -162,7 +163,8 @@ class TrialPlanner:
             controls = [run for removed, run in removals if removed == {support.condition}]
             if support.condition not in wider and _is_worth_another_control(support.condition, controls):
                 candidates.append(support)
-        passes = [removed for removed, run in removals if run.has_failed is False]
+        needed = self.evidence.conditions.expand()
+        passes = [removed for removed, run in removals if run.has_failed is False and not removed & needed]
         cures = [[each for each in candidates if each.condition in removed] for removed in passes]
         if smallest := min(filter(None, cures), key=len, default=None):
             return [smallest[: max(1, len(smallest) // 2)]]
@@ -180,6 +182,8 @@ class TrialPlanner:
 
     def _count_missing_runs(self, support: Support) -> tuple[int, int]:
         """Returns the fewest further failures and controls with which the condition would count as needed."""
+        if support.is_significant:
+            return 0, 1  # Only a control can tell it from a rival.
         required = {*self.evidence.conditions, *support.condition.list_implied()[1:]}
         counted = [run for run in self.runs if run.has_failed is not None and self.is_comparable(run)]
         present = [each for run in counted if required <= (each := run.observation.conditions.expand())]
@@ -196,10 +200,8 @@ class TrialPlanner:
             (failures, controls)
             for controls in range(max(0, MIN_RUNS - support.controls), MAX_CONTROLS)
             for failures in range(max(0, MIN_RUNS - support.failed), MAX_CONTROLS)
-            if failures + controls and support.chance * compute_chance(failures, controls) <= limit
+            if failures + controls > 0 and support.chance * compute_chance(failures, controls) <= limit
         )
-        if support.is_significant:
-            return 0, 1  # Only a control can tell it from a rival.
         return min(sufficient, key=sum, default=(MAX_CONTROLS, MAX_CONTROLS))
 
     def _remove(self, base: Setup, conditions: Sequence[Condition]) -> Setup:

@@ -54,6 +54,27 @@ def test_only_a_new_failure_takes_time_from_the_budget(budgets, tmp_path, monkey
     assert (report.results.run_count, budgets) == (run_count, expected)
 
 
+@pytest.mark.parametrize("estimate", [None, 201])
+def test_no_time_is_reserved_for_an_experiment_that_will_not_start(budgets, tmp_path, monkeypatch, estimate):
+    monkeypatch.setattr(experiments, "estimate_experiment_seconds", lambda *_, **__: estimate)
+    runner = FakeRunner(lambda _: STALE_FOLLOWER_READ)
+    monkeypatch.setattr("time.monotonic", lambda: 100.0 * len(runner.runs))
+    monkeypatch.setattr("splitbrain.harness.campaigns.job_dispatcher.MIN_OUTPUT_INTERVAL_SECONDS", 1000)
+    report = run_fake_campaign(tmp_path, runner, Campaign("night", (Matrix(seeds="1..9"),), time="10m"))
+    assert report.results.run_count == 6
+
+
+@pytest.mark.parametrize("faults, continues", [("kill,power", True), ("chaos", False)])
+def test_provisional_mark_gets_further_experiments_only_with_named_faults(
+    budgets, tmp_path, monkeypatch, faults, continues
+):
+    (tmp_path / "known.toml").write_text('[[failure]]\nsignature = "stale-read"\n')
+    monkeypatch.setattr(experiments.KnownFailure, "is_provisional", True)
+    campaign = Campaign("night", (Matrix(seeds="1..1", faults=(faults,)),), time="10m")
+    run_fake_campaign(tmp_path, FakeRunner(lambda _: STALE_FOLLOWER_READ), campaign)
+    assert bool(budgets) == continues
+
+
 def test_ctrl_c_in_an_experiment_still_reports_the_failure(tmp_path, monkeypatch):
     def interrupt(*_):
         raise KeyboardInterrupt
