@@ -18,16 +18,16 @@ from splitbrain.harness.failures.scripted_faults import (
 )
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.crashes.records import is_first_start_crash
+from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.faults.scheduling.rounds import EPISODE_PARAMETER, FORMER_LEADER_PARAMETER, split_round_from_id
+from splitbrain.harness.faults.step import FaultStep
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
 from splitbrain.harness.reports.causes.incident import Incident, Symptom, find_incident
-from splitbrain.harness.reports.causes.suspects import Reason, rank_suspects
+from splitbrain.harness.reports.causes.suspects import Suspects
 from splitbrain.harness.reports.counterexample import list_counterexample_operations
-from splitbrain.harness.reports.records import RecordedFault
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
-from splitbrain.harness.reports.steps.step import FaultStep
 
 
 def rank_suspect_episodes(scenario: Scenario, run: RunFiles) -> list[Episode]:
@@ -118,14 +118,14 @@ def _rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
 
 def _rank_steps(run: RunFiles, incident: Incident) -> list[FaultStep]:
     steps = list_fault_steps(run)
-    suspects = rank_suspects(run, incident, steps)
-    ranked = [suspect.step for suspect in suspects]
+    suspects = Suspects(run, incident, steps)
+    recent = suspects.list_in_window()
+    ranked = [*recent, *suspects.list_earlier()]
     if not ranked or incident.symptom is not Symptom.STALE_READ:
         return ranked
     # A stale read is a race, which rarely depends on earlier damage. Another fault with a step like the main suspect,
     # such as another pause, is a better second chance.
     similar = [step for step in steps if step.effect is ranked[0].effect]
-    recent = [suspect.step for suspect in suspects if suspect.reason is not Reason.EARLIER]
     return [ranked[0], *recent, *similar, *ranked]
 
 

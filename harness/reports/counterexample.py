@@ -12,8 +12,9 @@ import msgspec
 
 from splitbrain.checker import rules
 from splitbrain.checker.verdict import SUPPORTING
+from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.reports.leader_history import find_latest_election_per_node_group
-from splitbrain.harness.reports.records import NodeInterval, RecordedFault, RecordedOperation
+from splitbrain.harness.reports.records import NodeInterval, RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.text.anomaly_phrases import WRONG_READ_PHRASES
 from splitbrain.harness.reports.text.faults import format_fault_targets
@@ -24,10 +25,12 @@ from splitbrain.harness.reports.text.operations import (
     format_result,
     list_attempt_results,
 )
+from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 MAX_STATE_LENGTH = 90
 MAX_LISTED_STATES = 6
+MAX_NAMED_ELEMENTS = 3
 
 
 class CounterexampleRow(msgspec.Struct, frozen=True):
@@ -97,21 +100,63 @@ def _list_core_indices(verdict: dict[str, Any]) -> list[int]:
 
 
 def _list_supporting_operations(run: RunFiles) -> list[RecordedOperation]:
-    indices = {op.get("invoke_index") for op in (run.invalid_verdict or {}).get("core") or [] if SUPPORTING in op}
+    """Includes those that the headline is about, since the checker may have proved the violation with others."""
+    verdict = run.invalid_verdict or {}
+    indices = {op.get("invoke_index") for op in verdict.get("core") or [] if SUPPORTING in op}
+    fate = verdict.get("fate") or {}
+    indices.update(event.get("invoke_index") for name in ("update", "first_wrong") if (event := fate.get(name)))
+    indices.difference_update(operation.invocation.i for operation in list_counterexample_operations(run))
     return [operation for operation in run.operations if operation.invocation.i in indices]
+
+
+def get_result(operation: RecordedOperation) -> Any:
+    return operation.completion.value if operation.completion else None
 
 
 def find_disputed_element(run: RunFiles) -> Any:
     """Returns the element of a list or set that the violation is about, or None. A shortened list may hide it."""
     verdict = run.invalid_verdict or {}
-    if fate := verdict.get("fate"):
-        return None if isinstance(fate.get("value"), list) else fate.get("value")
+    if (value := (verdict.get("fate") or {}).get("value")) is not None:
+        return None if isinstance(value, list) else value
     result = (verdict.get("first_impossible") or {}).get("result")
     if not isinstance(result, list):
         return None
     added = [op.get("value") for op in verdict.get("core") or [] if op.get("f") in {"add", "append"}]
     lacking = [element for element in added if element not in result]
     return lacking[0] if len(lacking) == 1 else None
+
+
+def describe_list_difference(run: RunFiles, read: RecordedOperation) -> str:
+    """Says how a list differs from the counterexample's other reads, such as "lacks 5". Returns "" for other values."""
+    result = get_result(read)
+    if read.invocation.f != "read" or not isinstance(result, list):
+        return ""
+    if (element := find_disputed_element(run)) is not None:
+        name, count = abbreviate_value(element), result.count(element)
+        if count > 1:
+            return f"has {name} {count} times"
+        return f"has {name}" if count else f"lacks {name}"
+    for other in reversed(list_counterexample_operations(run)):
+        is_same_read = (other.invocation.f, other.invocation.key) == ("read", read.invocation.key)
+        if is_same_read and isinstance(other_result := get_result(other), list) and other_result != result:
+            return _compare_lists(result, other_result)
+    return ""
+
+
+def _compare_lists(own: list[Any], other: list[Any]) -> str:
+    parts = []
+    for verb, first, second in (("has", own, other), ("lacks", other, own)):
+        shared = set(map(repr, second))
+        if names := [abbreviate_value(element) for element in first if repr(element) not in shared]:
+            if len(names) > MAX_NAMED_ELEMENTS:
+                names[MAX_NAMED_ELEMENTS:] = [f"{len(names) - MAX_NAMED_ELEMENTS} more"]
+            parts.append(f"{verb} {join_with_and(names)}")
+    if parts:
+        return ", but ".join(parts)
+    for position, (element, other_element) in enumerate(zip(own, other, strict=False), start=1):
+        if element != other_element:
+            return f"has {abbreviate_value(element)} at position {position}"
+    return ""
 
 
 def find_wrong_response(run: RunFiles) -> RecordedOperation | None:
@@ -174,7 +219,6 @@ def build_counterexample_table_rows(run: RunFiles) -> list[CounterexampleRow]:
     verdict = run.invalid_verdict or {}
     impossible_index = find_first_nonlinearizable_index(run)
     state_by_index = dict(list_linearized_prefix(verdict))
-    element = find_disputed_element(run)
     rows = []
     for operation in sorted([*list_counterexample_operations(run), *support], key=lambda each: each.invocation.i):
         if operation.invocation.i == impossible_index:
@@ -182,10 +226,8 @@ def build_counterexample_table_rows(run: RunFiles) -> list[CounterexampleRow]:
         else:
             state = _abbreviate_state(state_by_index.get(operation.invocation.i, ""))
             row = _build_operation_row(operation, state, is_impossible=False)
-        result = operation.completion.value if operation.completion and operation.invocation.f == "read" else None
-        if element is not None and isinstance(result, list) and ELLIPSIS in row.result:
-            presence = f"{'has' if element in result else 'lacks'} {abbreviate_value(element)}"
-            row = msgspec.structs.replace(row, result=f"{presence}: {row.result}")
+        if ELLIPSIS in row.result and (difference := describe_list_difference(run, operation)):
+            row = msgspec.structs.replace(row, result=f"{difference}: {row.result}")
         rows.append(row)
     return rows
 

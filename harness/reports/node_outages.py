@@ -15,7 +15,15 @@ from splitbrain.harness.reports.steps.reader import list_fault_steps
 
 def list_downtimes(run: RunFiles) -> list[NodeInterval]:
     """Returns the intervals in which nodes were down, whether a fault killed them or they exited on their own."""
-    downtimes = _list_intervals(step for step in list_fault_steps(run) if step.takes_nodes_down)
+    return [*list_downtimes_after_kills(run), *list_downtimes_after_exits(run)]
+
+
+def list_downtimes_after_kills(run: RunFiles) -> list[NodeInterval]:
+    return _list_intervals(step for step in list_fault_steps(run) if step.takes_nodes_down)
+
+
+def list_downtimes_after_exits(run: RunFiles) -> list[NodeInterval]:
+    downtimes = []
     recoveries = run.events_of_kind(EventKind.SERVES_AGAIN)
     for exit_event in run.events_of_kind(EventKind.PROCESS_EXITED):
         node, exit_ns = str(exit_event["node"]), exit_event["t"]

@@ -23,7 +23,7 @@ from splitbrain.harness.reports.counterexample import (
     list_counterexample_operations,
 )
 from splitbrain.harness.reports.leader_history import list_claimed_leaderships, list_current_leader_over_time
-from splitbrain.harness.reports.node_outages import list_downtimes, list_pauses
+from splitbrain.harness.reports.node_outages import list_downtimes_after_exits, list_downtimes_after_kills, list_pauses
 from splitbrain.harness.reports.records import COMPLETION_TYPES, NodeInterval, RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.text.faults import format_fault_targets
@@ -180,7 +180,8 @@ def build_timeline_data(
         has_terms=run.has_raft_events,
         faults=[_to_timeline_fault(fault) for fault in run.faults],
         outages=[
-            *(_to_timeline_outage(downtime, "kill") for downtime in list_downtimes(run)),
+            *(_to_timeline_outage(downtime, "kill") for downtime in list_downtimes_after_kills(run)),
+            *(_to_timeline_outage(downtime, "exit") for downtime in list_downtimes_after_exits(run)),
             *(_to_timeline_outage(pause, "pause") for pause in list_pauses(run)),
         ],
         leaderships=[_to_timeline_leadership(interval) for interval in list_claimed_leaderships(run)],

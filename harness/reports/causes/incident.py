@@ -10,16 +10,21 @@ from splitbrain.checker import rules
 from splitbrain.checker.fate.record import Anomaly, Event, Fate
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
-from splitbrain.harness.analysis.divergence import is_ambiguous_revision
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE
-from splitbrain.harness.analysis.symptoms import SAME_TIME_NS
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
+from splitbrain.harness.nodes.crash_kinds import quote_exit
 from splitbrain.harness.outcome import Check
-from splitbrain.harness.reports.counterexample import find_violating_operation, list_counterexample_operations
+from splitbrain.harness.reports.counterexample import (
+    find_violating_operation,
+    find_wrong_response,
+    get_result,
+    list_counterexample_operations,
+)
 from splitbrain.harness.reports.leader_history import find_latest_election
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
+from splitbrain.harness.reports.text.operations import was_refused
 
 
 class Symptom(Enum):
@@ -52,28 +57,34 @@ class Incident(msgspec.Struct, frozen=True):
     fate: Fate | None = None
     error: str = ""  # what a failed node has said about its failure
     writer: str = ""  # the node that took the update, if known
+    rival: RecordedOperation | None = None  # a response that contradicts `first_wrong`, and may be wrong in its place
 
-    @property
-    def intact_until_ns(self) -> int:
-        """Returns until when the witness is known to have had the value, or else the start."""
-        if self.last_good and self.last_good.node == self.witness:
-            return max(self.start_ns, self.last_good.start_ns)
-        return self.start_ns
+    def list_wrong_nodes(self) -> list[str]:
+        """Returns the nodes that failed or may have responded wrongly. "" stands for an unknown node."""
+        if self.symptom is Symptom.EXTRA_EFFECT and self.writer:
+            return [self.writer]
+        nodes = [self.witness]
+        if self.fate and self.symptom is Symptom.WRONG_STATE:
+            nodes += [last.event.node or "" for last in self.fate.last_responses if last.has_update is False]
+        if self.rival:
+            nodes.append(self.rival.node)
+        return list(dict.fromkeys(nodes))
 
 
 def find_incident(run: RunFiles) -> Incident | None:
     """Returns None if the run has no violation, or if nothing is known about its time."""
     finding = find_primary_violation(run.findings)
     if wrong := find_violating_operation(run):
-        return _build_response_incident(run, finding, wrong)
+        incident = _build_response_incident(run, finding, wrong)
+        return msgspec.structs.replace(incident, writer=_find_writer(run, incident), rival=_find_rival(run, incident))
     if finding is None or finding.check == Check.HISTORY or finding.rule == FIRST_START_RULE:
         return None
     if finding.check == Check.LIVENESS:
         return _build_liveness_incident(run, finding)
     if finding.at_ns is not None:
-        return build_node_incident(run, finding, finding.node, finding.at_ns)
+        return _build_node_incident(run, finding, finding.node, finding.at_ns)
     if broken := run.broken_invariant:
-        return build_node_incident(run, finding, broken.node or finding.node, broken.at_ns)
+        return _build_node_incident(run, finding, broken.node or finding.node, broken.at_ns)
     return None
 
 
@@ -81,23 +92,6 @@ def focus_on_finding(run: RunFiles, finding: Finding) -> RunFiles:
     """Returns the run as if `finding` were its only violation."""
     metadata = {**run.metadata, "findings": msgspec.to_builtins([finding])}
     return msgspec.structs.replace(run, metadata=metadata, checks=run.checks if finding.check == Check.HISTORY else [])
-
-
-def find_onset(run: RunFiles, incident: Incident) -> Incident | None:
-    """Returns the earlier moment at which the revisions of diverged replicas first disagreed, if there is one."""
-    symptoms = run.symptoms
-    finding = incident.finding
-    differing_keys = {symptom.key for symptom in symptoms if symptom.check == Check.REPLICAS}
-    if finding is None:
-        return None
-    if finding.rule != rules.DIVERGED and not (finding.rule == rules.REFUSED and finding.key in differing_keys):
-        return None
-    times_ns = [symptom.at_ns for symptom in symptoms if is_ambiguous_revision(symptom) and symptom.at_ns is not None]
-    onset_ns = min(times_ns, default=incident.end_ns)
-    if onset_ns >= incident.end_ns:
-        return None
-    start_ns = max(0, min(incident.start_ns, onset_ns - SAME_TIME_NS))
-    return msgspec.structs.replace(incident, start_ns=start_ns, end_ns=onset_ns, update=None, last_good=None)
 
 
 def list_possible_forwarders(run: RunFiles, incident: Incident) -> list[str]:
@@ -115,7 +109,7 @@ def list_possible_forwarders(run: RunFiles, incident: Incident) -> list[str]:
 
 
 def get_watch_name(operation: RecordedOperation) -> str | None:
-    result = operation.completion.value if operation.completion else None
+    result = get_result(operation)
     if isinstance(result, dict) and "stream" in result:
         return str(result["stream"])
     return None
@@ -134,9 +128,8 @@ def _build_response_incident(run: RunFiles, finding: Finding | None, wrong: Reco
     earlier = [operation for operation in core if operation.type == "ok" and operation.last_event_ns <= wrong.start_ns]
     if verdict.get("rule") == EXPIRED_EARLY and earlier:  # The promise runs from the last grant or renewal.
         renewal = earlier[-1]
-        incident = Incident(symptom, renewal.start_ns, wrong.last_event_ns, wrong.node, finding, renewal, None, wrong)
-        return _add_writer(run, incident)
-    returned = wrong.completion.value if wrong.completion else None
+        return Incident(symptom, renewal.start_ns, wrong.last_event_ns, wrong.node, finding, renewal, None, wrong)
+    returned = get_result(wrong)
     updates = [operation for operation in earlier if not operation.is_read and operation.invocation.value != returned]
     if not updates and verdict.get("rule") == rules.TWICE:  # The two removals of an element overlapped.
         updates = [operation for operation in earlier if not operation.is_read]
@@ -150,21 +143,43 @@ def _build_response_incident(run: RunFiles, finding: Finding | None, wrong: Reco
     # A response may have been possible until a later one contradicted it. Faults in between are suspects too.
     later = [operation for operation in core if operation.type == "ok" and operation.start_ns > wrong.last_event_ns]
     end_ns = max(operation.last_event_ns for operation in (wrong, *later))
-    incident = Incident(symptom, start_ns, end_ns, wrong.node, finding, update, last_good, wrong)
-    return _add_writer(run, incident)
+    return Incident(symptom, start_ns, end_ns, wrong.node, finding, update, last_good, wrong)
 
 
-def _add_writer(run: RunFiles, incident: Incident) -> Incident:
+def _find_writer(run: RunFiles, incident: Incident) -> str:
     """An extra effect can come from any attempt. That at the leader is more suspect than the last one."""
     update = incident.update
     if update is None:
-        return incident
-    writer = update.node
+        return ""
     if incident.symptom is Symptom.EXTRA_EFFECT and update.completion:
-        election = find_latest_election(run, update.start_ns, run.role_of(writer))
+        election = find_latest_election(run, update.start_ns, run.role_of(update.node))
         if election and any(attempt.get("node") == election.node for attempt in update.completion.attempts):
-            writer = election.node
-    return msgspec.structs.replace(incident, writer=writer)
+            return election.node
+    return update.node
+
+
+def _find_rival(run: RunFiles, incident: Incident) -> RecordedOperation | None:
+    """Returns the other response that the proof rests on. Acknowledged updates alone leave no doubt."""
+    update, wrong = incident.update, incident.first_wrong
+    if wrong is None or incident.symptom is Symptom.WATCH:
+        return None
+    if incident.symptom is Symptom.EXTRA_EFFECT:
+        return update if update and was_refused(update) else None
+    core = list_counterexample_operations(run)
+    if incident.fate and update:
+        if update.type != "ok" or update.last_event_ns > wrong.start_ns:
+            return incident.last_good
+        # An element must be there in any order of the updates. A write need not, if another one may have come later.
+        others = [other for other in core if not other.is_read and other not in (update, wrong)]
+        is_latest = all(other.type != "info" and other.last_event_ns < update.start_ns for other in others)
+        if is_latest or update.invocation.f in {"append", "add", "txn"}:
+            return None
+    elif incident.fate and incident.last_good:
+        return None  # A counter has fallen below a sum that was possible.
+    if find_wrong_response(run) is not wrong:
+        return None
+    reads = [other for other in core if other.is_read and other.has_result and other is not wrong]
+    return next((read for read in reversed(reads) if get_result(read) != get_result(wrong)), None)
 
 
 def _find_previous_success_ns(run: RunFiles, wrong: RecordedOperation) -> int:
@@ -202,25 +217,29 @@ def _build_incident_from_fate(
 
     update, last_good = find_operation(fate.update), find_operation(fate.last_good)
     wrong = find_operation(fate.first_wrong) or violating
+    if last_good and last_good.last_event_ns > wrong.last_event_ns:
+        last_good = None  # It was only sent earlier.
     symptom = SYMPTOM_BY_ANOMALY.get(fate.anomaly, Symptom.WRONG_STATE)
     start_ns = min(wrong.start_ns, (update or last_good or list_counterexample_operations(run)[0]).start_ns)
-    incident = Incident(symptom, start_ns, wrong.last_event_ns, wrong.node, finding, update, last_good, wrong, fate)
-    return _add_writer(run, incident)
+    return Incident(symptom, start_ns, wrong.last_event_ns, wrong.node, finding, update, last_good, wrong, fate)
 
 
-def build_node_incident(run: RunFiles, finding: Finding, node: str, at_ns: int) -> Incident:
+def _build_node_incident(run: RunFiles, finding: Finding, node: str, at_ns: int) -> Incident:
     error = "\n".join(finding.lines[:2]) if finding.check == Check.LOG else ""
     exits = [event for event in run.cluster_events if event.get("kind") in EXIT_EVENTS and event.get("node") == node]
     if exits and finding.check in {Check.EXIT, Check.ASSERTION}:
         event = min(exits, key=lambda event: abs(event["t"] - at_ns))
         at_ns = event["t"]
-        error = "\n".join([event.get("first_error") or "", *event.get("last_lines", [])[-1:]])
+        error = quote_exit(event)
     at_ns = max(0, at_ns)
     return Incident(Symptom.NODE_FAILURE, at_ns, at_ns, node, finding, error=error)
 
 
 def _build_liveness_incident(run: RunFiles, finding: Finding) -> Incident:
     """Starts at the last success of the kind that is missing at the end."""
+    proof = [operation for operation in run.operations if operation.invocation.i in finding.proof]
+    if proof:  # The store responds, but something does not happen, such as an expiry.
+        return Incident(Symptom.NO_PROGRESS, proof[0].start_ns, proof[-1].last_event_ns, finding.node, finding)
     successes = [
         operation
         for operation in run.operations

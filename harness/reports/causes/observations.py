@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from splitbrain.checker.fate.record import Anomaly, Fate, LastResponse
 from splitbrain.harness.analysis.stale_read_roles import was_elected_during_operation
+from splitbrain.harness.event_kinds import EXIT_EVENTS
+from splitbrain.harness.faults.step import Effect, FaultStep, format_clause
+from splitbrain.harness.nodes.crash_kinds import quote_exit
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_unreachable_required_peers
 from splitbrain.harness.reports.causes.incident import Incident, Symptom, get_watch_name
 from splitbrain.harness.reports.causes.suspects import RECORDING_DELAY_NS
-from splitbrain.harness.reports.counterexample import find_wrong_response
+from splitbrain.harness.reports.causes.window import Window
+from splitbrain.harness.reports.counterexample import describe_list_difference, find_wrong_response
 from splitbrain.harness.reports.leader_history import find_latest_election, list_claimed_leaderships
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
-from splitbrain.harness.reports.steps.step import Effect, FaultStep, format_clause
-from splitbrain.harness.reports.text.operations import format_request, format_result, was_refused
+from splitbrain.harness.reports.text.operations import ELLIPSIS, format_request, format_result, was_refused
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.generator import is_cas_on_missing_key
 
 MAX_VALUE_LENGTH = 36
 MAX_NAMED_UPDATES = 2
@@ -41,10 +45,15 @@ def format_time(at_ns: int) -> str:
 
 
 def list_observations(
-    run: RunFiles, incident: Incident, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]
+    run: RunFiles, incident: Incident, window: Window, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]
 ) -> Iterator[Observation]:
     """`told` are the steps that the story names."""
     last_good, wrong = incident.last_good, incident.first_wrong
+    if window.end_ns < incident.end_ns:
+        yield Observation(window.end_ns, "an earlier wrong response, presumably with the same cause")
+    for event in list_own_exits(run, incident, window):
+        message = f": {quote}" if (quote := quote_exit(event).rstrip(".")) else ""
+        yield Observation(event["t"], f"{event['node']} exited by itself{message}")
     if incident.symptom is Symptom.NODE_FAILURE:
         yield _observe_node_failure(incident, told, all_steps)
     elif wrong is None:
@@ -56,19 +65,43 @@ def list_observations(
         yield Observation(incident.start_ns, f"watch {get_watch_name(wrong)} was opened")
         yield Observation(incident.end_ns, f"the wrong response came from {wrong.node or 'an unnamed node'}")
     else:
-        label = "wrong response" if incident.fate or find_wrong_response(run) else "last response involved"
-        for operation in filter(None, (incident.update, last_good, wrong)):
-            text = _describe_response(run, operation, incident) + _describe_circumstances(run, operation, told)
-            if incident.fate and incident.update and operation is last_good:
-                text = f"last seen at {operation.node or 'an unnamed node'}"
-            yield Observation(operation.last_event_ns, f"{label}: {text}" if operation is wrong else text)
-        if incident.fate and (unknown := _observe_unknown_updates(incident.fate, incident.start_ns)):
-            yield unknown
-        if incident.fate and (earlier := _observe_earlier_wrong(incident.fate, incident.start_ns)):
-            yield earlier
+        yield from _observe_responses(run, incident, window, told)
+
+
+def list_own_exits(run: RunFiles, incident: Incident, window: Window) -> list[dict[str, Any]]:
+    """Returns the first exit in the window of each node that went wrong, apart from the violation itself."""
+    nodes = incident.list_wrong_nodes()
+    first_exits: dict[str, dict[str, Any]] = {}
+    for event in run.cluster_events:
+        if event.get("kind") in EXIT_EVENTS and event.get("node") and window.start_ns <= event["t"] < window.end_ns:
+            first_exits.setdefault(event["node"], event)
+    return [event for node, event in first_exits.items() if node in nodes or "" in nodes]
+
+
+def _observe_responses(
+    run: RunFiles, incident: Incident, window: Window, told: Sequence[FaultStep]
+) -> Iterator[Observation]:
+    wrong, rival = incident.first_wrong, incident.rival
+    label = "wrong response" if incident.fate or find_wrong_response(run) else "last response involved"
+    if rival:
+        label = "conflicting response"
+    operations = filter(None, (incident.update, window.last_right, incident.last_good, rival, wrong))
+    for operation in {operation.invocation.i: operation for operation in operations}.values():
+        text = _describe_response(run, operation, incident) + _describe_circumstances(run, operation, told)
+        if operation is wrong or operation is rival:
+            text = f"{label}: {text}"
+        elif incident.fate and incident.update and operation is not incident.update:
+            text = f"seen at {operation.node or 'an unnamed node'}"
+        yield Observation(operation.last_event_ns, text)
+    if incident.fate and (unknown := _observe_unknown_updates(incident.fate, incident.start_ns)):
+        yield unknown
+    if incident.fate and not rival and (earlier := _observe_earlier_wrong(incident.fate, incident.start_ns)):
+        yield earlier
 
 
 def summarize_end_state(run: RunFiles, incident: Incident) -> Iterator[str]:
+    if incident.rival:
+        yield "Either of the two conflicting responses may be the wrong one."
     if incident.fate:
         yield from _describe_last_responses(run, incident.fate)
 
@@ -109,7 +142,7 @@ def _observe_earlier_wrong(fate: Fate, start_ns: int) -> Observation | None:
     event = fate.earlier_wrong
     if event is None or event.return_time is None or event.return_time < start_ns:
         return None
-    text = f"first wrong response for this key: {event.text} at {event.node or 'an unnamed node'}"
+    text = f"{event.node or 'an unnamed node'} gave an earlier wrong response for this key"
     return Observation(event.return_time, text)
 
 
@@ -137,6 +170,8 @@ def _observe_node_failure(incident: Incident, told: Sequence[FaultStep], all_ste
     ]
     if len(starts) > 1:
         text += f", after {format_count(len(starts), 'start')} since {format_time(since_ns)}"
+    if incident.error and incident.finding and incident.finding.check != Check.LOG:
+        text += f": {incident.error.rstrip('.')}"
     return Observation(incident.end_ns, text)
 
 
@@ -152,13 +187,18 @@ def _describe_response(run: RunFiles, operation: RecordedOperation, incident: In
     if operation.invocation.f == "txn" and operation is not incident.update:
         return f"{node} completed {request}"
     if operation.is_read:
-        return f"{node} returned {format_result(operation, MAX_VALUE_LENGTH)}"
+        result = format_result(operation, MAX_VALUE_LENGTH)
+        if ELLIPSIS in result and (difference := describe_list_difference(run, operation)):
+            result = f"a list that {difference}"
+        return f"{node} returned {result}"
     if operation.has_result and operation.invocation.value is None:
         return f"{node} returned {format_result(operation, MAX_VALUE_LENGTH)} for {request}"
     return f"{node} acknowledged {request}"
 
 
 def _name_request(operation: RecordedOperation, fate: Fate | None) -> str:
+    if is_cas_on_missing_key(operation.invocation.f, operation.invocation.value):
+        return f"{format_request(operation, MAX_VALUE_LENGTH)} (which expects a value that is never written)"
     if operation.invocation.f != "txn":
         return format_request(operation, MAX_VALUE_LENGTH)
     for event in (fate.update, fate.first_wrong) if fate else ():
@@ -190,9 +230,12 @@ def _describe_role(run: RunFiles, operation: RecordedOperation, since_ns: int) -
         return None
     claims = [claim for claim in list_claimed_leaderships(run) if claim.node == node]
     is_claiming = any(claim.contains_time(at_ns) for claim in claims)
+    newly_elected = _list_newly_elected(run, operation)
     if is_claiming and election.node == node:
+        if newly_elected - {node}:
+            return "leader, replaced at about that time"
         return f"leader since {format_time(election.start_ns)}" if election.start_ns > since_ns else "leader"
-    if _may_be_newly_elected(run, operation):
+    if node in newly_elected:
         return "elected at about that time"
     if is_claiming and any(
         own.node == node and own.term < election.term and election.start_ns < own.start_ns <= at_ns
@@ -203,15 +246,18 @@ def _describe_role(run: RunFiles, operation: RecordedOperation, since_ns: int) -
         return f"deposed; {election.node} led by {format_time(election.start_ns)}"
     if any(claim.contains_time(operation.start_ns) for claim in claims):
         # Without a successor, the node may only have been paused or killed while its response was on the way.
-        return "leader" if election.node == node else "deposed during the request"
+        return "leader when the request was sent" if election.node == node else "deposed during the request"
     return None if election.node == node else f"the last node seen to lead was {election.node}"
 
 
-def _may_be_newly_elected(run: RunFiles, operation: RecordedOperation) -> bool:
+def _list_newly_elected(run: RunFiles, operation: RecordedOperation) -> set[str]:
     """Unless a store reports its elections, the harness polls for the leader, and so notices a new one late."""
+    if run.has_raft_events:
+        return set()
     time_scale = float(max(1.0, run.stored_plan.get("tempo") or 1.0))
-    return not run.has_raft_events and any(
-        was_elected_during_operation(election.start_ns, operation.start_ns, operation.last_event_ns, time_scale)
-        for election in list_elections(run)
-        if election.node == operation.node
-    )
+    return {
+        election.node
+        for election in list_elections(run, run.role_of(operation.node))
+        if election.start_ns >= operation.start_ns
+        and was_elected_during_operation(election.start_ns, operation.start_ns, operation.last_event_ns, time_scale)
+    }

@@ -15,13 +15,11 @@ from itertools import islice
 import msgspec
 
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
-from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
+from splitbrain.harness.faults.step import Effect, FaultStep
 from splitbrain.harness.reports.causes.incident import (
     Incident,
     Symptom,
-    build_node_incident,
     find_incident,
-    find_onset,
     list_possible_forwarders,
 )
 from splitbrain.harness.reports.causes.log_excerpts import LogLine, LogQuery, pick_quotes, select_log_lines
@@ -32,11 +30,11 @@ from splitbrain.harness.reports.causes.observations import (
     list_observations,
     summarize_end_state,
 )
-from splitbrain.harness.reports.causes.suspects import Reason, Suspect, is_file_named, rank_suspects
+from splitbrain.harness.reports.causes.suspects import RECOVERY_NS, Reach, Suspects, is_file_named, list_suspect_steps
+from splitbrain.harness.reports.causes.window import Window
 from splitbrain.harness.reports.counterexample import list_counterexample_operations
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
-from splitbrain.harness.reports.steps.step import Effect, FaultStep
 from splitbrain.harness.reports.text.sentences import capitalize_sentence
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -49,13 +47,19 @@ MAX_NAMED_FILES = 2
 class Story(msgspec.Struct, frozen=True):
     incident: Incident
     nodes: list[str]  # the nodes to look at, the most suspect first
-    lines: list[str]
-    steps: list[FaultStep]  # all suspect steps, the most suspect first
+    window: Window
+    opening: list[str]  # a sentence about the most suspect step, unless faults are known to play no part
+    events: list[str]
+    steps: list[FaultStep]  # those in the window, the most suspect first
     told_steps: list[FaultStep]  # those that the lines name
     start_ns: int
     end_ns: int
     log_lines: list[LogLine]  # an excerpt of all nodes' logs, in order
     quotes: list[LogLine]  # the few most telling of these, in order
+
+    @property
+    def lines(self) -> list[str]:
+        return [*self.opening, *self.events]
 
 
 def tell_story(run: RunFiles) -> Story | None:
@@ -64,84 +68,84 @@ def tell_story(run: RunFiles) -> Story | None:
     if incident is None:
         return None
     all_steps = list_fault_steps(run)
-    onset = find_onset(run, incident)
-    origin = onset or incident
-    suspects = rank_suspects(run, origin, all_steps)
-    told = _select_told_steps(incident, suspects)
-    observations = list(list_observations(run, incident, told, all_steps))
+    suspects = Suspects(run, incident, all_steps)
+    window, steps = suspects.window, suspects.list_in_window()
+    told = _select_told_steps(suspects, steps)
+    opening = []
+    if not run.imported_from and not suspects.needs_no_fault:
+        opening = [f"{capitalize_sentence(_write_opening(incident, suspects, told, all_steps), run.nodes)}."]
+    observations = list(list_observations(run, incident, window, told, all_steps))
     observations += [Observation(step.start_ns, _describe_step(incident, step)) for step in told[1:]]
-    if onset:
-        observations.append(Observation(onset.end_ns, "responses first disagreed on what happened at a revision"))
     observations.sort(key=lambda observation: observation.at_ns)
-    lines = [
-        *(f"{capitalize_sentence(line, run.nodes)}." for line in _write_opening(run, origin, suspects, all_steps)),
+    events = [
         *(f"{format_time(at_ns)}: {text}." for at_ns, text in observations),
         *summarize_end_state(run, incident),
         *islice(_describe_other_failures(run, incident, all_steps, told), MAX_OTHER_FAILURES),
         *_list_caveats(run, told),
     ]
     nodes = _list_suspect_nodes(incident, told, list_possible_forwarders(run, incident))
-    start_ns = min([origin.start_ns, *(step.start_ns for step in told)])
-    operations = [incident.update] if incident.update else list_counterexample_operations(run)
-    keys = [incident.finding.key] if incident.finding else []
-    query = LogQuery(start_ns, incident.end_ns, nodes or run.nodes, keys, operations, incident.error)
+    start_ns = min([incident.start_ns, window.end_ns, *(step.start_ns for step in told)])
+    query = _build_log_query(run, incident, window, nodes, told)
     log_lines = select_log_lines(run, query)
-    steps = [suspect.step for suspect in suspects]
     quotes = pick_quotes(log_lines, query)
-    return Story(incident, nodes, lines, steps, told, start_ns, incident.end_ns, log_lines, quotes)
+    return Story(incident, nodes, window, opening, events, steps, told, start_ns, incident.end_ns, log_lines, quotes)
 
 
-def _select_told_steps(incident: Incident, suspects: Sequence[Suspect]) -> list[FaultStep]:
-    """Returns the most suspect step, and then the next ones that did more than disturb a node."""
-    if not suspects or suspects[0].reason is Reason.EARLIER:
+def _build_log_query(
+    run: RunFiles, incident: Incident, window: Window, nodes: Sequence[str], told: Sequence[FaultStep]
+) -> LogQuery:
+    return LogQuery(
+        start_ns=min([window.start_ns, *(step.start_ns for step in told[:1])]),
+        end_ns=window.end_ns,
+        nodes=nodes or run.nodes,
+        keys=[incident.finding.key] if incident.finding and incident.finding.key else [],
+        operations=[incident.update] if incident.update else list_counterexample_operations(run),
+        error=incident.error,
+    )
+
+
+def _select_told_steps(suspects: Suspects, steps: Sequence[FaultStep]) -> list[FaultStep]:
+    """Returns the most suspect step, those that came with it, and direct hits since. Bystanders are left out."""
+    steps = [step for step in steps if suspects.find_reach(step) is not Reach.BYSTANDER]
+    if not steps:
         return []
-    told = [suspects[0].step]
-    if incident.symptom is Symptom.NODE_FAILURE:
-        # Without the node's last kill, it would seem to have stayed down since the suspect step.
-        kills = [step for step, _ in suspects if step.takes_nodes_down and incident.witness in step.nodes]
-        last_kill = max(kills, key=lambda step: step.start_ns, default=told[0])
-        if last_kill.start_ns > told[0].start_ns:
-            told.append(last_kill)
-    told += [step for step, reason in suspects if reason <= Reason.HOLDER_ABSENT and step not in told]
+    first, window = steps[0], suspects.window
+    period = (first.start_ns - RECOVERY_NS, window.end_ns if first.end_ns is None else first.end_ns)
+    told = [first]
+    for step in steps[1:]:
+        if suspects.find_reach(step) is Reach.DIRECT:
+            is_told = step.overlaps(min(period[0], window.focus_ns[0]), window.end_ns)
+        else:
+            is_told = step.overlaps(*period) and step.overlaps(window.start_ns, window.end_ns)
+        if is_told:
+            told.append(step)
     return told[:MAX_TOLD_STEPS]
 
 
 def _list_suspect_nodes(incident: Incident, told: Sequence[FaultStep], forwarders: Sequence[str]) -> list[str]:
     hit = list(told[0].nodes) if told else []
-    involved = [node for node in (incident.witness, incident.writer) if node not in forwarders]
+    wrong = [incident.witness, incident.rival.node if incident.rival else ""]
+    involved = [node for node in (*wrong, incident.writer) if node not in forwarders]
     if incident.symptom in {Symptom.WRONG_STATE, Symptom.EXTRA_EFFECT}:
-        involved.reverse()
-        victims = [node for node in involved if node in hit] or hit
-        if incident.last_good and incident.last_good.node in hit:
-            victims = [*victims, incident.last_good.node]
-        involved = [*victims, *involved]
+        involved = [*([node for node in involved if node in hit] or hit), *involved]
     return [node for node in dict.fromkeys(involved) if node] or hit
 
 
 def _write_opening(
-    run: RunFiles, incident: Incident, suspects: Sequence[Suspect], all_steps: Sequence[FaultStep]
-) -> Iterator[str]:
-    experiment = read_experiment(run.folder)
-    if run.imported_from or (experiment and experiment.conclusion == Conclusion.NEEDS_NO_FAULT):
-        return
-    if not any(step.start_ns <= incident.end_ns for step in all_steps):
-        is_onset = incident.first_wrong is not None and incident.end_ns < incident.first_wrong.last_event_ns
-        yield f"no fault had taken effect until {format_time(incident.end_ns) if is_onset else 'then'}"
-        return
-    if not suspects or suspects[0].reason is Reason.EARLIER:
-        if incident.symptom is Symptom.NODE_FAILURE:
-            opening = f"no recent fault had hit {incident.witness or 'a node'}"
-        else:
-            opening = (
-                f"no fault hit the nodes involved from {format_time(incident.intact_until_ns)} until the violation"
-            )
-        if suspects:
-            step = suspects[0].step
-            opening += f"; earlier, at {format_time(step.start_ns)}, {_describe_step(incident, step)}"
-        yield opening
-        return
-    step = suspects[0].step
-    yield f"at {format_time(step.start_ns)}{_relate_to_update(incident, step)}, {_describe_step(incident, step)}"
+    incident: Incident, suspects: Suspects, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]
+) -> str:
+    if told:
+        step = told[0]
+        return f"at {format_time(step.start_ns)}{_relate_to_update(incident, step)}, {_describe_step(incident, step)}"
+    window = suspects.window
+    if not any(step.start_ns <= window.end_ns for step in all_steps):
+        end = format_time(window.end_ns) if window.end_ns < incident.end_ns else "then"
+        return f"no fault had taken effect until {end}"
+    opening = f"no fault hit the nodes involved from {format_time(window.start_ns)} to {format_time(window.end_ns)}"
+    for adverb, steps in (("elsewhere", suspects.list_in_window()), ("earlier", suspects.list_earlier())):
+        if steps:
+            opening += f"; {adverb}, at {format_time(steps[0].start_ns)}, {_describe_step(incident, steps[0])}"
+    return opening
 
 
 def _describe_step(incident: Incident, step: FaultStep) -> str:
@@ -192,12 +196,11 @@ def _describe_other_failures(
         phrase = FAILURE_PHRASES.get(finding.check)
         if not phrase or not finding.is_violation or finding.at_ns is None or finding == primary.finding:
             continue
-        incident = build_node_incident(run, finding, finding.node, finding.at_ns)
-        for step, reason in rank_suspects(run, incident, all_steps)[:1]:
-            if reason is not Reason.EARLIER and step not in named and step.start_ns <= primary.end_ns:
+        for step in list_suspect_steps(run, finding, all_steps)[:1]:
+            if step not in named and step.start_ns <= primary.end_ns:
                 named.append(step)
                 failure = f"{finding.node or 'a node'} {phrase} at {format_time(finding.at_ns)}"
-                yield f"Also, {failure}. Before that, {_describe_step(incident, step)}."
+                yield f"Also, {failure}. Before that, {step.text}."
 
 
 def _list_caveats(run: RunFiles, told: Sequence[FaultStep]) -> list[str]:

@@ -7,22 +7,28 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from enum import StrEnum
+from typing import Any
 
 import msgspec
 
-from splitbrain.harness.event_kinds import EventKind
+from splitbrain.checker.explain.text_formatting import shorten_with_ellipsis
+from splitbrain.harness.faults.step import Effect, FaultStep
+from splitbrain.harness.nodes.crash_kinds import quote_exit
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.incident import Incident, Symptom
+from splitbrain.harness.reports.causes.observations import list_own_exits
 from splitbrain.harness.reports.causes.story import Story
 from splitbrain.harness.reports.counterexample import (
+    describe_list_difference,
     find_dependency_cycle,
     find_disputed_element,
+    find_wrong_response,
     list_counterexample_operations,
 )
-from splitbrain.harness.reports.overview.responses import Response, describe_response
+from splitbrain.harness.reports.overview.responses import MAX_TEXT_LENGTH, Response, describe_response
+from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
-from splitbrain.harness.reports.steps.step import Effect, FaultStep
-from splitbrain.harness.reports.text.operations import format_operation, was_refused
+from splitbrain.harness.reports.text.operations import ELLIPSIS, format_operation, was_refused
 
 MAX_DETAIL_LENGTH = 200
 MAX_COUNTEREXAMPLE_MOMENTS = 4
@@ -74,6 +80,10 @@ def list_moments(
         *_iter_incident_moments(run, story.incident),
         *(moment for moment in told if moment.kind is MomentKind.FAULT),
         *_iter_evidence_moments(run, story.incident),
+        *(
+            Moment(event["t"], (event["node"],), MomentKind.FAULT, "exited", "by itself", quote_exit(event))
+            for event in list_own_exits(run, story.incident, story.window)
+        ),
         *told[:2],
         *(moment for moment in context if story.incident.witness in moment.nodes),
         *_iter_nearest_reads(story, responses),
@@ -103,15 +113,20 @@ def _iter_incident_moments(run: RunFiles, incident: Incident) -> Iterator[Moment
     element = find_disputed_element(run)
     if incident.symptom is Symptom.NODE_FAILURE:
         label = FAILURE_LABELS.get(incident.finding.check, "failed") if incident.finding else "failed"
-        yield Moment(incident.end_ns, (incident.witness,), MomentKind.WRONG, label, "violation")
+        yield Moment(incident.end_ns, (incident.witness,), MomentKind.WRONG, label, "violation", incident.error)
     elif incident.first_wrong and fate is None and (cycle := find_dependency_cycle(run)):
         for number, (transaction, _) in enumerate(cycle, start=1):
             response = Response(transaction, f"T{number}", is_read=False)
             yield make_response_moment(response, MomentKind.WRONG, "in the cycle")
         return
-    if wrong := incident.first_wrong:
-        caption = "first wrong" if fate and not fate.earlier_wrong else "wrong"
-        yield make_response_moment(describe_response(wrong, key, element), MomentKind.WRONG, caption)
+    wrong = incident.first_wrong
+    if wrong and incident.rival:
+        for operation in (wrong, incident.rival):
+            yield make_response_moment(_describe_evidence(run, operation, key), MomentKind.WRONG, "conflicting")
+    elif wrong:
+        is_first = fate and not fate.earlier_wrong and find_wrong_response(run) in (None, wrong)
+        caption = "first wrong" if is_first else "wrong"
+        yield make_response_moment(_describe_evidence(run, wrong, key), MomentKind.WRONG, caption)
     if update := incident.update:
         response = describe_response(update, key, element, as_update=True)
         caption = "refused" if was_refused(update) else UPDATE_CAPTIONS.get(update.type, "")
@@ -126,7 +141,7 @@ def _iter_evidence_moments(run: RunFiles, incident: Incident) -> Iterator[Moment
     if fate := incident.fate:
         operations = {operation.invocation.i: operation for operation in run.operations}
         for event, kind, caption in (
-            (fate.earlier_wrong, MomentKind.WRONG, "first wrong"),
+            (None if incident.rival else fate.earlier_wrong, MomentKind.WRONG, "wrong"),
             (fate.seen_again, MomentKind.GOOD, "seen later"),
         ):
             if event and event.invoke_index in operations:
@@ -135,19 +150,24 @@ def _iter_evidence_moments(run: RunFiles, incident: Incident) -> Iterator[Moment
     elif incident.first_wrong:
         for operation in list_counterexample_operations(run)[-MAX_COUNTEREXAMPLE_MOMENTS:]:
             caption = "unknown" if operation.type == "info" else ""
-            yield make_response_moment(describe_response(operation, None, element), caption=caption)
+            yield make_response_moment(_describe_evidence(run, operation, None), caption=caption)
     elif incident.symptom is Symptom.NO_PROGRESS:
-        for exit_event in run.events_of_kind(EventKind.PROCESS_EXITED):
-            if exit_event["t"] >= incident.start_ns:
-                yield Moment(exit_event["t"], (str(exit_event["node"]),), MomentKind.FAULT, "exited")
         nodes = (incident.witness,) if incident.witness else tuple(run.nodes)
         yield Moment(incident.end_ns, nodes, MomentKind.RECOVERY, "run ends")
+
+
+def _describe_evidence(run: RunFiles, operation: RecordedOperation, key: Any) -> Response:
+    response = describe_response(operation, key, find_disputed_element(run))
+    if ELLIPSIS in response.text and (difference := describe_list_difference(run, operation)):
+        return response._replace(text=shorten_with_ellipsis(difference, MAX_TEXT_LENGTH))
+    return response
 
 
 def _iter_step_moments(step: FaultStep) -> Iterator[Moment]:
     caption = "data lost" if step.has_lost_data else ""
     detail = f"{step.fault_id}: {step.text}"
-    yield Moment(step.start_ns, step.nodes, MomentKind.FAULT, str(step.effect), caption, detail)
+    text = "stopped" if step.is_graceful and step.takes_nodes_down else str(step.effect)
+    yield Moment(step.start_ns, step.nodes, MomentKind.FAULT, text, caption, detail)
     label = "started" if step.takes_nodes_down else RECOVERY_LABELS.get(step.effect)
     if label and step.end_ns is not None and step.end_ns > step.start_ns:
         yield Moment(step.end_ns, step.nodes, MomentKind.RECOVERY, label, detail=f"end of {detail}")

@@ -13,6 +13,7 @@ import msgspec
 import numpy as np
 
 from splitbrain.checker.fate.record import Anomaly
+from splitbrain.harness.faults.step import Effect, FaultStep
 from splitbrain.harness.reports.causes.incident import Incident
 from splitbrain.harness.reports.causes.story import Story
 from splitbrain.harness.reports.leader_history import list_claimed_leaderships, list_current_leader_over_time
@@ -22,7 +23,6 @@ from splitbrain.harness.reports.overview.responses import Response, list_respons
 from splitbrain.harness.reports.records import NodeInterval
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
-from splitbrain.harness.reports.steps.step import Effect, FaultStep
 from splitbrain.harness.reports.text.operations import format_value_without_quotes
 
 MAX_COLUMNS = 9

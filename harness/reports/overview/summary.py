@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-from itertools import takewhile
 
 import msgspec
 
@@ -16,6 +15,7 @@ from splitbrain.harness.diagnosis.signatures import (
 )
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.experiment import read_experiment
+from splitbrain.harness.reports.causes.observations import format_time
 from splitbrain.harness.reports.causes.story import Story, tell_story
 from splitbrain.harness.reports.counterexample import find_dependency_cycle
 from splitbrain.harness.reports.overview.picture import Picture, draw_picture
@@ -71,16 +71,14 @@ def build_overview(run: RunFiles) -> Overview | None:
     headline, *details = map(_shorten_line, _describe_violation(run, primary, fate))
     experiment = read_experiment(run.folder)
     quotes = [quote for quote in story.quotes if quote.text.rstrip(ELLIPSIS) not in primary.evidence] if story else []
-    lines = story.lines if story else []
-    opening = list(takewhile(lambda line: not line[0].isdigit(), lines))
     return Overview(
         headline=headline,
         details=details,
         rule=find_violated_rule(run.findings) if primary.check == Check.INVARIANT else None,
         story=story,
-        opening=opening,
-        events=lines[len(opening) :],
-        log_lines=[f"{quote.node}: {quote.text}" for quote in quotes],
+        opening=story.opening if story else [],
+        events=story.events if story else [],
+        log_lines=[f"{format_time(quote.at_ns)}, {quote.node}: {quote.text}" for quote in quotes],
         statements=list_sent_statements(run) if primary.check == Check.HISTORY else [],
         picture=draw_picture(run, story) if story else None,
         cause=experiment.lines if experiment else [],
@@ -152,7 +150,7 @@ def _summarize_symptoms(run: RunFiles) -> list[str]:
     names = [kind for kind in kinds if kind not in reported]
     if len(names) > MAX_SYMPTOMS:
         names[MAX_SYMPTOMS - 1 :] = [f"{len(names) - MAX_SYMPTOMS + 1} more"]
-    return [f"presumably effects of this violation (see run.json): {join_with_and(names)}"] if names else []
+    return [f"presumably effects of the above (see run.json): {join_with_and(names)}"] if names else []
 
 
 def _name_kind(finding: Finding) -> str:

@@ -211,7 +211,8 @@
   function nodeRowTooltip(view, row, time) {
     const isUnderPointer = (interval) => interval.node === row.node && intervalContains(interval, time);
     const outage = view.data.outages.find(isUnderPointer);
-    if (outage) return `${outage.node} was ${outage.family === "kill" ? "down" : "paused"}\n${formatInterval(outage)}`;
+    const states = { kill: "was down", pause: "was paused", exit: "exited by itself" };
+    if (outage) return `${outage.node} ${states[outage.family]}\n${formatInterval(outage)}`;
     const leadership = view.data.leaderships.find(isUnderPointer);
     return leadership ? describeLeadership(view, leadership, time) : "";
   }

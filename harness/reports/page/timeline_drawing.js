@@ -205,7 +205,7 @@
       drawLeadership(view, row, leadership);
     }
     for (const outage of data.outages.filter(({ node }) => node === row.node)) {
-      const label = outage.family === "kill" ? "down" : "paused";
+      const label = { kill: "down", pause: "paused", exit: "exited" }[outage.family];
       drawLabelledInterval(view, row, outage, faultColour(view, outage.family), label, "#191c22");
     }
   }

@@ -113,7 +113,7 @@ def test_partition_between_web_servers_is_not_blamed(tmp_path):
     [
         (["db"], 3.02, "At 3.020 s, 10 ms after the acknowledgement, db was killed"),
         (["db", "cache"], 3.02, "At 3.020 s, 10 ms after the acknowledgement, cache and db were killed"),
-        (["db"], 2.0, "No fault hit the nodes involved"),
+        (["db"], 1.5, "No fault hit the nodes involved"),
         (["worker"], 3.02, "No fault hit the nodes involved"),
     ],
 )

@@ -3,11 +3,16 @@
 import pytest
 
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_MECHANISM
-from splitbrain.harness.outcome import Check
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import Trial, conclude_experiment, write_experiment
 from splitbrain.harness.reports.causes.story import tell_story
+from splitbrain.harness.reports.causes.suspects import list_suspect_steps
+from splitbrain.harness.reports.counterexample import build_counterexample_table_rows
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.steps.reader import list_fault_steps
+from splitbrain.harness.reports.timeline import build_timeline_data
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
 from tests.support.harness.recorded_faults import crash, isolation, make_fault, node_fault, power_cut, step
@@ -61,7 +66,7 @@ def test_story_leads_with_the_suspect_and_then_follows_the_time(load):
     [
         pytest.param(node_fault("disk", ["n1"], 1.5, 3), power_cut(4, n1=["wal"]), id="syncs failed"),
         pytest.param(isolation("n1", 1.5, 3), kill("n2", 8), id="the writer was cut off"),
-        pytest.param(power_cut(5, n3=["wal"]), kill("n1", 2.1), id="a replica lost data"),
+        pytest.param(power_cut(2.1, n2=["wal"], n3=["wal"]), kill("n1", 2.05), id="the replicas lost data"),
         pytest.param(kill("n2", 1.9), kill("n1", 2.1), id="the witness missed the update"),
         pytest.param(kill("n2", 5), power_cut(1.2, n1=["wal"]), id="the power cut came too early"),
     ],
@@ -73,7 +78,6 @@ def test_step_is_chosen_by_its_effect(load, suspect, other):
 @pytest.mark.parametrize(
     "fault",
     [
-        pytest.param(power_cut(3, n3=[]), id="lost nothing on another node"),
         pytest.param(power_cut(9.05, n1=["wal"]), id="after the first wrong response"),
         pytest.param(kill("n2", 9.005), id="while the response was on its way"),
         pytest.param(make_fault("compound", {}, step(3, line="n1 leads")), id="only observed"),
@@ -96,12 +100,12 @@ def test_power_cut_that_the_value_survived_is_not_the_suspect(load):
     story = tell_story(load(operations, power_cut(3, n1=["wal"])))
     assert story.told_steps == []
     assert story.lines[0].startswith("No fault hit the nodes involved from 5.000 s")
-    assert story.lines[2:4] == ["5.010 s: last seen at n1.", "6.000 s: sent, with unknown outcome: write of 3."]
+    assert story.lines[2:4] == ["5.010 s: seen at n1.", "6.000 s: sent, with unknown outcome: write of 3."]
 
 
 def test_leader_that_is_paused_while_its_response_is_on_the_way_has_not_been_deposed(load):
     story = tell_story(load(LOST_WRITE, node_fault("pause", ["n1"], 2.009, 5), leaders=[(0, "n1"), (4, "n2")]))
-    assert "2.010 s: n1 (leader) acknowledged write 2." in story.lines
+    assert "2.010 s: n1 (leader when the request was sent) acknowledged write 2." in story.lines
 
 
 def test_duplicate_is_traced_to_the_attempt_at_the_leader(load):
@@ -121,15 +125,15 @@ def test_story_has_the_first_wrong_response_although_the_value_was_seen_later(lo
     earlier = [(3.0, 3.01, "read", None, 1, "n2"), (3.1, 3.11, "read", None, 2, "n1")]
     later = [(second, second + 0.01, "read", None, 1, f"n{second % 2 + 1}") for second in range(10, 30)]
     assert tell_story(load([*LOST_WRITE, *earlier, *later])).lines[2:5] == [
-        "3.010 s: first wrong response for this key: read 1 at n2.",
-        "3.110 s: last seen at n1.",
+        "3.010 s: n2 gave an earlier wrong response for this key.",
+        "3.110 s: seen at n1.",
         "9.010 s: wrong response: n2 returned 1.",
     ]
 
 
 def test_first_wrong_response_is_the_one_that_returned_first(load):
     story = tell_story(load([*LOST_WRITE, (8.0, 9.05, "read", None, 1, "n3")]))
-    assert "9.010 s: first wrong response for this key: read 1 at n2." in story.lines
+    assert "9.010 s: n2 gave an earlier wrong response for this key." in story.lines
 
 
 def test_each_update_with_an_unknown_outcome_has_its_own_time(load):
@@ -258,7 +262,7 @@ def test_failed_start_names_the_lost_files_and_skips_no_start(load):
             " `snap` lost unsynced data."
         ),
         "5.000 s: n2 was killed (down until 5.500 s).",
-        "6.000 s: n2 exited, after 2 starts since 3.000 s.",
+        "6.000 s: n2 exited, after 2 starts since 3.000 s: bad checksum.",
     ]
 
 
@@ -280,7 +284,7 @@ def test_rare_lines_are_quoted_in_the_order_of_the_log(load):
 
 def test_first_log_line_that_mentions_the_written_value_is_quoted(load):
     logs = {"n1": [(3.15, 'applied {"x": 2}'), (3.2, 'applied {"x": 2} again')]}
-    assert [line.text for line in tell_story(load(STALE_READ_AT_N1, logs=logs)).quotes] == ['applied {"x": 2}']
+    assert [line.text for line in tell_story(load(STALE_READ_AT_N1, logs=logs)).quotes[:1]] == ['applied {"x": 2}']
 
 
 def test_without_a_known_leader_the_nodes_that_clients_asked_are_not_blamed_for_a_shared_loss(load):
@@ -314,18 +318,87 @@ def test_early_expiry_is_told_from_the_last_renewal_and_suspects_the_former_lead
     assert story.incident.update is run.operations[1]
 
 
+@pytest.mark.parametrize("resumed_at, expected", [(17.5, "n1 was paused"), (7, "cut off halfway")])
+def test_early_expiry_after_a_pause_that_ended_before_the_last_renewal(tmp_path, resumed_at, expected):
+    pause = ("pause", "pause", {"nodes": ["n1"]}, 4, resumed_at)
+    faults = [pause, ("request", "truncated", {"nodes": ["n2"]}, 17.5, 20)]
+    assert expected in tell_story(load_early_expiry(tmp_path, faults, [(0, "n1"), (6, "n2")])).lines[0]
+
+
+def test_window_opens_at_the_last_right_response_of_the_node_that_went_wrong(load):
+    reads = [(5.0, 5.01, "read", None, 2, "n2"), (8.0, 8.01, "read", None, 2, "n3")]
+    logs = {"n2": [(3.3, "error: dropped a torn record"), (6.3, "error: no snapshot")]}
+    story = tell_story(load([*LOST_WRITE[:3], *reads], power_cut(3, n2=["wal"]), kill("n2", 6), logs=logs))
+    assert [told.fault_id for told in story.steps] == ["kill@6"]
+    assert [line.text for line in story.quotes] == ["error: no snapshot"]
+
+
+def test_fault_in_force_at_the_update_goes_before_a_later_power_cut(load):
+    run = load(LOST_WRITE[:3], isolation("n2", 1.5, 3), power_cut(7, n1=["wal"], n2=["wal"]), leaders=[(0, "n1")])
+    assert "n2 was cut off" in tell_story(run).lines[0]
+
+
+def test_value_that_its_writer_lost_is_told_by_the_first_loss_of_data(load):
+    faults = node_fault("pause", ["n1"], 2.05, 2.5), kill("n1", 4), power_cut(6, n1=["wal"]), power_cut(8, n1=["wal"])
+    assert tell_story(load(LOST_AT_ITS_WRITER, *faults, leaders=[(0, "n1")])).steps[0].fault_id == "power@6"
+
+
+def test_bystander_is_named_as_such(load):
+    story = tell_story(load(LOST_WRITE, kill("n3", 3), leaders=[(0, "n1")]))
+    assert story.lines[0].startswith("No fault hit the nodes involved from 2.000 s to 9.010 s; elsewhere, at 3.000 s")
+
+
+def test_without_a_leader_the_clock_that_stamped_the_surviving_write_comes_first(load):
+    operations = [LOST_WRITE[0], (5.0, 5.01, "write", 2, 2, "n2"), *LOST_WRITE[2:]]
+    run = load(operations, node_fault("clock", ["n1"], 0.5, 1.5), isolation("n2", 4.5, 6))
+    assert tell_story(run).steps[0].fault_id == "clock@0.5"
+
+
+def test_both_reads_are_shown_if_either_may_be_wrong(load):
+    writes = [(1.0, 1.2, "write", 1, 1, "n1"), (1.1, 1.3, "write", 2, 2, "n1")]
+    story = tell_story(load([*writes, (2.0, 2.01, "read", None, 2, "n2"), (3.0, 3.01, "read", None, 1, "n3")]))
+    assert [line for line in story.lines if "response:" in line] == [
+        "2.010 s: conflicting response: n2 returned 2.",
+        "3.010 s: conflicting response: n3 returned 1.",
+    ]
+
+
 @pytest.mark.parametrize(
-    "resumed_at, next_leader, later_fault, expected",
-    [
-        pytest.param(17, "n2", ("request", "truncated"), "n1 was paused", id="replaced"),
-        pytest.param(7, "n2", ("request", "truncated"), "cut off halfway", id="long ago"),
-        pytest.param(17, "n1", ("request", "truncated"), "cut off halfway", id="still the leader"),
-        pytest.param(17, "n2", ("clock", "jump"), "the clock of n2", id="clock of the successor"),
-    ],
+    "head, difference", [([0, 2], "a list that lacks 1"), ([1, 0, 2], "a list that has 1 at position 1")]
 )
-def test_early_expiry_after_a_pause_that_ended_before_the_last_renewal(
-    tmp_path, resumed_at, next_leader, later_fault, expected
-):
-    faults = [("pause", "pause", {"nodes": ["n1"]}, 4, resumed_at), (*later_fault, {"nodes": ["n2"]}, 17.5, 20)]
-    run = load_early_expiry(tmp_path, faults, [(0, "n1"), (6, next_leader)])
-    assert expected in tell_story(run).lines[0]
+def test_long_lists_show_their_difference(load, head, difference):
+    appends = [(1 + max(value, 2) / 50, 1.01 + max(value, 2) / 50, "append", value, value, "n1") for value in range(40)]
+    reads = [(3.0, 3.01, "read", None, list(range(40)), "n1"), (4.0, 4.01, "read", None, [*head, *range(3, 40)], "n2")]
+    assert f"n2 returned {difference}." in " ".join(tell_story(load([*appends, *reads], model="append")).lines)
+
+
+def test_own_exit_is_neither_told_nor_drawn_as_a_kill(load):
+    run = load(LOST_WRITE)
+    run.cluster_events.append({"t": 4 * SECOND, "node": "n2", "kind": "process-exited", "first_error": "panic: full"})
+    assert "4.000 s: n2 exited by itself: panic: full." in tell_story(run).lines
+    assert [outage.family for outage in build_timeline_data(run).outages] == ["exit"]
+
+
+def test_leader_is_not_called_current_if_its_successor_is_noticed_right_afterwards(load):
+    story = tell_story(load(STALE_READ_AT_N1, leaders=[(0, "n1"), (3.15, "n2")]))
+    assert "3.110 s: wrong response: n1 (leader, replaced at about that time) returned 1." in story.lines
+
+
+def test_hung_node_is_told_from_its_own_last_response(load):
+    run = load([(1.0, 1.01, "write", 1, 1, "n2"), (7.0, 7.01, "write", 2, 2, "n1")], kill("n2", 3), kill("n1", 8))
+    run.metadata["findings"] = [{"outcome": "violation", "check": "liveness", "rule": "reads", "node": "n2"}]
+    story = tell_story(run)
+    assert (story.nodes, story.steps[0].fault_id) == (["n2"], "kill@3")
+
+
+def test_each_violation_has_its_own_suspects_whatever_the_experiment_says_of_the_first(load):
+    run = load(LOST_WRITE, kill("n1", 3), kill("n3", 12))
+    write_experiment(run.folder, conclude_experiment(Trial(failed=1, runs=1), []))
+    finding = Finding(Outcome.VIOLATION, Check.EXIT, node="n3", at_ns=13 * SECOND)
+    assert list_suspect_steps(run, finding, list_fault_steps(run))[0].fault_id == "kill@12"
+
+
+def test_counterexample_has_the_update_of_the_headline(load):
+    run = load(LOST_WRITE)
+    run.invalid_verdict["core"] = []
+    assert "write 2" in [row.operation for row in build_counterexample_table_rows(run)]

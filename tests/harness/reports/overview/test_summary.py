@@ -78,10 +78,12 @@ def test_story_of_a_divergence_starts_at_its_onset(tmp_path):
     run = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1))
     common = {"outcome": "violation", "check": "history", "subject": "mine"}
     run.metadata["findings"] = [{**common, "rule": "updates-diverged"}]
-    run.metadata["symptoms"] = [{**common, "rule": "revision-reused", "at_ns": SECOND // 10}]
+    run.metadata["symptoms"] = [
+        {**common, "rule": "revision-reused", "at_ns": SECOND // 10, "explained_by": "updates-diverged"}
+    ]
     overview = build_overview(run)
     assert overview.opening == ["No fault had taken effect until 0.100 s."]
-    assert overview.events[0].startswith("0.100 s: responses first disagreed")
+    assert overview.events[0].startswith("0.100 s: an earlier wrong response")
 
 
 def test_details_of_a_cycle_are_its_dependencies(tmp_path):
@@ -104,7 +106,7 @@ def test_symptoms_are_named_and_their_checks_are_explained(tmp_path):
     run.metadata["symptoms"] = [{**common, "rule": rule} for rule in ("lost-write", "wrong-entry", "wrong-entry")]
     verdict = {"workload": "ordered", "verdict": "invalid", "reason": "It listed b.", "per_key": []}
     (run.folder / "checks" / "ordered.json").write_text(json.dumps(verdict))
-    assert build_overview(run).other_violations == ["presumably effects of this violation (see run.json): wrong-entry"]
+    assert build_overview(run).other_violations == ["presumably effects of the above (see run.json): wrong-entry"]
     explained, _, other = render_report(run.folder).partition("<b>ordered</b>")
     row = other.partition("</tr>")[0]
     assert "as explained above" in explained

@@ -1,0 +1,112 @@
+"""Finds the window of a violation: the time from which its story takes the steps of faults and the log lines.
+
+It opens when all was last known to be well, and closes when the violation first shows.
+
+| violation | opens | focus |
+|---|---|---|
+| a wrong value | with the update, or the last right response of a node that then lacked it | the opening |
+| a value that its writer lost without a failover | likewise | all of it |
+| a stale read, or a wrong event of a watch | likewise, or with the watch | the wrong response |
+| a node fails | when it last served a request, or was elected | the failure |
+| no progress | with the last success | the opening |
+| replicas differ | with the run | all of it |
+
+The focus is where the damage was most probably done. A wrong value can stay hidden for long, but a lag or a crash
+shows at once.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from splitbrain.checker import rules
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.outcome import Check
+from splitbrain.harness.reports.causes.dependencies import list_backend_nodes
+from splitbrain.harness.reports.causes.incident import Incident, Symptom
+from splitbrain.harness.reports.records import RecordedOperation
+from splitbrain.harness.reports.run_loader import RunFiles, list_elections
+from splitbrain.harness.util.units import SECOND
+
+ONSET_CONTEXT_NS = SECOND
+
+
+class Window(NamedTuple):
+    start_ns: int
+    end_ns: int
+    focus_ns: tuple[int, int]
+    last_right: RecordedOperation | None = None  # the response with the value that opens the window, if one does
+
+
+def find_window(run: RunFiles, incident: Incident) -> Window:
+    end_ns = incident.end_ns
+    if incident.finding and incident.finding.check == Check.REPLICAS:
+        return Window(0, end_ns, (0, end_ns))
+    if incident.symptom is Symptom.NODE_FAILURE:
+        return Window(_find_last_work_ns(run, incident), end_ns, (end_ns, end_ns))
+    if (onset_ns := _find_onset_ns(run, incident)) < incident.start_ns:
+        return Window(max(0, onset_ns - ONSET_CONTEXT_NS), onset_ns, (onset_ns, onset_ns))
+    last_right = _find_last_right_response(run, incident)
+    start_ns = last_right.start_ns if last_right else incident.start_ns
+    opening = last_right or incident.update
+    if incident.symptom in {Symptom.STALE_READ, Symptom.WATCH}:
+        return Window(start_ns, end_ns, (end_ns, end_ns), last_right)
+    if incident.symptom is Symptom.WRONG_STATE and _was_lost_in_place(run, incident, start_ns):
+        return Window(start_ns, end_ns, (start_ns, end_ns), last_right)
+    return Window(start_ns, end_ns, (start_ns, opening.last_event_ns if opening else start_ns), last_right)
+
+
+def _was_lost_in_place(run: RunFiles, incident: Incident, start_ns: int) -> bool:
+    """Returns whether the writer or its backend lacks the value, although no failover can have happened since."""
+    role = run.role_of(incident.writer)
+    elections = list_elections(run, role)
+    if not elections:
+        return bool(list_backend_nodes(run)) or sum(run.role_of(node) == role for node in run.nodes) == 1
+    leaders = {election.node for election in elections if start_ns < election.start_ns < incident.end_ns}
+    return incident.writer in incident.list_wrong_nodes() and leaders <= {incident.writer}
+
+
+def _find_last_work_ns(run: RunFiles, incident: Incident) -> int:
+    successes = [operation for operation in run.operations if operation.type == "ok"]
+    signs = [(operation.node, operation.start_ns, operation.last_event_ns) for operation in successes]
+    signs += [(election.node, election.start_ns, election.start_ns) for election in list_elections(run)]
+    return max([0, *(start for node, start, end in signs if node == incident.witness and end < incident.end_ns)])
+
+
+def _find_onset_ns(run: RunFiles, incident: Incident) -> int:
+    """Replicas may have diverged before the update in question. Returns the time of the first sign of that."""
+    finding = incident.finding
+    if finding is None or finding.rule not in {rules.DIVERGED, rules.REFUSED}:
+        return incident.end_ns
+    signature = compute_finding_signature(finding)
+    signs = [symptom for symptom in run.symptoms if symptom.explained_by == signature and symptom.rule != finding.rule]
+    return min((sign.at_ns for sign in signs if sign.at_ns is not None), default=incident.end_ns)
+
+
+def _find_last_right_response(run: RunFiles, incident: Incident) -> RecordedOperation | None:
+    """That another node still had the value says nothing about the nodes that lacked it."""
+    wrong, update, nodes = incident.first_wrong, incident.update, incident.list_wrong_nodes()
+    if wrong is None or incident.symptom is Symptom.EXTRA_EFFECT:
+        return None
+    for operation in reversed(run.operations):
+        is_between = incident.start_ns <= operation.start_ns and operation.last_event_ns <= wrong.start_ns
+        if not is_between or operation.node not in nodes:
+            continue
+        if operation is incident.rival and operation.node != wrong.node:
+            continue
+        if operation is incident.last_good or (update and _has_returned_value_of(operation, update)):
+            return operation
+    return None
+
+
+def _has_returned_value_of(read: RecordedOperation, update: RecordedOperation) -> bool:
+    request = update.invocation
+    is_same_key = (read.invocation.workload, read.invocation.key) == (request.workload, request.key)
+    if not (is_same_key and read.completion and read.is_read and read.has_result):
+        return False
+    result = read.completion.value
+    if request.f in {"append", "add"}:
+        return isinstance(result, list) and request.value in result
+    if request.f == "cas":
+        return isinstance(request.value, list) and [result] == request.value[-1:]
+    return request.f == "write" and bool(result == request.value)
