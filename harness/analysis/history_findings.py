@@ -18,6 +18,7 @@ from splitbrain.checker.fate.description import write_headline
 from splitbrain.checker.fate.record import Anomaly
 from splitbrain.checker.fate.verdicts import RULE_BY_ANOMALY, classify_invalid_keys
 from splitbrain.checker.leases import anomalies as lease_anomalies
+from splitbrain.checker.ordered.anomalies import IGNORED_CONDITIONS
 from splitbrain.checker.verdict import SUPPORTING
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
 from splitbrain.harness.adapters.api import READ_AFTER_WRITE
@@ -126,6 +127,7 @@ def _convert_occurrences(log: RunLog, workload: str, verdict: Verdict) -> Iterat
             update_index=occurrence.update_index,
             window_ns=_make_window(*occurrence.window),
             may_be_loss=occurrence.may_be_loss,
+            occurs_without_loss=occurrence.rule in IGNORED_CONDITIONS and not occurrence.may_be_loss,
         )
         finding = _add_role(finding, occurrence.invoke_time, occurrence.return_index, roles)
         yield _allow_for_skip(finding) if occurrence.may_be_skipped else finding

@@ -88,7 +88,13 @@ _OF_ANY_WORKLOAD = (
     AnomalyType(
         rules.REPLACED_TWICE,
         "two updates took the same value away, so one of them was lost",
-        sign_of=(*_IGNORED_CAS, *_DAMAGE),
+        sign_of=_IGNORED_CAS,
+        may_be=_DAMAGE,
+        follows_from=(*_MISSING_REVISION, *EXTRA_UPDATES),
+    ),
+    AnomalyType(
+        f"{rules.REPLACED_TWICE}/{AFTER_CRASH}",
+        sign_of=(*_DAMAGE, *_IGNORED_CAS),
         follows_from=(*_MISSING_REVISION, *EXTRA_UPDATES),
     ),
     AnomalyType(

@@ -27,7 +27,7 @@ def name_damage(findings: Sequence[Finding], facts: RunFacts) -> list[Finding]:
     named, inferred = [], []
     for finding in findings:
         signature = compute_finding_signature(finding)
-        if signature == rules.LOST:
+        if signature in {rules.LOST, rules.REPLACED_TWICE}:
             named.append(replace(finding, part=AFTER_CRASH) if facts.spans_crash(finding) else finding)
         elif signature in independent:
             named.append(finding)

@@ -77,6 +77,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     proof: tuple[int, ...] = ()  # the invocations in the history that show an anomaly; the wrong response is last
     update_index: int | None = None  # the invocation of the update that the response lacks, if it was traced
     is_update_unknown: bool = False  # The response does not show which update it lacks, as in a counter.
+    occurs_without_loss: bool = False  # for an ignored condition that no lost update explains
     earlier_error: str = ""  # the node's error as releases before 1.0 wrote it in `rule` or `part`, if that differs
     # From the operation that the response contradicts, to the first response that did. It is None if unknown, or if no
     # rollback of the store can explain the anomaly.

@@ -13,6 +13,7 @@ from splitbrain.harness.analysis.consistency import check_workload_history
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.failure import find_group_signature
 from splitbrain.harness.diagnosis.findings import sort_root_causes_first
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -308,5 +309,6 @@ def test_wrong_cas_before_any_fault_is_not_blamed_on_a_later_crash(rest: str, *,
     if are_concurrent:
         history[3:5] = {**history[4], "i": 3, "t": history[3]["t"]}, {**history[3], "i": 4, "t": history[4]["t"]}
     seconds = analyze_with_crash(history, history[-4]["t"] / SECOND - 0.1)
-    assert seconds.pop("lost-update/after-crash") > 5
-    assert 3.5 in seconds.values()
+    early_groups = {find_group_signature(signature, seconds) for signature in seconds if seconds[signature] == 3.5}
+    assert early_groups
+    assert "lost-update/after-crash" in seconds.keys() - early_groups
