@@ -96,7 +96,7 @@ def _describe_unpromised_survival(log: RunLog) -> Iterator[str]:
         yield f"not tested: the loss of unsynced data, since no power cut met any; {ADVICE_LONGER_RUN}"
 
 
-def make_notes_about_disk_model(log: RunLog, violations: Sequence[Finding] = ()) -> list[Finding]:
+def make_notes_about_disk_model(log: RunLog, violations: Sequence[Finding]) -> list[Finding]:
     """Returns the notes for a violation that may not occur on ext4, or without the interception."""
     lines = []
     damaged = [item for first in sort_root_causes_first(violations)[:1] for item in _iter_harsh_losses(log, first)]

@@ -6,7 +6,6 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.faults.recording.recorded_fault import FaultPhaseRecord, RecordedFault  # noqa: F401
 from splitbrain.workloads.generator import READS
 
 COMPLETION_TYPES = ("ok", "fail", "info")

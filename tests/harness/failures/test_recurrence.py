@@ -21,11 +21,12 @@ from splitbrain.harness.failures.shrink.real_passes import remove_nodes_and_clie
 from splitbrain.harness.failures.stand_ins import has_stand_ins
 from splitbrain.harness.failures.suspect_faults import has_failed_before_any_fault, rank_suspect_episodes
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.faults.scheduling.rounds import LeaderExchange
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.incident import Incident, Symptom
-from splitbrain.harness.reports.records import RecordedEvent, RecordedFault
+from splitbrain.harness.reports.records import RecordedEvent
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.simenv.environment_parameters import Conditions
