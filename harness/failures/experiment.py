@@ -169,7 +169,7 @@ def _find_subject(run: RunFiles, results_folder: Path) -> _Subject | None:
     observation = msgspec.convert(run.metadata.get("observation"), Observation | None)
     if not (run.operations and violation and observation):
         return None
-    setups = TrialSetups(run)
+    setups = TrialSetups(run, violation)
     overhead_seconds = run.metadata.get("wall_seconds", 0) - setups.plan.seconds
     overhead_seconds = min(MAX_OVERHEAD_SECONDS, max(MIN_OVERHEAD_SECONDS, overhead_seconds))
     plan = replace(setups.plan, out=str(results_folder))

@@ -170,7 +170,7 @@ class TrialPlanner:
             return [smallest[: max(1, len(smallest) // 2)]]
         requests = [each for each in candidates if each.condition.kind == ConditionKind.REQUEST]
         most_suspected = max((each.suspected for each in requests), default=0)
-        suspects = [each for each in requests if each.suspected == most_suspected and 2 * each.suspected > each.failed]
+        suspects = [each for each in requests if each.suspected == most_suspected and each.is_suspect]
         settings = [each for each in candidates if each.condition.kind == ConditionKind.SETTING]
         return list(filter(None, (suspects, settings, [each for each in requests if each not in suspects])))
 

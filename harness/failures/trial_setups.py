@@ -14,6 +14,9 @@ from msgspec.structs import replace
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ANY_FAULT, KILL, POWER
+from splitbrain.harness.diagnosis.failure import identify
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
@@ -44,11 +47,12 @@ TARGET_PARAMETERS = ("order", ROLE_PARAMETER, FORMER_LEADER_PARAMETER, EPISODE_P
 
 
 class TrialSetups:
-    def __init__(self, run: RunFiles) -> None:
+    def __init__(self, run: RunFiles, violation: Finding) -> None:
         scenario = load_run_or_scenario_to_replay(run.folder.parent, str(run.folder)).scenario
         self.plan = scenario.plan
         self.has_failed_before_any_fault = has_failed_before_any_fault(run)
-        self._scenario = _drop_unrelated_timers(focus_load_on_incident(scenario, run), run)
+        self._scenario = _drop_unrelated_workloads(focus_load_on_incident(scenario, run), violation)
+        self._violation = violation
         self._episodes = [] if self.has_failed_before_any_fault else rank_suspect_episodes(scenario, run)
         self._recorded_faults = run.faults
         self._steps = list_fault_steps(run)
@@ -67,9 +71,14 @@ class TrialSetups:
         plain = [fault for fault in self._list_plain_faults() if fault.family == POWER or not needs_power_cut]
         starts = [self._fit((fault,), short) for fault in plain]
         starts += [self._fit(faults, long) for faults in _list_suspect_combinations(self._episodes)]
+        # Repeated faults hasten a failure. Without them, it takes about as long as it did in the failed run.
+        usual = max(short, min(self.plan.seconds, LONG_SECONDS * scale, 2 * (self._violation.at_ns or 0) / SECOND))
+        without_faults = self._fit((), max(usual, long))
         if not starts:
-            return [self._fit((), short), self._fit((), long)]
-        return [*starts, self._fit((), long)] if suspects_faults else [self._fit((), long), *starts]
+            return [self._fit((), usual), without_faults]
+        if suspects_faults and not _is_about_request(self._violation, self.plan):
+            return [*starts, without_faults]
+        return [without_faults, *starts]
 
     def soften(self, setup: Setup, condition: str) -> Setup | None:
         """Returns the setup without `power`, `kill` or `any` fault, or None if that cannot be done."""
@@ -119,14 +128,23 @@ class TrialSetups:
             yield _build_plain_fault(suspect, POWER, nodes, self.plan)
 
 
-def _drop_unrelated_timers(scenario: Scenario, run: RunFiles) -> Scenario:
-    """Waiting for the last leases to expire would take longer than a short run's load."""
+def _drop_unrelated_workloads(scenario: Scenario, violation: Finding) -> Scenario:
+    """Drops those with timers, because waiting for the last leases would take longer than a short run's load.
+
+    If the anomaly is about one kind of request, its workload gets the whole load. Other anomalies may show in any
+    workload, and a request would seem needed only because the alternatives are gone.
+    """
     plan = scenario.plan
-    violated = {finding.subject for finding in run.findings if finding.is_violation}
-    if "workloads" in plan.explicit_fields or not violated.issubset(plan.workloads):
+    if "workloads" in plan.explicit_fields or violation.subject not in plan.workloads:
         return scenario
-    workloads = tuple(name for name in plan.workloads if name in violated or not WORKLOADS[name].timer_seconds)
-    return replace_scenario_fields(scenario, workloads=workloads)
+    if _is_about_request(violation, plan):
+        return replace_scenario_fields(scenario, workloads=(violation.subject,))
+    workloads = (name for name in plan.workloads if name == violation.subject or not WORKLOADS[name].timer_seconds)
+    return replace_scenario_fields(scenario, workloads=tuple(workloads))
+
+
+def _is_about_request(violation: Finding, plan: Plan) -> bool:
+    return parse_signature(identify(violation).signature).detail in plan.list_request_kinds()
 
 
 def _list_suspect_combinations(episodes: Sequence[Episode]) -> list[Episode]:

@@ -220,6 +220,23 @@ def test_needed_kind_of_request_is_found_among_a_hundred(store, suspects, max_ru
     assert len(store.scenarios) <= max_runs
 
 
+@pytest.mark.parametrize(
+    "detail, given, workloads",
+    [
+        ("/scan", (), ("ordered",)),
+        ("", (), ("ordered", "append")),
+        ("/scan", ("workloads",), ("ordered", "append", "lease")),
+    ],
+)
+def test_unrelated_workloads_are_dropped_unless_the_user_named_them(store, monkeypatch, detail, given, workloads):
+    store.fail_after((KILL,), system="etcd", workloads=("ordered", "append", "lease"), explicit_fields=given)
+    monkeypatch.setattr(trial_setups, "identify", lambda _: Failure(f"wrong-entry{detail}"))
+    setups = trial_setups.TrialSetups(read_run(store.folder), replace(store.failure[0], subject="ordered"))
+    first, *_ = setups.list_starts(5, suspects_faults=True, needs_power_cut=False)
+    assert setups.build_scenario(first).plan.workloads == workloads
+    assert bool(first.faults) != bool(detail)
+
+
 def test_two_needed_kinds_of_request_are_both_found(store):
     store.fail_after(suspects=KINDS[7:8], adapter_requests=KINDS[:10])
     assert store.experiment(store.needing(KINDS[2], KINDS[7])).needs.requests == (KINDS[2], KINDS[7])
