@@ -66,10 +66,13 @@ class _Observer:
 
     def observe(self) -> Observation:
         log, analysis = self._log, self._analysis
+        reported = compute_violation_signatures(analysis.findings)
         findings: dict[str, list[Finding]] = {}
         for finding in (*self._violations, *analysis.symptoms):
-            findings.setdefault(compute_finding_signature(finding), []).append(finding)
-        reported = compute_violation_signatures(analysis.findings)
+            signature = compute_finding_signature(finding)
+            # An earlier effect of another bug would refute the conditions of this one.
+            if signature not in reported or finding.explained_by in {"", signature}:
+                findings.setdefault(signature, []).append(finding)
         sightings = []
         for signature, own_findings in findings.items():
             first = min(own_findings, key=_get_time_ns)
@@ -116,10 +119,18 @@ class _Observer:
     def _list_suspects(self, finding: Finding) -> Iterator[Condition]:
         for step in list_suspect_steps(self._run, finding, self._steps)[:MAX_SUSPECT_STEPS]:
             yield from self._list_step_conditions(step)
+        yield from (Condition(ConditionKind.REQUEST, kind) for kind in self._list_suspect_requests(finding))
+
+    def _list_suspect_requests(self, finding: Finding) -> set[str]:
+        """A kind that a violation is named after may also have done the damage that later ones show."""
         optional = set(list_optional_requests(self._log.plan))
-        for index in {*finding.proof[-1:], finding.update_index}:
-            if index is not None and (request := self._requests.get(index)):
-                yield from (Condition(ConditionKind.REQUEST, kind) for kind in request.kinds & optional)
+        if finding.part in optional:
+            return {finding.part}
+        kinds = {other.part for other in self._violations if _get_time_ns(other) <= _get_time_ns(finding)}
+        for index in (*finding.proof[-1:], finding.update_index):
+            if index is not None and index in self._requests:
+                kinds |= self._requests[index].kinds
+        return kinds & optional
 
     def _list_step_conditions(self, step: FaultStep) -> list[Condition]:
         fault = self._log.fault_by_id(step.fault_id)

@@ -36,7 +36,7 @@ def make_log(folder):
     return log
 
 
-@pytest.mark.parametrize("first_kill_seconds, expected", [(2.0, "kill-0"), (0.1, None), (9.0, None)])
+@pytest.mark.parametrize("first_kill_seconds, expected", [(2.0, "kill-0"), (-1.0, None), (9.0, None)])
 def test_only_a_fault_between_the_update_and_the_wrong_response_is_blamed(tmp_path, first_kill_seconds, expected):
     kills = [("kill", "kill", {"nodes": ["n1"]}, start, start + 0.5) for start in (first_kill_seconds, 28.0)]
     write_black_box_run(tmp_path, LOST_TRANSACTION, faults=kills, model="list-append", key="txn")
