@@ -33,7 +33,7 @@ class ExcusedCrash(msgspec.Struct, frozen=True):
 
     @property
     def identity(self) -> tuple[str, str]:
-        """Tells crashes apart. Different aborts can share a signature, such as `exit/signal 6`."""
+        """Tells crashes apart. Aborts whose cause is uncertain share a signature, such as `exit/signal 6`."""
         has_own_message = self.kind in {CrashKind.ASSERTION, CrashKind.ABORT}
         return self.signature, error_signature(self.message) if has_own_message else ""
 

@@ -30,6 +30,7 @@ from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
 from splitbrain.harness.diagnosis.error_signature import compute_error_signatures
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.nodes.log_scanner import ANSI_COLOUR_CODE
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
@@ -143,7 +144,7 @@ def _check_missing_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
 
 def _finding_with_logged_error(log: RunLog, node: str, error: str, *, is_proved: bool) -> Finding:
     """Returns a finding for a node that is running but unresponsive, with the likely cause quoted from its log."""
-    evidence = f"{node} runs, but does not serve\nits first error: {error}"
+    evidence = f"{node} runs, but does not serve\nits first error: {ANSI_COLOUR_CODE.sub('', error)}"
     if not is_proved:
         return Finding(Outcome.INCONCLUSIVE, Check.UNRESPONSIVE_NODE, node=node, evidence=evidence)
     evidence += f"\n{_describe_missing_reads(log)}"

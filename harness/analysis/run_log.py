@@ -173,6 +173,7 @@ class RunLog(msgspec.Struct):
 
     exits: dict[str, list[NodeExit]] = {}  # by node; without the excused ones that a fault or a removal deals with
     abandoned_nodes: dict[str, int] = {}  # when each was abandoned; see `failed_starts.py`
+    load_end_ns: int | None = None  # None if the run broke off before
 
     @property
     def capabilities(self) -> ClusterCapabilities:

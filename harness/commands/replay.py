@@ -85,7 +85,7 @@ def replay_saved_run(
         str | None,
         typer.Option(
             metavar="DURATION",
-            help="On real nodes, repeat the suspect faults until the same failure is back. No run starts after this"
+            help="On real nodes, repeat the suspect faults until the same failure is back, for about this"
             " time, such as 90 (seconds) or 2m.",
             show_default=False,
         ),

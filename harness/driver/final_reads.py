@@ -22,7 +22,7 @@ from splitbrain.workloads.generator import Op
 from splitbrain.workloads.load import Invocation
 
 CONVERGED_AFTER_NS = SECOND  # How long read results must stay unchanged before the nodes count as converged.
-REPLICA_CONFIRMATION_NS = 5 * SECOND
+REPLICA_CONFIRMATION_NS = 2 * SECOND
 REPLICA_POLL_INTERVAL_NS = 500 * MILLISECOND
 
 

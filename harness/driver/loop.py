@@ -198,6 +198,7 @@ def run_all_test_phases(loop: LoopState) -> None:
         run_load(loop, until_ns=loop.end_ns)
         run_load_until_fault_finishes(loop)
         extend_run_if_coverage_too_low(loop)
+        loop.log.load_end_ns = loop.elapsed_ns()
         heal_all_faults(loop)
         if loop.log.stopped_at_violation:
             _begin_final_phase(loop)

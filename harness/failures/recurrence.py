@@ -9,6 +9,7 @@ and the next suspect.
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -45,7 +46,7 @@ from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult
-from splitbrain.harness.runner.series import open_series
+from splitbrain.harness.runner.series import RunSeries, open_series
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
@@ -60,6 +61,8 @@ MANY_SUSPECTS = 9
 ANOMALIES_OF_ANY_WORKLOAD = frozenset({rules.LOST, *rules.GENERAL}) - {rules.STALE}
 MAX_NAMED_FAULTS = 3
 MAX_ERRORS_IN_A_ROW = 3
+MIN_OVERHEAD_SECONDS = 3.0  # for the start, the recovery and the checks of a run
+MAX_SKIPPED_ATTEMPTS = 8  # more than a series has
 
 
 class Attempt(msgspec.Struct, frozen=True):
@@ -149,7 +152,7 @@ def replay_until_failure_recurs(
     progress: ProgressReporter,
     argv: list[str],
 ) -> Recurrence:
-    """Makes attempts until one shows the same failure. The last one may end after the budget.
+    """Makes attempts until one shows the same failure. The first one starts even if it cannot fit the budget.
 
     A scenario file or a simulated run has no suspects, and is repeated as it is.
     """
@@ -176,12 +179,34 @@ def replay_until_failure_recurs(
         return result
 
     with open_series(budget_seconds, keep_interrupted=True) as series:
-        for _ in series.run_each(scenarios, run_attempt):
+        for _ in series.run_each(fit_to_budget(scenarios, series), run_attempt):
             last_outcomes = [earlier.outcome for earlier in series.results[-MAX_ERRORS_IN_A_ROW:]]
             if attempts[-1].same or last_outcomes.count(Outcome.INFRASTRUCTURE) == MAX_ERRORS_IN_A_ROW:
                 break
     statistics = compute_replay_statistics(cluster, recorded, series.results, schedule)
     return Recurrence(attempts, statistics, series.elapsed_seconds)
+
+
+def fit_to_budget(scenarios: Iterator[Scenario], series: RunSeries) -> Iterator[Scenario]:
+    """Shortens or skips the attempts that would outlast the budget, if their overhead is the largest so far."""
+    overhead_seconds, skipped_count = MIN_OVERHEAD_SECONDS, 0
+    for planned in scenarios:
+        start_seconds = series.elapsed_seconds
+        spare_seconds = math.floor(series.budget_seconds - start_seconds - overhead_seconds)
+        scenario = planned
+        if (
+            planned.plan.seconds > spare_seconds
+            and planned.operations is None
+            and (planned.round_ns or not planned.faults)
+        ):
+            scenario = build_repeating_scenario(planned, [planned.faults], spare_seconds)
+        if series.results and scenario.plan.seconds > spare_seconds:
+            skipped_count += 1
+            if skipped_count == MAX_SKIPPED_ATTEMPTS:
+                return
+            continue
+        yield scenario
+        overhead_seconds = max(overhead_seconds, series.elapsed_seconds - start_seconds - scenario.plan.seconds)
 
 
 def _describe_faults(scenario: Scenario) -> str:

@@ -86,8 +86,8 @@ def classify_logged_error(error: LogError) -> CrashKind:
 
 def _find_crash_report(fields: Mapping[str, Any]) -> str | None:
     """Returns the line with which the runtime or the store's crash handler has reported an exit."""
-    error: str = fields.get("first_error", "")
-    return error if CRASH_LINE.search(error) else fields.get("handler_report")
+    errors: list[str] = [fields.get("first_error", ""), (fields.get("cause") or {}).get("message", "")]
+    return next(filter(CRASH_LINE.search, errors), fields.get("handler_report"))
 
 
 def get_exit_cause(fields: Mapping[str, Any]) -> ExitCause | None:

@@ -153,7 +153,16 @@ class NodeOutput:
 
 def mask_exit_details(details: Mapping[str, Any]) -> dict[str, Any]:
     """`exit_details` keeps secrets, since exits are judged by it. This returns a copy to show or store."""
-    return {key: mask_secrets_in_data(value) if key in QUOTING_DETAILS else value for key, value in details.items()}
+    return {
+        key: mask_secrets_in_data(_strip_colours(value)) if key in QUOTING_DETAILS else value
+        for key, value in details.items()
+    }
+
+
+def _strip_colours(value: object) -> object:
+    if isinstance(value, list):
+        return list(map(_strip_colours, value))
+    return ANSI_COLOUR_CODE.sub("", value) if isinstance(value, str) else value
 
 
 def summarize_node_output(details: Mapping[str, Any], separator: str = "; ") -> str | None:
@@ -165,9 +174,8 @@ def summarize_node_output(details: Mapping[str, Any], separator: str = "; ") -> 
     cause = get_exit_cause(details)
     if cause and (cause.source is Source.CRASH_REPORT or cause.sequel):
         return f"its first error: {cause.quote}"
-    plain_lines = (ANSI_COLOUR_CODE.sub("", line) for line in details.get("last_lines", ()))
-    last_lines = [JSON_STACK_TRACE.sub("", line)[:MAX_LINE_LENGTH] for line in plain_lines]
-    error = ANSI_COLOUR_CODE.sub("", details.get("first_error", "")) or None
+    last_lines = [JSON_STACK_TRACE.sub("", line)[:MAX_LINE_LENGTH] for line in details.get("last_lines", ())]
+    error = details.get("first_error")
     if cause and cause.quote != error and cause.quote not in map(shorten_for_quoting, last_lines[-1:]):
         return f"its last words: {cause.quote}"
     if error is None and not last_lines:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import NamedTuple
 
 import msgspec
@@ -22,6 +23,8 @@ from splitbrain.harness.search.allowed_faults import format_fault_type_and_varia
 from splitbrain.harness.search.history import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
 from splitbrain.harness.search.request_coverage import count_request_tries, list_suspect_requests
 from splitbrain.harness.util.units import SECOND
+
+MAX_FAILOVER_NS = 10 * SECOND  # times the store's `time_scale`
 
 
 class SuspectFault(NamedTuple):
@@ -43,10 +46,9 @@ def summarize_faults_tried_in_run(
     is_checked = log.completed or analysis.outcome == Outcome.VIOLATION
     attempts = list(_list_fault_attempts(log, suspect.fault if suspect else None, is_checked=is_checked))
     effective_ids = {step.fault for step in log.fault_steps if step.phase == FaultPhase.TOOK_EFFECT}
-    last_response_ns = log.completions[-1][0] if log.completions else 0
     totals = SearchTotals(
         runs=1,
-        seconds=round(min(last_response_ns, log.plan.end_ns + log.extended_ns) / SECOND, 3),
+        seconds=round(measure_load_ns(log) / SECOND, 3),
         faults=len(effective_ids) if is_checked else 0,
         elections=sum(at_ns > 0 for at_ns, _, _ in log.elections),
         restarts=log.restarts,
@@ -77,6 +79,16 @@ def summarize_faults_tried_in_run(
         request_tries=count_request_tries(log.history) if is_checked else {},
         suspect_requests=list_suspect_requests(log.plan, log.history, wrong_operations),
     )
+
+
+def measure_load_ns(log: RunLog) -> int:
+    """Returns the time under load: up to the last success, and without the outages that no failover explains."""
+    end_ns = log.plan.end_ns + log.extended_ns
+    if log.load_end_ns is not None:
+        end_ns = min(end_ns, log.load_end_ns)
+    successes_ns = [0, *(min(at_ns, end_ns) for at_ns, _, _, result in log.completions if result == "ok")]
+    max_gap_ns = MAX_FAILOVER_NS * max(1.0, log.plan.time_scale)
+    return sum(later - earlier for earlier, later in pairwise(successes_ns) if later - earlier <= max_gap_ns)
 
 
 def _list_damaged_files(log: RunLog) -> list[DamagedFile]:

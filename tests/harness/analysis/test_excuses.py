@@ -101,6 +101,7 @@ def test_table_on_real_nodes(tmp_path, splitbrain, fault, death, node, expected)
         ("FATAL: clock offset invariant violated\n", 1, "deliberate exit"),
         (NIL, 2, "memory error"),
         (PANIC, 2, "abort"),
+        (f"\x1b[31m{PANIC}", 2, "abort"),
         ("", 134, "abort"),
     ],
     ids=lambda value: str(value)[:20],
