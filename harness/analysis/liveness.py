@@ -136,7 +136,8 @@ def _check_missing_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
     if (culprit := find_error_of_unresponsive_node(log)) is not None:
         return [_finding_with_logged_error(log, *culprit, is_proved=is_proved)]
     if is_proved:
-        return [Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", evidence=_describe_missing_reads(log))]
+        node = "" if log.unread_keys else min(unresponsive - exited_nodes - corrupted)
+        return [Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", node=node, evidence=_describe_missing_reads(log))]
     # The reads at the end of the run have failed, but the store is not provably to blame. So report no violation. The
     # run still cannot pass without those reads, and will end as inconclusive.
     return []
