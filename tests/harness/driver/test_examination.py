@@ -209,7 +209,7 @@ def test_replica_that_is_always_a_little_behind_serves_stale_reads(lag_seconds: 
     assert {finding.rule for finding in analyze_run(log).findings if finding.is_violation} == {"stale-read"}
 
 
-@pytest.mark.parametrize("until_seconds, waited_seconds", [(math.inf, 5), (8, PLAN.recovery_seconds)])
+@pytest.mark.parametrize("until_seconds, waited_seconds", [(math.inf, 2), (8, PLAN.recovery_seconds)])
 def test_replicas_get_their_time_to_catch_up_only_once(until_seconds: float, waited_seconds: float) -> None:
     log = run_store(lag_at_n1(until_seconds), stops=False, read_replica=lambda node: {"r0": node == "n1"})
     assert log.findings[-1].evidence.endswith(f"did not change for {waited_seconds:.0f} s")
