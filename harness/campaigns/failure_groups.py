@@ -103,7 +103,8 @@ class GroupSummary(msgspec.Struct, frozen=True):
 
     @property
     def remarks(self) -> list[str]:
-        return [*self.differences, *self.evidence, *(f"warning: {warning}" for warning in self.warnings)]
+        evidence = [line for line in self.evidence if line not in self.cause]
+        return [*self.differences, *evidence, *(f"warning: {warning}" for warning in self.warnings)]
 
     @property
     def title(self) -> str:

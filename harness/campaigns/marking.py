@@ -25,9 +25,14 @@ class Marker:
     def __init__(self, known: Sequence[KnownFailure], nights: Sequence[TargetObservations], note: str = "") -> None:
         self.entries = dict(enumerate(known))  # by their position in the file
         self.marked: set[int] = set()
+        self._original_entries = dict(self.entries)
         self._next_position = len(known)
         self._nights = nights
         self._note = note
+
+    @property
+    def has_changes(self) -> bool:
+        return self.entries != self._original_entries
 
     def mark_group(self, group: GroupSummary, status: TriageStatus, *, is_named: bool) -> None:
         """`is_named` says that the user gave the group's id, which alone may limit an unconditional entry."""
@@ -139,7 +144,9 @@ def _make_entry(
 
 
 def _limit_to_fixed_settings(entry: KnownFailure, sightings: Sequence[TargetSighting]) -> KnownFailure:
-    fixed = reduce(ConditionSet.widen, (ConditionSet(sighting.target.settings) for sighting in sightings))
+    fixed = ConditionSet(tuple(sorted({setting for sighting in sightings for setting in sighting.target.settings})))
+    for sighting in sightings:  # A setting goes if a run that left it open failed with yet another value.
+        fixed = ConditionSet.of(set(fixed) - set(fixed.find_unmet(sighting.failure.conditions)))
     seen_with = reduce(ConditionSet.widen, (sighting.failure.conditions for sighting in sightings))
     return replace(entry, evidence=(NO_EVIDENCE,)).with_conditions(fixed, seen_with)
 

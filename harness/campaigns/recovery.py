@@ -33,8 +33,9 @@ from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.run_loader import list_elections, read_run
+from splitbrain.harness.reports.run_loader import RunFiles, list_elections, read_run
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
+from splitbrain.harness.runner.observer import observe_run
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.util.progress import ProgressReporter
 
@@ -148,7 +149,8 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
     """Checks the history of a run that was killed before its analysis. Returns a result only for a violation."""
     progress.print_message(f"{folder.name} was interrupted before it was evaluated: checking its history so far")
     try:
-        log = _rebuild_run_log(folder, stored.plan)
+        run = read_run(folder)
+        log = _rebuild_run_log(run, stored.plan)
     except msgspec.DecodeError as error:
         progress.print_message(f"its history is damaged ({error}): running it again")
         return None
@@ -158,8 +160,13 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
     # Drop the findings that say that too few operations or faults happened. That is to be expected in a run that was
     # killed early.
     findings = [finding for finding in analysis.findings if finding.check != Check.PASS_CRITERION]
+    observation = None
+    if stored.plan.cluster != "sim":
+        settings = run.metadata.get("build", {}).get("settings", {})
+        observation, _ = observe_run(folder, replace(log, interrupted=True), analysis, settings)
     return replace(
         stored,
+        observation=observation,
         outcome=analysis.outcome,
         explanation=analysis.explanation,
         findings=findings,
@@ -168,9 +175,9 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
     ).to_run_result(folder)
 
 
-def _rebuild_run_log(folder: Path, plan: Plan) -> RunLog:
+def _rebuild_run_log(run: RunFiles, plan: Plan) -> RunLog:
+    folder = run.folder
     history = read_json_lines(folder / "history.jsonl")
-    run = read_run(folder)
     faults: tuple[Fault, ...] = ()
     if (schedule_file := folder / "schedule.json").exists():
         faults = msgspec.json.decode(schedule_file.read_bytes(), type=tuple[Fault, ...])

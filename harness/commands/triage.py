@@ -25,6 +25,7 @@ from splitbrain.harness.campaigns.failure_groups import (
     read_campaign_summary,
 )
 from splitbrain.harness.campaigns.known_failures import (
+    NO_EVIDENCE,
     KnownFailure,
     TriageStatus,
     add_current_signatures,
@@ -96,7 +97,7 @@ def list_or_mark_campaign_failures(
     if note and known_ is None and fixed is None:
         raise UsageError("--note needs a mark: add --known ID or --fixed ID")
     _mark_groups(marker, summary.groups, known_, fixed)
-    if marker.marked:
+    if marker.has_changes:
         write_known_failures(known_file, [marker.entries.get(index) for index in range(max(marker.entries) + 1)])
     known = list(marker.entries.values())
     for warning in (*find_typos_in_signatures(known), *find_typos_in_conditions(known, nights)):
@@ -113,8 +114,10 @@ def list_or_mark_campaign_failures(
     for line in mark_lines:
         print_plain(line)
     new_groups = [group for group in groups if group.status == GroupStatus.NEW]
-    if marker.marked:
+    if marker.has_changes:
         print_plain(f"{format_count(len(marker.marked), 'mark')} written to {known_file}: commit it")
+    elif marker.marked:
+        print_plain(f"{known_file} has these marks already, and is unchanged")
     elif new_groups:
         print_lines_with_label("mark them", f"{PROGRAM} triage {relative_to_cwd(folder)} --known {new_groups[0].id}")
 
@@ -206,6 +209,8 @@ def _describe_marks(marker: Marker, nights: Sequence[TargetObservations]) -> Ite
         elif entry.awaits_evidence:
             yield "  it stays broad, and can hide another bug: too few runs show which faults or requests it needs"
             yield '  mark it again after more nights, best with faults = ["chaos"], or add conditions to its entry'
+        elif NO_EVIDENCE in entry.evidence and not (entry.requests or entry.faults):
+            yield "  it stays broad: to limit it further, add conditions to its entry"
 
 
 def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:

@@ -12,6 +12,7 @@ from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
+from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
 from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.campaigns.recovery import recover_runs_missing_from_journal
 from splitbrain.harness.cluster import Fault
@@ -42,7 +43,7 @@ def interrupt_campaign_at_seed_2(out: Path) -> CampaignReport:
 
 def write_history_with_violation(folder: Path) -> None:
     """Writes a history in which a read returns a value that was never written, followed by an incomplete line."""
-    read = {"workload": "register", "process": 0, "f": "read", "key": "r1", "value": None}
+    read = {"workload": "register", "op": "a", "process": 0, "f": "read", "key": "r1", "value": None}
     events = [{**read, "type": "invoke"}, {**read, "type": "ok", "value": 7}]
     lines = [msgspec.json.encode({**event, "i": index, "t": index}) for index, event in enumerate(events)]
     (folder / "history.jsonl").write_bytes(b"\n".join([*lines, b'{"i":2,"t']))
@@ -94,6 +95,10 @@ def test_violation_in_the_history_of_a_crashed_run_is_not_retried_away(tmp_path:
     runner = FakeRunner(crash_after_writing_history)
     report = run_fake_campaign(tmp_path, runner, replace(SMALL_CAMPAIGN, retries=2))
     assert (report.ended, report.outcome, len(runner.runs)) == (True, Outcome.VIOLATION, 4)
+
+    # Its conditions are recovered too, or no mark with conditions would cover it.
+    write_known_failures(tmp_path / "known.toml", [KnownFailure(report.groups[0].signatures[0], requests=("read",))])
+    assert run_fake_campaign(tmp_path, runner).outcome == Outcome.PASS
 
 
 @pytest.mark.parametrize("was_analyzed", [True, False], ids=["analyzed", "not analyzed"])

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns import jobs
@@ -28,7 +29,7 @@ from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, identify
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
-from splitbrain.harness.reports.causes.experiment import FAILED_BEFORE_ANY_FAULT
+from splitbrain.harness.reports.causes.experiment import Conclusion, Experiment, Trial
 from splitbrain.harness.util.stats import wilson_interval
 from tests.support.harness.fake_campaign import STALE_FOLLOWER_READ, FakeRunner, run_fake_campaign
 
@@ -130,7 +131,7 @@ def test_experiment_that_shows_the_anomaly_outside_the_mark_fails_the_night(tmp_
     failure = see(fault="kill").failure
     trial = Observation("trial", failure.conditions, (Sighting(failure),))
     report.results.add_experiment(
-        report.groups[0].best_bucket.example, replace(FAILED_BEFORE_ANY_FAULT, observations=(trial,))
+        report.groups[0].best_bucket.example, Experiment(Conclusion.UNDECIDED, "", Trial(), (), observations=(trial,))
     )
     report.results.apply_marks(report.known)
     assert report.outcome == "violation"
@@ -161,6 +162,12 @@ def test_mark_holds_the_fixed_settings_as_alternatives():
     known = mark([], see(LOST, "sync=no"))
     assert see(LOST, "sync=yes").describe_difference(known) == "known only with sync=no; this run had sync=yes"
     assert [entry.settings for entry in mark(known, see(LOST, "sync=yes"))] == [("sync=no", "sync=yes")]
+
+
+@pytest.mark.parametrize("varied, expected", [("sync=no", ("sync=no",)), ("sync=yes", ())])
+def test_fixed_setting_stays_unless_a_run_that_varied_it_refutes_it(varied, expected):
+    sighting = Target("current").make_sighting(LOST, ConditionSet((varied,)))
+    assert mark([], see(LOST, "sync=no"), sighting)[0].settings == expected
 
 
 def test_mark_holds_no_secret():
