@@ -19,12 +19,13 @@ from random import Random
 from benchmarks.figures import ROOT, Figure, format_heading, format_table, scratch_folder
 from splitbrain.harness.adapters.builtin.builds import list_commits_changing_raftnode
 from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_function_to_replay_run_on_commit
+from splitbrain.harness.campaigns.bisected_failure import BisectedFailure
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, encode_scenario, generate_scenario
-from splitbrain.harness.failures.replay import ReplayStatistics
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_run_or_scenario_to_replay
 from splitbrain.harness.failures.shrink.simulated import check_reproduction_per_timing_seed
+from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 
@@ -51,7 +52,7 @@ def main() -> None:
         replayer = make_function_to_replay_run_on_commit(source, "sim", folder, SilentProgress())
         should_stop = threading.Event()
 
-        def replay(commit: str, first_salt: int, times: int) -> ReplayStatistics:
+        def replay(commit: str, first_salt: int, times: int) -> list[RunResult]:
             # Only the main thread receives Ctrl-C, so pass it on to the searches that are still running.
             if should_stop.is_set():
                 raise KeyboardInterrupt
@@ -60,7 +61,9 @@ def main() -> None:
         def run_trial(number: int) -> tuple[BisectResult, str]:
             commits, first_bad = create_commit_history(Random(number))
             candidates = list_commits_changing_raftnode(commits[0], commits[-1])
-            return bisect_commits(commits[0], candidates, "sim", replay, 0.01, SilentProgress()), commits[first_bad]
+            target = BisectedFailure.of(source.scenario, "sim")
+            result = bisect_commits(commits[0], candidates, "sim", replay, target, 0.01, SilentProgress())
+            return result, commits[first_bad]
 
         with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:  # Threads suffice: the runs are subprocesses.
             try:

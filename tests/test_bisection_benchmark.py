@@ -3,6 +3,7 @@
 import sys
 import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -30,7 +31,8 @@ def test_ctrl_c_stops_a_search_that_is_running_in_a_thread(monkeypatch):
             was_stopped.set()
 
     monkeypatch.setattr(sys, "argv", ["bisection", "--trials", "2"])
-    monkeypatch.setattr(bisection, "find_flaky_scenario", lambda _: (None, 0.3))
+    monkeypatch.setattr(bisection, "find_flaky_scenario", lambda _: (SimpleNamespace(scenario=None), 0.3))
+    monkeypatch.setattr(bisection.BisectedFailure, "of", lambda *_: None)
     monkeypatch.setattr(bisection, "Random", lambda number: number)
     monkeypatch.setattr(bisection, "create_commit_history", lambda number: ([f"trial-{number}", "bad"], 1))
     monkeypatch.setattr(bisection, "list_commits_changing_raftnode", lambda *_: [])

@@ -13,9 +13,11 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.campaigns.bayesian_bisect import CommitPosterior
+from splitbrain.harness.campaigns.bisected_failure import BisectedFailure
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.failures.replay import ReplayStatistics, replay_on_real_cluster, replay_with_varied_timing
+from splitbrain.harness.failures.replay import replay_on_real_cluster, replay_with_varied_timing
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
+from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.text import format_count
@@ -27,7 +29,7 @@ SIMULATED_BATCH_SIZE = 10
 # start until the failure has been reproduced there.
 MAX_BATCHES_UNTIL_FIRST_FAILURE = 60
 
-CommitReplayer = Callable[[str, int, int], ReplayStatistics]
+CommitReplayer = Callable[[str, int, int], list[RunResult]]
 """A function that replays the failing run on a commit. It takes (commit hash, first salt, number of runs).
 
 A salt is an extra random seed that varies a simulated run's timing, but not its operations or faults.
@@ -54,6 +56,7 @@ class BisectResult(msgspec.Struct, frozen=True):
     runs: int
     commits: list[TestedCommit]
     interrupted: bool = False
+    signature: str = ""  # of the failure that was followed
 
 
 def make_function_to_replay_run_on_commit(
@@ -61,11 +64,11 @@ def make_function_to_replay_run_on_commit(
 ) -> CommitReplayer:
     """Returns a function that replays a failing run (`source`) on any commit. The replays skip writing reports."""
 
-    def replay_on_commit(commit: str, first_salt: int, times: int) -> ReplayStatistics:
+    def replay_on_commit(commit: str, first_salt: int, times: int) -> list[RunResult]:
         build = f"git:{commit}"
         if cluster == "sim":
-            return replay_with_varied_timing(source, first_salt, times, out, build, SilentProgress())
-        return replay_on_real_cluster(source, cluster, times, out, build, progress, [], with_reports=False)
+            return replay_with_varied_timing(source, first_salt, times, out, build, SilentProgress()).runs
+        return replay_on_real_cluster(source, cluster, times, out, build, progress, [], with_reports=False).runs
 
     return replay_on_commit
 
@@ -75,6 +78,7 @@ def bisect_commits(
     commits: list[tuple[str, str]],
     cluster: str,
     replay: CommitReplayer,
+    target: BisectedFailure,
     error_probability: float,
     progress: ProgressReporter,
     earlier_recurrence: tuple[int, int] = (0, 0),
@@ -89,7 +93,7 @@ def bisect_commits(
         UsageError: The failure does not occur at the last commit, or it already occurs at `good`.
     """
     batch_size = SIMULATED_BATCH_SIZE if cluster == "sim" else 1
-    search = _BisectSearch([(good, "the good one"), *commits], replay, batch_size, progress)
+    search = _BisectSearch([(good, "the good one"), *commits], replay, target, batch_size, progress)
     interrupted = False
     try:
         search.verify_first_and_last_commit(earlier_recurrence)
@@ -103,10 +107,16 @@ class _BisectSearch:
     """The state of a bisection over a list of commits that starts with the good one and ends with the bad one."""
 
     def __init__(
-        self, commits: list[tuple[str, str]], replay: CommitReplayer, batch_size: int, progress: ProgressReporter
+        self,
+        commits: list[tuple[str, str]],
+        replay: CommitReplayer,
+        target: BisectedFailure,
+        batch_size: int,
+        progress: ProgressReporter,
     ) -> None:
         self._commits = commits
         self._replay = replay
+        self._target = target
         self._batch_size = batch_size
         self._progress = progress
         self._posterior = CommitPosterior(len(commits))
@@ -119,10 +129,19 @@ class _BisectSearch:
         Raises `UsageError` if either commit cannot be tested, or if the failure cannot be reproduced on the bad commit.
         """
         bad_index = len(self._commits) - 1
-        self._test_commit(0)
+        good_runs = self._test_commit(0)
+        bad_runs: list[RunResult] = []
         max_runs = MAX_BATCHES_UNTIL_FIRST_FAILURE * self._batch_size
         while not self._posterior.failures[bad_index] and self._run_count <= max_runs and not self._skip_reasons:
-            self._test_commit(bad_index)
+            bad_runs += self._test_commit(bad_index)
+            is_hopeless = not self._target.is_exact or self._run_count > max_runs or bool(self._skip_reasons)
+            is_missing = is_hopeless and not self._posterior.failures[bad_index]
+            if is_missing and self._target.adopt_related_form(bad_runs, good_runs):
+                self._progress.print_message(f"following the related failure {self._target.failure.signature}")
+                self._skip_reasons.clear()
+                self._posterior = CommitPosterior(len(self._commits))
+                self._posterior.record_runs(bad_index, *self._target.count_runs(bad_runs))
+                earlier_recurrence = (0, 0)
         for index, reason in self._skip_reasons.items():
             role = "bad" if index else "good"
             raise UsageError(f"the {role} revision {self._commits[index][0][:12]} cannot be tested: {reason}")
@@ -142,40 +161,43 @@ class _BisectSearch:
                 break
             self._test_commit(index)
 
-    def _test_commit(self, index: int) -> None:
+    def _test_commit(self, index: int) -> list[RunResult]:
         """Replays a failing run several times on one commit, and records how many replays failed and how many passed.
 
         The commit is marked as untestable in two cases:
 
         - Replaying raises `ClusterError` or `UsageError`.
-        - Every replay is useless: it neither passes nor shows the original failure. At least two replays are tried,
-          because a busy machine may spoil one.
+        - Every replay is useless: it could not run, or another failure ended it or may hide this one. At least two
+          replays are tried, because a busy machine may spoil one.
         """
         commit, title = self._commits[index]
         skip_reason = ""
+        runs: list[RunResult] = []
         for _ in range(0, max(self._batch_size, MIN_RUNS_BEFORE_SKIPPING), self._batch_size):
             first_salt = self._run_count + 1
             self._run_count += self._batch_size
             try:
-                replays = self._replay(commit, first_salt, self._batch_size)
+                runs += self._replay(commit, first_salt, self._batch_size)
             except (ClusterError, UsageError) as error:
                 skip_reason = str(error)
                 break
-            if replays.interrupted:
+            if any(run.is_interrupted for run in runs):
                 # The user pressed Ctrl-C. Runs that were cut short prove nothing about the commit, so none is recorded.
                 raise KeyboardInterrupt
-            if replays.same or replays.passed:
-                self._posterior.record_runs(index, replays.same, replays.passed)
+            failures, passes = self._target.count_runs(runs)
+            if failures or passes:
+                self._posterior.record_runs(index, failures, passes)
                 probability = self._posterior.first_bad_probabilities().max()
                 self._progress.print_message(
-                    f"{commit[:12]} {title}: fails in {replays.same} of {self._batch_size};"
+                    f"{commit[:12]} {title}: fails in {failures} of {self._batch_size};"
                     f" the likeliest commit has a probability of {probability:.0%}"
                 )
-                return
-            skip_reason = replays.runs[0].reasons[0]
+                return runs
+            skip_reason = runs[0].reasons[0]
         self._skip_reasons[index] = skip_reason
         self._posterior.untestable.add(index)
         self._progress.print_message(f"{commit[:12]} {title}: skipped: {skip_reason}")
+        return runs
 
     def build_bisect_result(self, error_probability: float, *, interrupted: bool) -> BisectResult:
         """Summarizes the search so far. Raises `UsageError` if the supposedly good commit turns out to be bad too."""
@@ -190,7 +212,9 @@ class _BisectSearch:
         suspects = [tested[index] for index in self._posterior.find_credible_set(1 - error_probability) if index]
         certainty = sum(suspect.probability for suspect in suspects)
         message = _format_bisect_message(suspects, certainty, interrupted=interrupted)
-        return BisectResult(message, suspects, certainty, self._run_count, tested[1:], interrupted)
+        return BisectResult(
+            message, suspects, certainty, self._run_count, tested[1:], interrupted, self._target.failure.signature
+        )
 
 
 def _format_bisect_message(suspects: list[TestedCommit], certainty: float, *, interrupted: bool) -> str:

@@ -9,6 +9,7 @@ import typer
 
 from splitbrain.harness.adapters.catalog import list_store_commits
 from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_function_to_replay_run_on_commit
+from splitbrain.harness.campaigns.bisected_failure import BisectedFailure
 from splitbrain.harness.commands.terminal_output import (
     EXIT_INTERRUPTED,
     JsonOption,
@@ -69,7 +70,10 @@ def find_first_bad_commit(
     commits = list_store_commits(plan.system, good, bad, make_progress_reporter().print_message)
     if not commits:
         raise UsageError(f"no commit between {good} and {bad} changes the store of {run}")
-    result = bisect_commits(good, commits, cluster, replay, error, make_progress_reporter(), source.scenario.recurrence)
+    target = BisectedFailure.of(source.scenario, cluster)
+    result = bisect_commits(
+        good, commits, cluster, replay, target, error, make_progress_reporter(), source.scenario.recurrence
+    )
     if json:
         print_json(result)
     else:
@@ -83,3 +87,4 @@ def _print_bisect_result(result: BisectResult) -> None:
     if skipped := sum(bool(commit.skip_reason) for commit in result.commits):
         totals += f", {skipped} of which could not be tested"
     print_plain(totals)
+    print_plain(f"only {result.signature} counted as the failure")

@@ -13,11 +13,13 @@ from rich.table import Column, Table
 from splitbrain.harness.campaigns.compare.comparison_result import METRIC_KEYS, Comparison, format_comparison_table
 from splitbrain.harness.campaigns.compare.paired_runs import (
     DEFAULT_SEEDS,
+    DEFAULT_SPARE_SEEDS,
     DEFAULT_TARGET_DIFFERENCE,
     PERCENT_PATTERN,
     ComparisonSpec,
     compare_builds,
     parse_performance_limits,
+    recognize_settings,
     should_alternate_load_between_builds,
 )
 from splitbrain.harness.commands.run_options import (
@@ -58,12 +60,12 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter
 
-HELP = """Compare two builds of a store under the same load and faults.
+HELP = """Compare two builds or settings of a store under the same load and faults.
 
 Both builds run at the same time, with the same seeds and faults. Before the faults start, their clients take turns. The
 verdict says which build is better, and how small a difference the runs could have detected. A table lists outcomes,
 latencies, throughput, CPU time and more, each with a confidence interval. In 19 of 20 comparisons, all intervals
-contain the true value.
+contain the true value. If both builds fail, a violation that only B has counts once chance is ruled out.
 
 Exit status: 0 B is within every limit and has no new violation, 1 B has a violation that A does not have or is worse
 than --limit allows, 3 undecided or interrupted.
@@ -72,6 +74,7 @@ Examples:
   splitbrain compare current bug:read-without-quorum
   splitbrain compare git:HEAD~20 current --seeds 40 --limit p99=20%
   splitbrain compare git:HEAD~1 current --faults none --see 2% --seeds 60
+  splitbrain compare sync=yes sync=no --system my_store.py --faults power
   splitbrain compare image:store:1.4 image:store:1.5 --cluster docker --json
 """
 
@@ -97,7 +100,7 @@ ComparisonSeedsOption = Annotated[
     str | None,
     typer.Option(
         help="Number of seeds (N means 1..N), or a range A..B. All of them are run, unless --see is given too.",
-        show_default="up to 12",
+        show_default="up to 12, or 40 to decide a violation",
     ),
 ]
 TargetDifferenceOption = Annotated[
@@ -108,8 +111,10 @@ TargetDifferenceOption = Annotated[
 
 def compare_store_builds(
     context: typer.Context,
-    a: Annotated[str, typer.Argument(metavar="A", help="The baseline build, as in `run --build`.")],
-    b: Annotated[str, typer.Argument(metavar="B", help="The build that may be better or worse.")],
+    a: Annotated[
+        str, typer.Argument(metavar="A", help="The baseline build, as in `run --build`, or a setting as NAME=VALUE.")
+    ],
+    b: Annotated[str, typer.Argument(metavar="B", help="The build or value that may be better or worse.")],
     system: SystemOption = DEFAULT_PLAN.system,
     options: SetOption = [],  # noqa: B006
     skip_adapter_check: SkipAdapterCheckOption = False,
@@ -156,8 +161,10 @@ def compare_store_builds(
         limits=parse_performance_limits(limit),
         target_difference=DEFAULT_TARGET_DIFFERENCE if see is None else _parse_target_difference(see),
         stop_early=seeds is None or see is not None or until_clear,
+        spare_seeds=DEFAULT_SPARE_SEEDS if seeds is None else (),
     )
-    comparison = compare_builds(spec, make_progress_reporter())
+    progress = make_progress_reporter()
+    comparison = compare_builds(recognize_settings(spec, progress), progress)
     if json:
         print_json(comparison)
     else:
@@ -194,9 +201,7 @@ def _print_comparison(comparison: Comparison) -> None:
     for row in rows:
         table.add_row(*map(escape, row))
     make_stdout_console().print(table)
-    # The message has the form "headline: detail; detail". On a terminal, each detail gets its own line.
-    headline, _, details = comparison.message.partition(": ")
-    print_verdict(comparison.outcome, headline, filter(None, details.split("; ")))
+    print_verdict(comparison.outcome, comparison.lines[0], comparison.lines[1:])
     if not comparison.same_schedules:
         print_plain("in some pairs the two builds did not get the same faults")
     print_lines_with_label("report", f"{comparison.folder}/compare.html")

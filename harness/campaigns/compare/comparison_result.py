@@ -15,8 +15,9 @@ import msgspec
 
 from splitbrain.harness.campaigns.compare.confidence_intervals import ALPHA, Ratio, estimate_paired_ratio
 from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
-from splitbrain.harness.diagnosis.findings import label_broken_guarantees
-from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.campaigns.compare.violations import BuildFailures, FailureCount
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.templates import render_html_page, render_markdown_document
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value
@@ -29,8 +30,7 @@ MIN_PAIRS = 8
 # The smallest relative standard deviation that the statistics assume for timings on real clusters. Such timings vary by
 # about 2.5 % between runs, so if a few runs agree more closely than that, it is only luck.
 MIN_REAL_CLUSTER_SPREAD = 0.025
-# One build counts as failing more often than the other if Fisher's exact test gives a p-value below this level. The
-# test is done twice: for runs with a violation, and for runs in which the store hardly responded.
+# One build counts as unavailable more often than the other if Fisher's exact test gives a p-value below this level.
 SIGNIFICANCE_LEVEL = 0.01
 # The minimum fraction of a run's operations that must get a response. Below this fraction, the store counts as
 # unavailable in that run, and the run's timings are ignored because they are meaningless.
@@ -41,6 +41,13 @@ MAX_BUILD_NAME_LENGTH = 40
 MIN_PLOT_FACTOR = 1.25
 MAX_PLOT_FACTOR = 10.0
 MAX_PRINTED_DETECTABLE_RATIO = 10.0
+MAX_PRINTED_INTERVAL_FACTOR = 10.0
+BROKEN_GUARANTEE_BY_CHECK = {
+    Check.LIVENESS: "not live",
+    Check.ASSERTION: "own assertion failed",
+    Check.LOG: "error in a log",
+    Check.REPLICAS: "replicas differ",
+}
 
 
 class ComparisonRow(msgspec.Struct, frozen=True):
@@ -65,7 +72,7 @@ class Comparison(msgspec.Struct, frozen=True):
     a: str
     b: str
     seeds: list[int]
-    broken_by_a: list[str]
+    broken_by_a: list[str]  # guarantees, such as "not linearizable"; the verdict goes by `failures`
     broken_by_b: list[str]
     same_schedules: bool
     interrupted: bool
@@ -76,6 +83,8 @@ class Comparison(msgspec.Struct, frozen=True):
     # The operations per second that clients send during the faults. 0 means that the rate is chosen automatically, as a
     # quarter of the throughput that each build reached before the faults.
     rate: float = 0.0
+    failures: list[FailureCount] = []
+    lines: list[str] = []  # the parts of `message`: the headline, and then one fact each
 
 
 class BuildRuns:
@@ -87,11 +96,22 @@ class BuildRuns:
         self.run_count = len(runs)
         violations = [run.record for run in runs if run.record.outcome == Outcome.VIOLATION]
         self.broken_guarantees = sorted(
-            {name for record in violations for name in label_broken_guarantees(record.findings)}
+            {_name_guarantee(each) for record in violations for each in record.findings if each.is_store_failure}
         )
+        self.failures = BuildFailures([run.record for run in runs])
         self.violation_count = len(violations)
         self.conclusive_count = sum(map(is_run_conclusive, runs))
         self.unavailable_count = sum(map(_was_mostly_unavailable, runs))
+
+
+def _name_guarantee(finding: Finding) -> str:
+    if finding.check != Check.HISTORY:
+        return BROKEN_GUARANTEE_BY_CHECK.get(finding.check, "protocol invariant broken")
+    if finding.is_broken_user_invariant:
+        return finding.part
+    if finding.promise in {"linearizable", "eventually consistent"}:
+        return f"not {finding.promise}"
+    return "not as promised"
 
 
 NewSignatureFinder = Callable[[RunResult], Sequence[str]]
@@ -146,21 +166,20 @@ def _was_mostly_unavailable(run: RunMetrics) -> bool:
     return math.isnan(availability) or availability < MIN_AVAILABILITY
 
 
-def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]:
+def estimate_metric_ratios_between_builds(pairs: PairedRuns, total_alpha: float = ALPHA) -> dict[str, Ratio]:
     """Estimates the ratio of build B to build A for each metric, with a confidence interval.
 
-    The intervals are wide enough that the chance of any one of them being wrong is at most `ALPHA`.
+    The intervals are wide enough that the chance of any one of them being wrong is at most `total_alpha`.
     """
     usable_pairs = [pair for pair in pairs.complete_pairs if not any(map(_was_mostly_unavailable, pair))]
     is_real_cluster = any(run.record.cluster != "sim" for _, run in pairs.runs)
     ratios = {}
     for key in METRIC_KEYS:
-        # The chance that any metric's confidence interval is wrong must stay below `ALPHA`. So each metric gets only a
-        # share of `ALPHA`. Median latency matters most and gets 1/3. The other metrics share 1/2.
+        # Each metric gets a share of `total_alpha`. Median latency matters most and gets 1/3. The others share 1/2.
         #
         # The remaining 1/6 is left unused, which widens the intervals a little. That offsets a bias: runs are added
         # until the results look precise, so a comparison tends to stop when the runs agree by luck.
-        alpha = ALPHA / 3 if key == PRIMARY_METRIC else ALPHA / 2 / (len(METRIC_KEYS) - 1)
+        alpha = total_alpha / 3 if key == PRIMARY_METRIC else total_alpha / 2 / (len(METRIC_KEYS) - 1)
         is_timing = key not in {"availability", "written"}
         min_spread = MIN_REAL_CLUSTER_SPREAD if is_real_cluster and is_timing else 0.0
         values_a = [a.metrics[key] for a, _ in usable_pairs]
@@ -235,7 +254,7 @@ def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> l
     for row in comparison.rows:
         name = f"{row.name} ({row.unit})" if row.unit else row.name
         a, b = (Estimate(row.a.value), Estimate(row.b.value)) if brief else (row.a, row.b)
-        estimates = _format_estimate(a), _format_estimate(b), _format_estimate(row.ratio)
+        estimates = (_format_estimate(each, is_share=row.ratio is None) for each in (a, b, row.ratio))
         table.append((name, *estimates, format_min_detectable_difference(row.ratio)))
     return table
 
@@ -254,11 +273,18 @@ def format_fraction_as_percent(fraction: float) -> str:
     return f"{100 * fraction:.2g} %" if fraction < 1 else f"{100 * fraction:.0f} %"
 
 
-def _format_estimate(estimate: Estimate | None) -> str:
+def is_vague(estimate: Estimate) -> bool:
+    """Returns whether the interval spans more than an order of magnitude, and so is not worth printing."""
+    return (estimate.high or 0) > MAX_PRINTED_INTERVAL_FACTOR * (estimate.low or 0)
+
+
+def _format_estimate(estimate: Estimate | None, *, is_share: bool = False) -> str:
     if estimate is None or estimate.value is None:
         return "-"
     if estimate.low is None or estimate.high is None:
         return f"{estimate.value:.4g}"
+    if is_vague(estimate) and not is_share:
+        return f"{estimate.value:.4g}  (too few runs)"
     return f"{estimate.value:.4g}  [{estimate.low:.4g}, {estimate.high:.4g}]"
 
 

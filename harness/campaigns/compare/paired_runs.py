@@ -4,7 +4,8 @@ Before the faults start, the two builds take turns to receive load, so that nois
 (see `workloads/alternating_load.py`).
 
 One pair of runs is not enough, because two clusters also differ by chance, for example in which node leads. So the runs
-are repeated until the measurements are as precise as the user requested. `verdict.py` decides the outcome.
+are repeated until the measurements are as precise as the user requested, and while a failure that only B has shown may
+be chance. `verdict.py` decides the outcome.
 """
 
 from __future__ import annotations
@@ -12,15 +13,21 @@ from __future__ import annotations
 import datetime as dt
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from pathlib import Path
 
 import msgspec
 import pandas as pd
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import BUILTIN, find_and_set_up_adapter, fingerprint_code_under_test
+from splitbrain.harness.adapters.catalog import (
+    BUILTIN,
+    DEFAULT_BUILD,
+    find_and_set_up_adapter,
+    fingerprint_code_under_test,
+)
 from splitbrain.harness.campaigns.compare.comparison_result import (
     METRIC_KEYS,
     Comparison,
@@ -32,8 +39,10 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
 )
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics, compute_run_performance_metrics
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
+from splitbrain.harness.campaigns.compare.violations import Excess
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
 from splitbrain.harness.campaigns.jobs import Job, PlanRunner, run_job, run_test_for_build_comparison
+from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import (
     CHAOS,
@@ -54,9 +63,11 @@ from splitbrain.harness.runner.run_result import RunResult, make_interrupted_res
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 
 PERCENT_PATTERN = re.compile(r"(\d+(?:\.\d+)?)\s*%?")
 DEFAULT_SEEDS = range(1, 13)
+DEFAULT_SPARE_SEEDS = range(13, 41)
 DEFAULT_TARGET_DIFFERENCE = 0.05
 # The length of the part of each run in which faults are injected. It is sized for a store that elects a leader within
 # one second.
@@ -78,6 +89,41 @@ class ComparisonSpec(msgspec.Struct, frozen=True):
     target_difference: float = DEFAULT_TARGET_DIFFERENCE
     # Whether to stop before the last seed, once there are enough runs for a clear result.
     stop_early: bool = True
+    spare_seeds: Sequence[int] = ()  # These are used only to decide a failure that only B has shown.
+    are_settings: bool = False  # `a` and `b` are NAME=VALUE, and not builds.
+
+    def make_plans(self, plan: Plan) -> list[Plan]:
+        """Returns the plans of A and B."""
+        if self.are_settings:
+            return [replace(plan, options=(*plan.options, setting)) for setting in (self.a, self.b)]
+        return [replace(plan, build=build) for build in (self.a, self.b)]
+
+
+def recognize_settings(spec: ComparisonSpec, progress: ProgressReporter) -> ComparisonSpec:
+    """Takes A and B as settings if both are NAME=VALUE, for one name that the adapter declares."""
+    name = spec.a.partition("=")[0]
+    if all(side.startswith(f"{name}=") for side in (spec.a, spec.b)) and name in _list_settings(spec, progress):
+        if any(option.startswith(f"{name}=") for option in spec.plan.options):
+            raise UsageError(f"{name} is the setting to compare, so --set must not give it too")
+        a, b = hide_secrets_in_options([spec.a, spec.b])
+        return replace(spec, a=a, b=b, are_settings=True)
+    if "=" in spec.a + spec.b:
+        progress.print_message("compare: A and B count as builds, since they are not two values of a declared setting")
+    return spec
+
+
+def _list_settings(spec: ComparisonSpec, progress: ProgressReporter) -> list[str]:
+    """The adapter may need the setting in order to load. If it needs a build instead, it has none to compare."""
+    plan = spec.plan
+    settings = {"cluster": plan.cluster, "seed": 1}
+    for options in (plan.options, (*plan.options, spec.a)):
+        try:
+            adapter = find_and_set_up_adapter(plan.system, DEFAULT_BUILD, settings, progress.print_message, options)
+        except (UsageError, ClusterError) as error:
+            progress.print_message(f"compare: while looking for the adapter's settings: {error}")
+        else:
+            return list(adapter.capabilities.settings)
+    return []
 
 
 def parse_performance_limits(text: str) -> dict[str, float]:
@@ -118,21 +164,37 @@ def compare_builds(
     plan = replace(plan, name=f"compare-{dt.datetime.now(dt.UTC):%Y%m%dT%H%M%S.%fZ}")
     runs: list[tuple[str, RunMetrics]] = []
     pairs = PairedRuns(spec.a, spec.b, runs, find_new_signatures)
-    for number, seed in enumerate(spec.seeds, start=1):
-        progress.print_message(f"compare: pair {number} of {len(spec.seeds)}, seed {seed}")
+    for seed in choose_seeds(spec, pairs, progress):
         records = _run_both_builds(replace(plan, seed=seed, turn_ms=choose_load_time_slice_ms(pairs)), spec, runner)
         for side, record in zip(COMPARISON_SIDES, records, strict=True):
             progress.print_message(f"  {side.upper()} = {record.build}: {record.outcome}, {record.reasons[0]}")
             runs.append((side, compute_run_performance_metrics(record, _make_plan_for_side(plan, side))))
         if any(record.is_interrupted for record in records):
             break
-        if spec.stop_early and is_comparison_decided(pairs, spec.limits, spec.target_difference):
-            progress.print_message("compare: these runs are enough to detect a difference of the requested size")
-            break
     folder = Path(plan.out).absolute() / plan.name
     comparison = decide_build_comparison_verdict(pairs, folder, spec.limits, plan.rate, spec.target_difference)
     _write_comparison_files(comparison, folder)
     return comparison
+
+
+def choose_seeds(spec: ComparisonSpec, pairs: PairedRuns, progress: ProgressReporter) -> Iterator[int]:
+    """Yields seeds until the comparison can stop. The caller adds the runs of each seed to `pairs`."""
+    total = len(spec.seeds) + len(spec.spare_seeds)
+    for done, seed in enumerate(chain(spec.seeds, spec.spare_seeds)):
+        a, b = pairs.split_by_build()
+        excess = Excess(b.failures, a.failures)
+        # In a campaign, the marks decide whether a failure is new.
+        if not pairs.find_new_signatures and not excess.significant and excess.can_be_decided(total - done):
+            doubt = f"so far only B had {excess.failures[0].describe()}, which may be chance"
+            progress.print_message(f"compare: pair {done + 1} of at most {total}, seed {seed}; {doubt}")
+        elif done >= len(spec.seeds):
+            return
+        elif spec.stop_early and is_comparison_decided(pairs, spec.limits, spec.target_difference):
+            progress.print_message("compare: these runs are enough to detect a difference of the requested size")
+            return
+        else:
+            progress.print_message(f"compare: pair {done + 1} of {len(spec.seeds)}, seed {seed}")
+        yield seed
 
 
 def _write_comparison_files(comparison: Comparison, folder: Path) -> None:
@@ -154,17 +216,18 @@ def validate_builds_and_make_run_plan(spec: ComparisonSpec, progress: ProgressRe
     plan = replace(spec.plan, seconds=spec.plan.seconds or MAX_COMPARISON_BASELINE_SECONDS + FAULT_PHASE_SECONDS)
     if not spec.seeds:
         raise UsageError("a comparison needs at least one seed")
-    for build in (spec.a, spec.b):
-        validate_plan(resolve_plan(replace(plan, build=build)))
+    plan_a, plan_b = spec.make_plans(plan)
+    for own in (plan_a, plan_b):
+        validate_plan(resolve_plan(own))
         # The result is not needed. The call only checks that the build exists, and raises an error otherwise.
-        fingerprint_code_under_test(plan.system, build, plan.cluster, progress.print_message, plan.options)
-        if plan.cluster == "sim" and is_build_from_other_git_revision(build):
-            require_compatible_revision(build)
+        fingerprint_code_under_test(plan.system, own.build, plan.cluster, progress.print_message, own.options)
+        if plan.cluster == "sim" and is_build_from_other_git_revision(own.build):
+            require_compatible_revision(own.build)
     ensure_open_file_limit_suffices(plan)
     if spec.plan.seconds or plan.system == BUILTIN or not plan.faults:
         return plan
     settings = {"cluster": plan.cluster, "seed": 1}
-    adapter = find_and_set_up_adapter(plan.system, spec.b, settings, progress.print_message, plan.options)
+    adapter = find_and_set_up_adapter(plan.system, plan_b.build, settings, progress.print_message, plan_b.options)
     fault_seconds = FAULT_PHASE_SECONDS * max(1.0, adapter.capabilities.time_scale)
     return replace(plan, seconds=MAX_COMPARISON_BASELINE_SECONDS + fault_seconds)
 
@@ -200,8 +263,8 @@ def _make_plan_for_side(plan: Plan, side: str) -> Plan:
 def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> list[RunResult]:
     """Runs the plan on both builds at the same time. Ctrl-C interrupts both runs."""
     pool = LocalProcessPool(job_runner=partial(run_job, runner=runner))
-    for index, (side, build) in enumerate(zip(COMPARISON_SIDES, (spec.a, spec.b), strict=True)):
-        side_plan = _make_plan_for_side(replace(plan, build=build), side)
+    for index, (side, own_plan) in enumerate(zip(COMPARISON_SIDES, spec.make_plans(plan), strict=True)):
+        side_plan = _make_plan_for_side(own_plan, side)
         # A job normally simulates a failing seed several more times, to help group similar failures. A comparison of
         # two builds does not need that. Reruns skip that step, so mark the job as a rerun to save time.
         pool.submit_job(Job(index, 0, side_plan, (plan.seed,), is_rerun=True))

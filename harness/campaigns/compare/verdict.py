@@ -1,7 +1,7 @@
 """Decides whether a tested build (B) passes its comparison with a baseline build (A), and explains why.
 
-B fails if it breaks a guarantee that A keeps. B also fails if it exceeds a performance limit that the user has set,
-such as "at most 20 % slower". Without such a limit, a slower build still passes.
+B fails if it has an exclusive failure (see `violations.py`), and either A has no failure or chance is ruled out. B also
+fails if it exceeds a limit that the user has set, such as "at most 20 % slower". Without one, a slower build passes.
 """
 
 from __future__ import annotations
@@ -25,15 +25,20 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
     format_fraction_as_percent,
     format_min_detectable_difference,
     is_run_conclusive,
+    is_vague,
 )
-from splitbrain.harness.campaigns.compare.confidence_intervals import Ratio, estimate_geometric_mean
+from splitbrain.harness.campaigns.compare.confidence_intervals import ALPHA, Ratio, estimate_geometric_mean
 from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
+from splitbrain.harness.campaigns.compare.violations import BLAME_LEVEL, Excess, count_failures
 from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value, wilson_interval
 from splitbrain.harness.util.text import format_count, join_with_and
 
 MAX_DIFFERENCES_IN_MESSAGE = 3
+MAX_FAILURES_IN_MESSAGE = 8
+# Beside violations, "is worse" reads as a verdict on them. So a figure must differ this surely to be the headline.
+ALPHA_BESIDE_VIOLATIONS = ALPHA / 10
 
 
 def decide_build_comparison_verdict(
@@ -47,11 +52,13 @@ def decide_build_comparison_verdict(
     records = [run.record for _, run in pairs.runs]
     a, b = pairs.split_by_build()
     ratios = estimate_metric_ratios_between_builds(pairs)
-    outcome, message = _decide_outcome_and_message(pairs, ratios, limits, target_difference)
+    outcome, (headline, *details) = _decide_outcome_and_lines(pairs, ratios, limits, target_difference)
     interrupted = any(record.is_interrupted for record in records)
+    if interrupted:
+        details.append("it was interrupted")
     return Comparison(
         outcome=outcome,
-        message=f"{message}; it was interrupted" if interrupted else message,
+        message=f"{headline}: {'; '.join(details)}" if details else headline,
         a=pairs.a,
         b=pairs.b,
         seeds=list(dict.fromkeys(record.seed for record in records)),
@@ -64,45 +71,63 @@ def decide_build_comparison_verdict(
         folder=str(folder),
         wall_seconds=round(sum(record.wall_seconds for record in records), 3),
         rate=rate,
+        failures=count_failures(a.failures, b.failures),
+        lines=[headline, *details],
     )
 
 
-def _decide_outcome_and_message(
+def _decide_outcome_and_lines(
     pairs: PairedRuns, ratios: Mapping[str, Ratio], limits: Mapping[str, float], target_difference: float
-) -> tuple[Outcome, str]:
+) -> tuple[Outcome, list[str]]:
     a, b = pairs.split_by_build()
-    broken_only_by_b = [guarantee for guarantee in b.broken_guarantees if guarantee not in a.broken_guarantees]
-    new_failures = broken_only_by_b
-    if pairs.find_new_signatures:
-        new_failures = sorted({signature for run in b.runs for signature in pairs.find_new_signatures(run.record)})
-    if not new_failures and (problem := _explain_too_few_conclusive_pairs(pairs)):
-        return problem
+    safety, headline, details = _judge_failures(pairs)
+    if safety != Outcome.VIOLATION and (problem := _explain_too_few_conclusive_pairs(pairs)):
+        outcome, lines = problem
+        return outcome, [*lines, *_describe_failures(a, b)]
 
+    outcome = safety
     limit_statuses = check_performance_limits(a, b, ratios, limits)
-    if new_failures or LimitStatus.EXCEEDED in limit_statuses.values():
+    if LimitStatus.EXCEEDED in limit_statuses.values():
         outcome = Outcome.VIOLATION
+        headline = f"{headline}, and it exceeds a limit" if headline else _describe_which_build_is_better(pairs, ALPHA)
     elif LimitStatus.UNDECIDED in limit_statuses.values() or (limits and not limit_statuses):
-        outcome = Outcome.INCONCLUSIVE
-    else:
-        outcome = Outcome.PASS
+        outcome = worst_outcome([safety, Outcome.INCONCLUSIVE])
 
     differing = [metric for metric in METRICS if ratios[metric.key].differs]
     differing.sort(key=lambda metric: metric.key != PRIMARY_METRIC)
-    headline = _describe_which_build_is_better(a, b, ratios, differing)
-    details = [_describe_violations(a, b, broken_only_by_b)]
-    if pairs.find_new_signatures and b.broken_guarantees:
-        if new_failures:
-            headline = f"{b.name} has a new failure"
-            details.append(f"not marked as known: {', '.join(new_failures)}")
-        else:
-            details.append(f"those of {b.name} are known")
-    details += _describe_metric_differences(a, b, ratios, differing)
-    details += _describe_limit_statuses(limit_statuses, limits)
-    details += _describe_detectable_difference(pairs, ratios[PRIMARY_METRIC], target_difference)
-    return outcome, f"{headline}: {'; '.join(details)}"
+    alpha = ALPHA_BESIDE_VIOLATIONS if b.violation_count else ALPHA
+    return outcome, [
+        headline or _describe_which_build_is_better(pairs, alpha),
+        _describe_violation_counts(a, b),
+        *_describe_failures(a, b),
+        *details,
+        *_describe_metric_differences(a, b, ratios, differing),
+        *_describe_limit_statuses(limit_statuses, limits),
+        *_describe_detectable_difference(pairs, ratios[PRIMARY_METRIC], target_difference),
+    ]
 
 
-def _explain_too_few_conclusive_pairs(pairs: PairedRuns) -> tuple[Outcome, str] | None:
+def _judge_failures(pairs: PairedRuns) -> tuple[Outcome, str | None, list[str]]:
+    """Returns the outcome apart from limits, a headline if B has a failure of its own, and further lines."""
+    a, b = pairs.split_by_build()
+    excess = Excess(b.failures, a.failures)
+    first = next((each.describe() for each in excess.significant or excess.failures), None)
+    headline = first and f"only {b.name} had {first}"
+    if pairs.find_new_signatures and b.violation_count:
+        if new := sorted({signature for run in b.runs for signature in pairs.find_new_signatures(run.record)}):
+            return Outcome.VIOLATION, f"{b.name} has a new failure", [f"not marked as known: {', '.join(new)}"]
+        return Outcome.PASS, headline, [f"those of {b.name} are known"]
+    if not excess.failures:
+        return Outcome.PASS, None, []
+    if excess.significant:
+        return Outcome.VIOLATION, headline, []
+    doubt = f"these runs are too few to rule out that {a.name} has it too: try more --seeds, or other --faults"
+    if not a.violation_count:
+        return Outcome.VIOLATION, headline, [doubt]
+    return Outcome.INCONCLUSIVE, f"undecided whether only {b.name} has {first}", [doubt]
+
+
+def _explain_too_few_conclusive_pairs(pairs: PairedRuns) -> tuple[Outcome, list[str]] | None:
     """Returns an outcome and a message if too many runs were inconclusive to compare the builds.
 
     Each seed gives a pair of runs, one per build. More than half of the pairs must have two conclusive runs.
@@ -112,8 +137,8 @@ def _explain_too_few_conclusive_pairs(pairs: PairedRuns) -> tuple[Outcome, str] 
         if not build.conclusive_count:
             had_infrastructure_error = any(run.record.outcome == Outcome.INFRASTRUCTURE for run in build.runs)
             outcome = Outcome.INFRASTRUCTURE if had_infrastructure_error else Outcome.INCONCLUSIVE
-            reason = f": {build.runs[0].record.reasons[0]}" if build.runs else ""
-            return outcome, f"no run of {build.name} was conclusive{reason}"
+            reasons = [run.record.reasons[0] for run in build.runs[:1]]
+            return outcome, [f"no run of {build.name} was conclusive", *reasons]
     conclusive_pairs = sum(all(map(is_run_conclusive, pair)) for pair in pairs.complete_pairs)
     planned_pairs = max(a.run_count, b.run_count)
     if 2 * conclusive_pairs > planned_pairs:
@@ -121,63 +146,68 @@ def _explain_too_few_conclusive_pairs(pairs: PairedRuns) -> tuple[Outcome, str] 
     prefix = f"only {conclusive_pairs} of {format_count(planned_pairs, 'pair')} of runs were"
     without_result = [run.record for run in (*a.runs, *b.runs) if not is_run_conclusive(run)]
     if not without_result:
-        return Outcome.INCONCLUSIVE, f"{prefix} made on both sides: too few to compare"
-    return worst_outcome(record.outcome for record in without_result), (
-        f"{prefix} conclusive on both sides ({a.conclusive_count} of {format_count(a.run_count, 'run')} of {a.name},"
-        f" {b.conclusive_count} of {b.run_count} of {b.name}): too few to compare;"
-        f" one of the reasons: {without_result[0].reasons[0]}"
-    )
+        return Outcome.INCONCLUSIVE, [f"{prefix} made on both sides", "too few to compare"]
+    counts = f"{a.conclusive_count} of {format_count(a.run_count, 'run')} of {a.name}"
+    counts += f", {b.conclusive_count} of {b.run_count} of {b.name}"
+    return worst_outcome(record.outcome for record in without_result), [
+        f"{prefix} conclusive on both sides ({counts})",
+        "too few to compare",
+        f"one of the reasons: {without_result[0].reasons[0]}",
+    ]
 
 
-def _describe_which_build_is_better(
-    a: BuildRuns, b: BuildRuns, ratios: Mapping[str, Ratio], differing: Sequence[ComparisonMetric]
-) -> str:
+def _describe_which_build_is_better(pairs: PairedRuns, alpha: float) -> str:
+    a, b = pairs.split_by_build()
+    ratios = estimate_metric_ratios_between_builds(pairs, alpha)
+    differing = [metric for metric in METRICS if ratios[metric.key].differs]
     is_b_worse_by_metric = [((ratios[metric.key].value or 1) < 1) == metric.more_is_better for metric in differing]
-    worse = better = None
-    if _has_significantly_more_bad_runs(b, a) or any(is_b_worse_by_metric):
-        worse = "is worse"
-    elif set(b.broken_guarantees) - set(a.broken_guarantees):
-        worse = "may be worse"
-    if _has_significantly_more_bad_runs(a, b) or not all(is_b_worse_by_metric):
+    excess_of_a = Excess(a.failures, b.failures)
+    better = None
+    if excess_of_a.significant or _has_significantly_more_bad_runs(a, b) or not all(is_b_worse_by_metric):
         better = "is better"
-    elif set(a.broken_guarantees) - set(b.broken_guarantees):
+    elif excess_of_a.failures and not b.violation_count:
         better = "may be better"
 
-    if worse and better:
-        return f"{b.name} {worse} in one way and {better} in another"
-    if worse or better:
-        return f"{b.name} {worse or better}"
-    if 0 < ratios[PRIMARY_METRIC].pairs < MIN_PAIRS:
-        return "no difference shown"
-    return "no difference"
+    if _has_significantly_more_bad_runs(b, a) or any(is_b_worse_by_metric):
+        return f"{b.name} is worse in one way and {better} in another" if better else f"{b.name} is worse"
+    if better:
+        return f"{b.name} {better}"
+    if b.violation_count:
+        return "both fail, and neither is clearly worse"
+    return "no difference shown" if 0 < ratios[PRIMARY_METRIC].pairs < MIN_PAIRS else "no difference"
 
 
 def _has_significantly_more_bad_runs(build: BuildRuns, other: BuildRuns) -> bool:
-    """Returns whether `build` had violations, or was unavailable, in significantly more runs than the `other` build."""
+    """Returns whether `build` had some failure, or was unavailable, in significantly more runs than the `other`."""
+    hits = [(other.violation_count, build.violation_count)]
+    hits += [(count.a, count.b) for count in count_failures(other.failures, build.failures)]
+    if any(fisher_exact_p_value(each, (other.conclusive_count, build.conclusive_count)) < BLAME_LEVEL for each in hits):
+        return True
     run_counts = other.run_count, build.run_count
-    p_violations = fisher_exact_p_value((other.violation_count, build.violation_count), run_counts)
-    p_unavailable = fisher_exact_p_value((other.unavailable_count, build.unavailable_count), run_counts)
-    return min(p_violations, p_unavailable) < SIGNIFICANCE_LEVEL
+    return fisher_exact_p_value((other.unavailable_count, build.unavailable_count), run_counts) < SIGNIFICANCE_LEVEL
 
 
-def _describe_violations(a: BuildRuns, b: BuildRuns, broken_only_by_b: Sequence[str]) -> str:
-    runs_a = f"{a.violation_count} of {format_count(a.run_count, 'run')}"
-    runs_b = f"{b.violation_count} of {format_count(b.run_count, 'run')}"
-    broken_a, broken_b = ", ".join(a.broken_guarantees), ", ".join(b.broken_guarantees)
-    if not a.broken_guarantees and not b.broken_guarantees:
+def _describe_violation_counts(a: BuildRuns, b: BuildRuns) -> str:
+    runs_a, runs_b = (f"{build.violation_count} of {format_count(build.run_count, 'run')}" for build in (a, b))
+    if not a.violation_count and not b.violation_count:
         return f"neither {a.name} nor {b.name} had a violation"
-    if not b.broken_guarantees:
-        return f"only {a.name} had violations, in {runs_a} ({broken_a})"
-    if not a.broken_guarantees:
-        return f"only {b.name} had violations, in {runs_b} ({broken_b})"
-    if broken_only_by_b:
-        only_b = ", ".join(broken_only_by_b)
-        return f"{b.name} had violations in {runs_b} ({only_b}); {a.name} had other ones ({broken_a})"
-    description = f"both had the same violation ({broken_b}), {a.name} in {runs_a}, {b.name} in {runs_b}"
-    p_value = fisher_exact_p_value((a.violation_count, b.violation_count), (a.run_count, b.run_count))
-    if p_value < SIGNIFICANCE_LEVEL:
+    if not b.violation_count:
+        return f"only {a.name} had violations, in {runs_a}"
+    if not a.violation_count:
+        return f"only {b.name} had violations, in {runs_b}"
+    description = f"both had violations, {a.name} in {runs_a}, {b.name} in {runs_b}"
+    p_value = fisher_exact_p_value((a.violation_count, b.violation_count), (a.conclusive_count, b.conclusive_count))
+    if p_value < BLAME_LEVEL:
         description += f", a difference that chance alone makes in {format_fraction_as_percent(p_value)} of comparisons"
     return description
+
+
+def _describe_failures(a: BuildRuns, b: BuildRuns) -> Iterator[str]:
+    counts = sorted(count_failures(a.failures, b.failures), key=lambda count: (count.a > 0, count.a - count.b))
+    for count in counts[:MAX_FAILURES_IN_MESSAGE]:
+        yield f"{count.signature} in {format_count(count.a, 'run')} of A and {count.b} of B"
+    if omitted := counts[MAX_FAILURES_IN_MESSAGE:]:
+        yield f"compare.json has {format_count(len(omitted), 'more failure')}"
 
 
 def _describe_metric_differences(
@@ -190,7 +220,8 @@ def _describe_metric_differences(
         )
     for metric in differing[:MAX_DIFFERENCES_IN_MESSAGE]:
         ratio = ratios[metric.key]
-        yield f"{metric.name} is {ratio.value:.3g} times that of {a.name} [{ratio.low:.3g}, {ratio.high:.3g}]"
+        interval = "(a rough estimate)" if is_vague(ratio) else f"[{ratio.low:.3g}, {ratio.high:.3g}]"
+        yield f"{metric.name} is {ratio.value:.3g} times that of {a.name} {interval}"
     if omitted := differing[MAX_DIFFERENCES_IN_MESSAGE:]:
         yield f"the table has {format_count(len(omitted), 'more difference')}"
     elif differing:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import itertools
 import json
 import math
+import os
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import msgspec
 import pytest
@@ -17,6 +19,7 @@ from splitbrain.harness.campaigns.compare.paired_runs import (
     choose_load_time_slice_ms,
     compare_builds,
     parse_performance_limits,
+    recognize_settings,
     validate_builds_and_make_run_plan,
 )
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
@@ -37,6 +40,7 @@ from splitbrain.systems import System
 
 class Slow(System):
     time_scale = 3.0
+    settings = {"sync": ("yes", "no"), "password": ""}
 
     def command(self, node, nodes):
         return ["sleep", "1"]
@@ -79,8 +83,8 @@ def test_buggy_build_fails_the_comparison_and_the_results_are_written(plan: Plan
     folder = Path(comparison.folder)
     assert len(list(folder.glob("*/schedule.json"))) == 4
     assert not list(folder.glob(".*")), "the files that synchronize the two runs are removed"
-    heading = f"# current against {BUGGY_BUILD}: {BUGGY_BUILD} may be worse: only {BUGGY_BUILD} had violations"
-    assert f"{heading}, in 2 of 2 runs" in (folder / "compare.md").read_text()
+    heading = f"# current against {BUGGY_BUILD}: only {BUGGY_BUILD} had lost-update"
+    assert heading in (folder / "compare.md").read_text()
     stored = json.loads((folder / "compare.json").read_text())
     assert stored == json.loads(msgspec.json.encode(comparison))
     assert {"outcome", "sentence", "a", "b", "seeds", "rows", "runs", "folder"} <= stored.keys()
@@ -150,3 +154,33 @@ def test_slower_store_gets_longer_turns(latencies_ms: tuple[float, ...], turn_ms
 def test_limit_for_a_named_metric_overrides_the_limit_for_all_metrics() -> None:
     limits = parse_performance_limits("p99=50%,10%")
     assert (limits["p99"], limits["p50"]) == (0.5, 0.1)
+
+
+def recognize(folder: Path, a: str, b: str, *options: str) -> ComparisonSpec:
+    (folder / "slow.py").write_text(SLOW_STORE_ADAPTER)
+    spec = ComparisonSpec(Plan(system=str(folder / "slow.py"), options=options), a, b)
+    return recognize_settings(spec, SilentProgress())
+
+
+@pytest.mark.parametrize(
+    "a, b, build, options",
+    [("sync=yes", "sync=no", "current", ("sync=no",)), ("O=1", "O=2", "O=2", ()), ("v1", "sync=no", "sync=no", ())],
+)
+def test_only_two_values_of_a_declared_setting_are_no_builds(
+    tmp_path: Path, a: str, b: str, build: str, options: tuple[str, ...]
+) -> None:
+    spec = recognize(tmp_path, a, b)
+    plan_b = spec.make_plans(spec.plan)[1]
+    assert (plan_b.build, plan_b.options) == (build, options)
+
+
+def test_compared_setting_is_validated(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match="--set must not give it too"):
+        recognize(tmp_path, "sync=yes", "sync=no", "sync=no")
+    with pytest.raises(UsageError, match="must be one of yes, no"):
+        validate_builds_and_make_run_plan(recognize(tmp_path, "sync=maybe", "sync=no"), SilentProgress())
+
+
+def test_compared_secrets_are_hidden(tmp_path: Path) -> None:
+    with mock.patch.dict(os.environ):
+        assert "swordfish" not in repr(recognize(tmp_path, "password=swordfish1", "password=swordfish2"))

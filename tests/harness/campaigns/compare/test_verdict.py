@@ -44,11 +44,12 @@ class TestSafety:
                 [],
                 [STALE],
                 Outcome.VIOLATION,
-                "bug:no-dedup may be worse: only bug:no-dedup had violations, in 1 of 1 run (not linearizable)",
+                "only bug:no-dedup had stale-read/follower: only bug:no-dedup had violations, in 1 of 1 run",
             ),
-            ([STALE], [LOST], Outcome.PASS, "both had the same violation (not linearizable)"),
-            ([STALE], [NOT_LIVE], Outcome.VIOLATION, "had other ones (not linearizable)"),
-            ([STALE], [], Outcome.PASS, "only current had violations, in 1 of 1 run (not linearizable)"),
+            ([STALE], [LOST], Outcome.INCONCLUSIVE, "undecided whether only bug:no-dedup has lost-update"),
+            ([STALE], [STALE], Outcome.PASS, "both fail, and neither is clearly worse"),
+            ([STALE], [NOT_LIVE], Outcome.INCONCLUSIVE, "liveness/reads in 0 runs of A and 1 of B"),
+            ([STALE], [], Outcome.PASS, "only current had violations, in 1 of 1 run"),
             (
                 [INCONCLUSIVE_CHECK],
                 [],
@@ -59,7 +60,7 @@ class TestSafety:
             ([INCONCLUSIVE_CHECK], [STALE], Outcome.VIOLATION, "only bug:no-dedup had violations"),
         ],
     )
-    def test_outcome_is_a_violation_only_if_b_breaks_a_guarantee_that_a_keeps(
+    def test_outcome_is_a_violation_only_if_b_has_a_failure_of_its_own(
         self, findings_a: list[Finding], findings_b: list[Finding], outcome: Outcome, message: str
     ) -> None:
         comparison = compare_measured_runs([make_measured_run(*findings_a)], [make_measured_run(*findings_b)])
@@ -150,6 +151,11 @@ class TestMetrics:
         message = compare_measured_runs(*make_runs_with_slowdown(3.4, 1), target_difference=0.05).message
         assert message.startswith("no difference shown: ")
         assert message.endswith("the median latency was 3.43 times that of A, but a verdict needs 8 pairs of runs")
+
+    def test_interval_over_orders_of_magnitude_is_not_printed(self) -> None:
+        runs_b = [make_measured_run(seed=0, latency_ms=0.5), make_measured_run(seed=1, latency_ms=12.0)]
+        table = format_comparison_table(compare_measured_runs(make_runs_with_slowdown(1.0, 2)[0], runs_b))
+        assert next(row[3] for row in table if row[0].startswith("latency p50")) == "1  (too few runs)"
 
     def test_long_build_names_appear_in_the_table_but_not_in_the_message(self, tmp_path: Path) -> None:
         build = f"git:{'e6' * 20}"

@@ -1,0 +1,63 @@
+"""Tells the failure that a bisection follows from the other failures of a revision.
+
+One run that wrongly counts as failed makes a good commit bad, while one that wrongly counts as passed only makes the
+failure seem rarer. So only one signature counts, and not the related ones that `replay` accepts.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
+from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
+from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, Finding, sort_root_causes_first
+from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.failures.same_failure import find_expected_failure, match_run
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.run_result import RunResult
+
+
+class BisectedFailure:
+    """`is_exact` is false if the original failure is likely to come back under another signature."""
+
+    def __init__(self, original: Failure, *, is_exact: bool = True) -> None:
+        self.failure = original
+        self.is_exact = is_exact
+
+    @classmethod
+    def of(cls, scenario: Scenario, cluster: str) -> BisectedFailure:
+        original = find_expected_failure(scenario)
+        assert original is not None, "only a failed run can be bisected"
+        is_decided = bool(scenario.signature) and not get_anomaly_type(original.signature).is_undecided
+        return cls(original, is_exact=is_decided and (cluster == "sim") == (scenario.plan.cluster == "sim"))
+
+    def count_runs(self, runs: Sequence[RunResult]) -> tuple[int, int]:
+        """Returns how many runs have the failure, and how many lack it although nothing hid it."""
+        others = [run for run in runs if not self._is_among(run.findings)]
+        return len(runs) - len(others), sum(_is_complete(run) and not self._is_among(run.symptoms) for run in others)
+
+    def adopt_related_form(self, bad_runs: Sequence[RunResult], good_runs: Sequence[RunResult]) -> bool:
+        """Switches to the commonest related form that only the bad revision has. Returns whether there is one."""
+        of_good = {identify(finding) for run in good_runs for finding in run.findings}
+        findings = (finding for run in bad_runs for finding in sort_root_causes_first(run.findings))
+        forms = Counter(identify(each) for each in findings if match_run(self.failure, [each]) is not Match.DIFFERENT)
+        candidates = [form for form, _ in forms.most_common() if form not in of_good]
+        if candidates:
+            self.failure = candidates[0]
+        return bool(candidates)
+
+    def _is_among(self, findings: Iterable[Finding]) -> bool:
+        seen = (identify(finding) for finding in findings if finding.is_store_failure)
+        return any(
+            match_failure(self.failure, each) is match_failure(each, self.failure) is Match.SAME for each in seen
+        )
+
+
+def _is_complete(run: RunResult) -> bool:
+    """A short scenario is often inconclusive just because it tests little."""
+    if run.outcome != Outcome.VIOLATION:
+        return run.outcome != Outcome.INFRASTRUCTURE
+    if run.observation:
+        return run.observation.is_complete
+    return not any(finding.check in NODE_FAILURE_CHECKS for finding in run.findings)
