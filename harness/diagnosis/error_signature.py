@@ -36,7 +36,7 @@ JAVA_PACKAGE = re.compile(r"\b(?:[a-z][a-z\d]*\.){2,}(?=[A-Z])")
 
 class ErrorSignatures(NamedTuple):
     current: str
-    earlier: str = ""  # the signature before 1.0, if it was another; stored files still have it
+    earlier: str = ""  # that of an earlier release, if it was another; stored files still have it
 
 
 def error_signature(message: str, frame: str | None = None) -> str:
