@@ -35,14 +35,10 @@ from splitbrain.harness.analysis.final_state import LATE_UPDATE, drop_reads_befo
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
-from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
-from splitbrain.harness.diagnosis.findings import MISSED_UPDATE, Finding
+from splitbrain.harness.diagnosis.anomalies import MISSED_UPDATE, REMOVED_TWICE, get_anomaly_type
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.node_roles import DEPOSED_LEADER, NEW_LEADER, UNKNOWN_ROLE, UP_TO_DATE
-from splitbrain.harness.diagnosis.signatures import (
-    REMOVED_TWICE,
-    compute_finding_signature,
-    mask_run_specific_values,
-)
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature, mask_run_specific_values
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 from splitbrain.workloads.catalog import WORKLOADS

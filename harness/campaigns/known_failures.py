@@ -21,10 +21,9 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.legacy_results import migrate_legacy_failure_signatures
-from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH
+from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, MISSED_UPDATE
 from splitbrain.harness.diagnosis.conditions import Condition, ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, Match, list_other_forms, match_failure, needs_conditions
-from splitbrain.harness.diagnosis.findings import MISSED_UPDATE
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.text import format_toml_value

@@ -8,9 +8,10 @@ from difflib import get_close_matches
 from splitbrain.harness.analysis.legacy_results import RECOVERY_STEPS
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.observations import TargetObservations
+from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.signatures import parse_signature
-from splitbrain.harness.reports.text.findings import NODE_ROLE_PHRASES, RULE_PHRASES
+from splitbrain.harness.reports.text.findings import NODE_ROLE_PHRASES
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS
 from splitbrain.harness.search.fault_conditions import list_fault_condition_names
 
@@ -18,11 +19,14 @@ from splitbrain.harness.search.fault_conditions import list_fault_condition_name
 def find_typos_in_signatures(known: Sequence[KnownFailure]) -> Iterator[str]:
     """Yields a warning for each likely typo in the list of known failures, such as a misspelled rule or node role."""
     for signature in sorted({signature for entry in known for signature in entry.signatures}):
-        rule, _, role = signature.rpartition(": ")[2].partition("/")
-        if rule in RULE_PHRASES:
+        parsed = parse_signature(signature)
+        if parsed.name in ANOMALY_TYPES:
+            continue
+        rule, role = parsed.rule, parsed.detail
+        if rule in ANOMALY_TYPES:
             name, valid_names = role, {*NODE_ROLE_PHRASES, *RECOVERY_STEPS}
         else:
-            name, valid_names = rule, {*RULE_PHRASES, *RULE_DESCRIPTIONS}
+            name, valid_names = rule, {*ANOMALY_TYPES, *RULE_DESCRIPTIONS}
         if name not in valid_names and (matches := get_close_matches(name, valid_names, n=1, cutoff=0.8)):
             yield f"no failure has the signature {signature!r} in the list of known ones: did you mean {matches[0]}?"
 

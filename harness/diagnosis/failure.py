@@ -84,7 +84,7 @@ def find_group_signature(signature: str, all_signatures: Collection[str]) -> str
     """
     own = parse_signature(signature)
     if own.plain != own and str(own.plain) in all_signatures:
-        return str(own.plain)
+        return find_group_signature(str(own.plain), all_signatures)
     if not own.anomaly.sign_of:
         return signature
     others = sorted(map(parse_signature, all_signatures))

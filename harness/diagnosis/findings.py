@@ -18,7 +18,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from splitbrain.checker import rules
-from splitbrain.harness.diagnosis.anomalies import MISSED_UPDATE, get_anomaly_type  # noqa: F401
+from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.outcome import Check, Outcome
 
 OUTCOMES = tuple(Outcome)  # The outcomes are ordered from worst to best.

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
-from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, REMOVED_TWICE, AnomalyType, get_anomaly_type  # noqa: F401
+from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, AnomalyType, get_anomaly_type
 from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.diagnosis.node_roles import RESTARTED
 from splitbrain.harness.outcome import Check
@@ -96,7 +96,7 @@ def compute_violation_signatures(findings: Sequence[Finding]) -> tuple[str, ...]
 def compute_finding_signature(finding: Finding) -> str:
     """Returns the signature of a single finding, such as `stale-read/follower`."""
     if finding.check in {Check.INVARIANT, Check.HISTORY}:
-        parts = [common_name_for_related_violations(finding.rule), finding.part]
+        parts = [get_anomaly_type(finding.rule).signed_as or finding.rule, finding.part]
     elif finding.check == Check.ASSERTION:
         parts = [str(finding.check), mask_run_specific_values(finding.rule)]
     else:
@@ -119,15 +119,6 @@ def compute_earlier_finding_signature(finding: Finding) -> str | None:
     return "/".join(part for part in (str(finding.check), rule, finding.earlier_error) if part)
 
 
-def common_name_for_related_violations(rule: str) -> str:
-    """Returns a common name for related rules, so that one bug is not reported as several different failures.
-
-    For example, a bug in counting votes may break "prevote-quorum" in one run and "vote-quorum" in the next. Both
-    become "vote-quorum".
-    """
-    return get_anomaly_type(rule).signed_as or rule
-
-
 def mask_run_specific_values(message: str) -> str:
     """Replaces the parts of an assertion message that vary between runs, such as node names and numbers, with `#`."""
     # The message may already contain `#` from an earlier call of this function. Turn every number and every `#` into
@@ -138,14 +129,6 @@ def mask_run_specific_values(message: str) -> str:
     for pattern in VALUE_PATTERNS:
         message = pattern.sub("#", message)
     return message.replace("0", "#")
-
-
-def matches_known_failure_entry(entry: str, signature: str) -> bool:
-    """Returns whether an entry in a list of known failures covers this failure signature.
-
-    For example, the entries "stale-read" and "stale-read/follower" both cover "stale-read/follower".
-    """
-    return signature == entry or signature.startswith(f"{entry}/") or is_cut_short(entry, signature)
 
 
 def is_cut_short(entry: str, signature: str) -> bool:

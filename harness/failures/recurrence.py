@@ -19,9 +19,9 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.failure import Match
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.diagnosis.signatures import common_name_for_related_violations
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episodes import LOAD_BEFORE_FAULTS_NS, Episode, build_repeating_scenario
@@ -136,7 +136,7 @@ def _build_attempt(scenario: Scenario, episodes: Sequence[Episode], stretch: int
 def _keep_violated_workloads(scenario: Scenario, findings: Sequence[Finding]) -> Scenario:
     """Gives the whole rate to the workloads that have shown a violation."""
     anomalies = [finding for finding in findings if finding.is_violation and finding.check == Check.HISTORY]
-    if any(common_name_for_related_violations(finding.rule) in ANOMALIES_OF_ANY_WORKLOAD for finding in anomalies):
+    if any(get_anomaly_type(finding.rule).canonical_name in ANOMALIES_OF_ANY_WORKLOAD for finding in anomalies):
         return scenario
     violated = {finding.subject for finding in anomalies}
     workloads = tuple(name for name in scenario.plan.workloads if name in violated)

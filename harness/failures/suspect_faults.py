@@ -6,10 +6,9 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.symptoms import DAMAGE
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.signatures import common_name_for_related_violations
+from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures.episodes import Episode
 from splitbrain.harness.failures.fault_times import scheduled_end_time_ns, scheduled_start_time_ns
@@ -58,7 +57,7 @@ def has_failed_before_any_fault(run: RunFiles) -> bool:
         _find_start_ns(fault) for fault in run.faults if fault.phase_time_ns(FaultPhase.REQUESTED) is not None
     ]
     rules = (incident.finding.rule if incident.finding else "", (run.invalid_verdict or {}).get("rule", ""))
-    if any(common_name_for_related_violations(rule) in DAMAGE for rule in rules):
+    if any(get_anomaly_type(rule).is_damage for rule in rules):
         return not starts_ns  # Its first wrong response may have been mere lag, which a later fault made permanent.
     return all(start_ns > proven_ns for start_ns in starts_ns)
 

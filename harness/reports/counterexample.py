@@ -12,11 +12,11 @@ import msgspec
 
 from splitbrain.checker import rules
 from splitbrain.checker.verdict import SUPPORTING
+from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.reports.leader_history import find_latest_election_per_node_group
 from splitbrain.harness.reports.records import NodeInterval, RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
-from splitbrain.harness.reports.text.anomaly_phrases import WRONG_READ_PHRASES
 from splitbrain.harness.reports.text.faults import format_fault_targets
 from splitbrain.harness.reports.text.operations import (
     ELLIPSIS,
@@ -162,7 +162,7 @@ def _compare_lists(own: list[Any], other: list[Any]) -> str:
 def find_wrong_response(run: RunFiles) -> RecordedOperation | None:
     """Returns None if no single response is the wrong one, as in a cycle of transactions."""
     verdict = run.invalid_verdict or {}
-    if verdict.get("rule") not in WRONG_READ_PHRASES or verdict.get("first_impossible"):
+    if not get_anomaly_type(verdict.get("rule") or "").is_wrong_read or verdict.get("first_impossible"):
         return find_nonlinearizable_operation(run)
     readers = _list_core_indices(verdict)[:1]
     return next((operation for operation in run.operations if operation.invocation.i in readers), None)

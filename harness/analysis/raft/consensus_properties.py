@@ -19,8 +19,8 @@ from splitbrain.harness.adapters.api import LINEARIZABLE
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Edge, Fault
+from splitbrain.harness.diagnosis.anomalies import REMOVED_TWICE
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.diagnosis.signatures import REMOVED_TWICE
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.members import MEMBERS
 from splitbrain.harness.faults.catalog import FAULT_TYPES

@@ -7,12 +7,9 @@ import shlex
 import msgspec
 
 from splitbrain.checker.fate.record import Fate
+from splitbrain.harness.diagnosis.anomalies import REMOVED_TWICE, get_anomaly_type
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation, sort_root_causes_first
-from splitbrain.harness.diagnosis.signatures import (
-    REMOVED_TWICE,
-    common_name_for_related_violations,
-    compute_finding_signature,
-)
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.reports.causes.observations import format_time
@@ -21,7 +18,6 @@ from splitbrain.harness.reports.counterexample import find_dependency_cycle
 from splitbrain.harness.reports.overview.picture import Picture, draw_picture
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.statements import SentStatements, list_sent_statements
-from splitbrain.harness.reports.text.anomaly_phrases import describe_anomaly
 from splitbrain.harness.reports.text.findings import (
     describe_failure_signature,
     format_finding_as_line,
@@ -118,8 +114,9 @@ def _name_violation(finding: Finding) -> str:
     place = f"workload {finding.subject}"
     if finding.node:
         place += f", at {finding.node}"
-    if anomaly := describe_anomaly(finding.rule):
-        return f"{anomaly} ({finding.rule}, {place})"
+    anomaly = get_anomaly_type(finding.rule)
+    if anomaly.phrase and anomaly.shows_name:
+        return f"{anomaly.phrase} ({finding.rule}, {place})"
     name = compute_finding_signature(finding) if finding.part == REMOVED_TWICE else finding.rule
     return f"{describe_failure_signature(name)} ({place})"
 
@@ -154,7 +151,7 @@ def _summarize_symptoms(run: RunFiles) -> list[str]:
 
 
 def _name_kind(finding: Finding) -> str:
-    return common_name_for_related_violations(finding.rule) if finding.check == Check.HISTORY else finding.check
+    return get_anomaly_type(finding.rule).canonical_name if finding.check == Check.HISTORY else finding.check
 
 
 def _list_cautions(run: RunFiles) -> list[str]:

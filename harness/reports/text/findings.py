@@ -11,12 +11,10 @@ from collections.abc import Iterable
 import msgspec
 
 from splitbrain.checker import rules
-from splitbrain.checker.leases.anomalies import NEVER_EXPIRED
 from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
-from splitbrain.harness.analysis.liveness import FIRST_START_RULE, SLOW_RULE
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
-from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
-from splitbrain.harness.diagnosis.signatures import AFTER_CRASH, REMOVED_TWICE, Signature, parse_signature
+from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding
+from splitbrain.harness.diagnosis.signatures import Signature, parse_signature
 from splitbrain.harness.faults.storage.power import POWER, UNSYNCED_NAMES
 from splitbrain.harness.faults.storage.rot import BIT_ROT
 from splitbrain.harness.outcome import Check, Outcome
@@ -54,34 +52,6 @@ REASON_TEMPLATES: dict[str, str] = {
     Check.ENDED: "the run ended early",
     Check.CONTROL: EXPECTED_VIOLATION_NOTE,
     Check.GUARANTEE_HELD: "{promise}; {evidence}, and every coverage requirement was met",
-}
-RULE_PHRASES = {
-    rules.STALE: "a stale read",
-    rules.LOST: "an update was lost",
-    f"{rules.LOST}/{AFTER_CRASH}": "an update was lost after a node had gone down",
-    rules.STALE_OR_LOST: "a stale read or a lost update",
-    rules.VANISHED: "an unacknowledged update was read, and then vanished",
-    MISSED_UPDATE: "a transaction that missed what another one did",
-    rules.REFUSED: "an update that was refused took effect",
-    rules.TWICE: "an update took effect twice",
-    f"{rules.TWICE}/{REMOVED_TWICE}": "an element came out twice: a lost removal, or a duplicated insertion",
-    rules.REPLACED_TWICE: "two updates took the same value away, so one of them was lost",
-    rules.REORDERED: "two clients saw the same updates in different orders",
-    rules.DIVERGED: "the nodes diverged",
-    rules.INVENTED: "a value that nobody had written",
-    rules.WRONG_SUM: "a counter had a wrong sum",
-    rules.OUT_OF_ORDER: "elements came out in the wrong order",
-    rules.FOUND_NOTHING: "a queue or stack seemed empty although it held an element",
-    "bank": "money was made or lost",
-    rules.NO_ORDER: "responses that fit no valid order",
-    "liveness": "the cluster did not recover after the faults were healed",
-    f"liveness/{FIRST_START_RULE}": "the cluster did not come up after a crash in its first start",
-    f"liveness/{SLOW_RULE}": "the cluster recovered more slowly than its adapter allows",
-    f"liveness/{NEVER_EXPIRED}": "a key was still there long after its time was up",
-    "exit": "a node exited unexpectedly",
-    "assertion": "an assertion of a node failed",
-    "log": "a node logged an error",
-    "replicas": "the replicas differ",
 }
 NODE_ROLE_PHRASES = {
     "follower": "by a follower that lagged",

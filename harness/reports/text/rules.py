@@ -13,8 +13,8 @@ from collections.abc import Sequence
 import msgspec
 
 from splitbrain.checker import rules as history_rules
-from splitbrain.harness.diagnosis.findings import MISSED_UPDATE, Finding, find_primary_violation
-from splitbrain.harness.diagnosis.signatures import common_name_for_related_violations
+from splitbrain.harness.diagnosis.anomalies import MISSED_UPDATE, get_anomaly_type
+from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.outcome import Check
 from splitbrain.workloads.leases.workload import TIMELY_EXPIRY
 from splitbrain.workloads.watch import WATCH_GUARANTEES
@@ -237,6 +237,6 @@ def _find_specific_rule_name(finding: Finding) -> str | None:
         return finding.part or "asserted"
     if finding.check != Check.HISTORY and finding.promise != TIMELY_EXPIRY:
         return RULE_BY_CHECK.get(finding.check, finding.rule)
-    if common_name_for_related_violations(finding.rule) == MISSED_UPDATE:
+    if get_anomaly_type(finding.rule).canonical_name == MISSED_UPDATE:
         return "isolated"
-    return RULE_BY_ANOMALY.get(common_name_for_related_violations(finding.rule))
+    return RULE_BY_ANOMALY.get(get_anomaly_type(finding.rule).canonical_name)

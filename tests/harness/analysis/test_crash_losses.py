@@ -11,8 +11,8 @@ from splitbrain.harness.analysis.run_facts import collect_run_facts
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.damage import name_damage
+from splitbrain.harness.diagnosis.failure import find_group_signature
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.diagnosis.signature_groups import find_group_signature
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.diagnosis.symptoms import separate_symptoms
 from splitbrain.harness.outcome import Check, Outcome

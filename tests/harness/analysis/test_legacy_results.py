@@ -14,8 +14,9 @@ from splitbrain.harness.analysis.legacy_results import (
     migrate_legacy_failure_signature,
     parse_legacy_failure_messages,
 )
+from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding, convert_violations_to_failure_records
-from splitbrain.harness.diagnosis.signatures import compute_violation_signatures, matches_known_failure_entry
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.sim.invariants.root_causes import STATE_PART_DESCRIPTIONS
 
 STALE_READ_REASON = (
@@ -163,7 +164,7 @@ def test_old_reason_and_old_signature_convert_to_the_same_signature(
     assert compute_violation_signatures(parse_legacy_failure_messages([reason])) == (signature,)
     assert migrate_legacy_failure_signature(old_signature) == signature
     assert migrate_legacy_failure_signature(signature) == signature
-    assert matches_known_failure_entry(migrate_legacy_failure_signature(old_signature), signature)
+    assert match_failure(Failure(migrate_legacy_failure_signature(old_signature)), Failure(signature)) is Match.SAME
 
 
 def test_upgraded_signature_keeps_the_name_of_its_store() -> None:

@@ -17,7 +17,7 @@ from splitbrain.harness.analysis.run_log import RunLog, has_live_leader, is_memb
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt, Trigger
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.findings import OUTCOMES, Finding, label_broken_guarantees, worst_outcome
+from splitbrain.harness.diagnosis.findings import OUTCOMES, Finding, worst_outcome
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.faults.scheduling.schedule import generate_schedule
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
@@ -498,7 +498,7 @@ def test_eventually_consistent_workload_is_not_called_linearizable() -> None:
     lacking = Verdict(verdict="invalid", explanation="it lacks 7")
     findings = analyze._collect_findings(log, RaftCheck(), [], {"g-set": lacking})
     assert format_findings_as_lines(findings)[0] == "safety: g-set is not eventually consistent: it lacks 7"
-    assert label_broken_guarantees(findings) == {"not eventually consistent"}
+    assert {finding.promise for finding in findings if finding.is_violation} == {"eventually consistent"}
     assert format_findings_as_lines(analyze._collect_findings(log, RaftCheck(), [], {}))[0].startswith(
         "eventually consistent; "
     )

@@ -15,7 +15,6 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import (
     Finding,
     convert_violations_to_failure_records,
-    label_broken_guarantees,
 )
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.scenario import generate_scenario
@@ -74,7 +73,6 @@ def identify_failures(findings: list[Finding]) -> tuple[Any, ...]:
     return (
         compute_violation_signatures(findings),
         convert_violations_to_failure_records(findings),
-        label_broken_guarantees(findings),
     )
 
 

@@ -15,8 +15,8 @@ from splitbrain.harness.adapters.catalog import REQUIRED_PACKAGES
 from splitbrain.harness.commands import repeat
 from splitbrain.harness.commands.repeat import PUBLISHED_REPORTS_FOLDER, read_published_bug_report
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.reports.text.findings import RULE_PHRASES
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.cli import RunCli
@@ -193,7 +193,7 @@ def test_report_without_a_testable_claim_is_rejected(claim: str, message: str, t
 def test_shipped_reports_name_only_existing_rules() -> None:
     for path in PUBLISHED_REPORTS_FOLDER.glob("*.toml"):
         for claim in read_published_bug_report(path).claims:
-            assert set(claim.confirming_rules) <= set(RULE_PHRASES), claim
+            assert set(claim.confirming_rules) <= set(ANOMALY_TYPES), claim
 
 
 def repeat_mariadb_report(

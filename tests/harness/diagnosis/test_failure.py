@@ -78,3 +78,8 @@ def test_undecided_read_joins_a_loss_only_without_stale_reads():
     signatures = {"stale-or-lost", "lost-update/after-crash"}
     assert find_group_signature("stale-or-lost", signatures) == "lost-update/after-crash"
     assert find_group_signature("stale-or-lost", {*signatures, "stale-read/leader"}) == "stale-or-lost"
+
+
+def test_special_case_follows_its_plain_form_into_another_group():
+    signatures = ["value-replaced-twice/after-crash", "value-replaced-twice", "condition-ignored/put:if-value"]
+    assert {find_group_signature(signature, signatures) for signature in signatures} == {signatures[-1]}

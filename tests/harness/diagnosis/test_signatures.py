@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.diagnosis.signatures import compute_violation_signatures, matches_known_failure_entry
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 
 STALE = Finding(
     "violation", "history", "stale-read", "follower", "register", "linearizable", "n3", "Read by process 4 ..."
@@ -43,10 +43,3 @@ def test_anomalies_get_one_signature_each_with_the_most_severe_first() -> None:
     lost = msgspec.structs.replace(STALE, rule="lost-update", part="", subject="append")
     assert compute_violation_signatures([STALE, lost, STALE]) == ("lost-update", "stale-read/follower")
     assert compute_violation_signatures([Finding("inconclusive", "requirement"), Finding("violation", "control")]) == ()
-
-
-def test_entry_with_only_a_rule_matches_all_its_parts() -> None:
-    assert matches_known_failure_entry("stale-read", "stale-read/leader")
-    assert matches_known_failure_entry("stale-read/leader", "stale-read/leader")
-    assert not matches_known_failure_entry("stale-read/leader", "stale-read/follower")
-    assert not matches_known_failure_entry("stale-read", "stale-reads")
