@@ -46,13 +46,6 @@ CHECKS_WITH_MULTILINE_EVIDENCE = frozenset(
 NODE_FAILURE_CHECKS = frozenset({Check.INVARIANT, Check.ASSERTION, Check.EXIT})
 """The checks that detect the failure of a node itself, such as a failed assertion. Such a failure ends the run."""
 
-BROKEN_GUARANTEE_BY_CHECK = {
-    Check.LIVENESS: "not live",
-    Check.ASSERTION: "own assertion failed",
-    Check.LOG: "error in a log",
-    Check.REPLICAS: "replicas differ",
-}
-
 
 class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     """One result of analyzing a run, such as a violation, or a reason why the run tested too little to pass."""
@@ -184,22 +177,3 @@ def rank_violation(finding: Finding) -> tuple[int, int]:
     if finding.check == Check.HISTORY:
         return 2, get_anomaly_type(finding.rule).severity
     return 3, 0
-
-
-def label_broken_guarantees(findings: Iterable[Finding]) -> set[str]:
-    """Returns a coarse label for each violation, such as "not linearizable" or "not live".
-
-    These labels are used to compare two builds of a store. They omit the workload, because the same bug may show up in
-    a different workload from one run to the next.
-    """
-    return {_label_broken_guarantee(finding) for finding in findings if finding.is_store_failure}
-
-
-def _label_broken_guarantee(finding: Finding) -> str:
-    if finding.check != Check.HISTORY:
-        return BROKEN_GUARANTEE_BY_CHECK.get(finding.check, "protocol invariant broken")
-    if finding.is_broken_user_invariant:
-        return finding.part
-    if finding.promise in {"linearizable", "eventually consistent"}:
-        return f"not {finding.promise}"
-    return "not as promised"
