@@ -154,7 +154,8 @@ class _Subject(NamedTuple):
         planner = TrialPlanner(self.signature, self.setups, self.load_observations(), other_values)
         if earlier:
             for setup, observation in zip(earlier.setups, earlier.observations, strict=False):
-                planner.add_run(setup, observation)
+                is_complete = observation.is_complete or observation.run in earlier.unmatched_runs
+                planner.add_run(setup, replace(observation, is_complete=is_complete))
         return planner
 
 
@@ -257,7 +258,6 @@ class _Experimenter:
             stop_at_violation=self._stops_at_violation and not restarts_nodes,
         )
         result = run_scenario(scenario, _TrialProgress(self._series, self._progress, label), report=False)
-        self._overheads_seconds.append(max(0, self._series.elapsed_seconds - start_seconds - setup.seconds))
         observation = result.observation or Observation(Path(result.run).name, ConditionSet(), is_complete=False)
         self._planner.add_run(setup, replace(observation, experiment=self._subject.observation.run))
         if self._has_other_failure(observation):
@@ -272,6 +272,7 @@ class _Experimenter:
         self._other_violations += keep_other_violations(self._run, result, self._other_violations)
         shutil.rmtree(result.run, ignore_errors=True)
         write_experiment(self._run.folder, self._conclude())
+        self._overheads_seconds.append(max(0, self._series.elapsed_seconds - start_seconds - setup.seconds))
         return result
 
     def _describe_setup(self, setup: Setup) -> str:
@@ -305,11 +306,13 @@ class _Experimenter:
             self._planner.evidence,
             has_failed_before_any_fault=self._subject.setups.has_failed_before_any_fault,
         )
+        passes = [run for run in self._planner.runs if run.has_failed is False]
         earlier_seconds = self._earlier.wall_seconds if self._earlier else 0.0
         return replace(
             experiment,
             wall_seconds=round(earlier_seconds + self._series.elapsed_seconds, 1),
             observations=tuple(self._planner.list_observations()),
+            unmatched_runs=tuple(run.observation.run for run in passes if not self._planner.is_comparable(run)),
             setups=tuple(run.setup for run in self._planner.runs),
         )
 

@@ -94,6 +94,7 @@ class TrialSetups:
         settings = {setting.partition("=")[0]: setting for setting in (*self.plan.varied_options, *setup.settings)}
         return replace_scenario_fields(
             build_repeating_scenario(self._scenario, [setup.faults], setup.seconds),
+            load_periods=tuple(replace(period, omitted_requests=()) for period in self._scenario.plan.load_periods),
             varied_options=tuple(settings.values()),
             omitted_requests=(*self.plan.omitted_requests, *setup.omitted_requests),
         )

@@ -83,11 +83,13 @@ class Experiment(msgspec.Struct, frozen=True):
     observations: tuple[Observation, ...] = ()  # one for each of its runs
     setups: tuple[Setup, ...] = ()  # of the same runs
     needs: ConditionSet = ConditionSet()
+    # Runs whose observations are marked as incomplete only because no failed run is comparable with them so far.
+    unmatched_runs: tuple[str, ...] = ()
 
     @property
     def summary(self) -> Experiment:
         """Leaves out the records of single runs, which are too long for a terminal."""
-        return msgspec.structs.replace(self, observations=(), setups=())
+        return msgspec.structs.replace(self, observations=(), setups=(), unmatched_runs=())
 
     @property
     def sufficient_fault_ids(self) -> tuple[str, ...]:

@@ -36,6 +36,7 @@ from splitbrain.harness.search import history_file
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.varied_load import LoadPeriod
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
 from tests.support.harness.sample_run_folder import write_run_folder
 
@@ -332,6 +333,21 @@ def test_ctrl_c_keeps_the_counts_so_far_and_the_experiment_can_be_continued(stor
         result = store.experiment(store.needing("kill"))
         assert (result.sufficient_fault_ids, len(store.scenarios)) == (("kill-1",), 8)
         assert result.wall_seconds == store.seconds
+
+
+def test_pass_before_an_interruption_becomes_a_control_afterwards(store):
+    store.fail_after((POWER,))
+    runs = iter([PASS, [Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)]])
+    with pytest.raises(KeyboardInterrupt):
+        store.experiment(lambda _: next(runs))
+    assert store.experiment(store.needing("power")).needs.faults == ("power",)
+    assert store.tried_faults.count("kill") == 3
+
+
+def test_trials_send_their_kinds_of_request_all_the_time(store):
+    store.fail_after((KILL,), load_periods=(LoadPeriod(2, omitted_requests=("cas",)),))
+    store.experiment(store.needing())
+    assert store.scenarios[0].plan.load_periods == (LoadPeriod(2),)
 
 
 def test_decided_experiment_of_an_earlier_release_is_kept(store):
