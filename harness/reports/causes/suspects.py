@@ -88,7 +88,7 @@ class Suspects:
         self, run: RunFiles, incident: Incident, steps: Sequence[FaultStep], *, is_primary: bool = True
     ) -> None:
         self._run, self._incident = run, incident
-        self.window = find_window(run, incident)
+        self.window = find_window(run, incident, steps)
         experiment = read_experiment(run.folder) if is_primary else None
         self.needs_no_fault = experiment is not None and experiment.conclusion == Conclusion.NEEDS_NO_FAULT
         self._sufficient_ids = experiment.sufficient_fault_ids if experiment else ()

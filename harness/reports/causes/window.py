@@ -7,7 +7,7 @@ It opens when all was last known to be well, and closes when the violation first
 | a wrong value | with the update, or the last right response of a node that then lacked it | the opening |
 | a value that its writer lost without a failover | likewise | all of it |
 | a stale read, or a wrong event of a watch | likewise, or with the watch | the wrong response |
-| a node fails | when it last served a request, or was elected | the failure |
+| a node fails | when it last served or was elected, or with a fault that restarted it since | the failure |
 | no progress | with the last success | the opening |
 | replicas differ | with the run | all of it |
 
@@ -17,10 +17,12 @@ shows at once.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from splitbrain.checker import rules
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.faults.step import FaultStep
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_backend_nodes
 from splitbrain.harness.reports.causes.incident import Incident, Symptom
@@ -38,12 +40,12 @@ class Window(NamedTuple):
     last_right: RecordedOperation | None = None  # the response with the value that opens the window, if one does
 
 
-def find_window(run: RunFiles, incident: Incident) -> Window:
+def find_window(run: RunFiles, incident: Incident, steps: Sequence[FaultStep]) -> Window:
     end_ns = incident.end_ns
     if incident.finding and incident.finding.check == Check.REPLICAS:
         return Window(0, end_ns, (0, end_ns))
     if incident.symptom is Symptom.NODE_FAILURE:
-        return Window(_find_last_work_ns(run, incident), end_ns, (end_ns, end_ns))
+        return Window(_find_last_work_ns(run, incident, steps), end_ns, (end_ns, end_ns))
     if (onset_ns := _find_onset_ns(run, incident)) < incident.start_ns:
         return Window(max(0, onset_ns - ONSET_CONTEXT_NS), onset_ns, (onset_ns, onset_ns))
     last_right = _find_last_right_response(run, incident)
@@ -66,11 +68,15 @@ def _was_lost_in_place(run: RunFiles, incident: Incident, start_ns: int) -> bool
     return incident.writer in incident.list_wrong_nodes() and leaders <= {incident.writer}
 
 
-def _find_last_work_ns(run: RunFiles, incident: Incident) -> int:
+def _find_last_work_ns(run: RunFiles, incident: Incident, steps: Sequence[FaultStep]) -> int:
     successes = [operation for operation in run.operations if operation.type == "ok"]
     signs = [(operation.node, operation.start_ns, operation.last_event_ns) for operation in successes]
     signs += [(election.node, election.start_ns, election.start_ns) for election in list_elections(run)]
-    return max([0, *(start for node, start, end in signs if node == incident.witness and end < incident.end_ns)])
+    work_ns = max([0, *(start for node, start, end in signs if node == incident.witness and end < incident.end_ns)])
+    # A fault may crash a node, let it work, and restart it again to expose the damage.
+    restarts = [step for step in steps if step.takes_nodes_down and incident.witness in step.nodes]
+    fault_ids = {step.fault_id for step in restarts if work_ns <= step.start_ns <= incident.end_ns}
+    return min([work_ns, *(step.start_ns for step in restarts if step.fault_id in fault_ids)])
 
 
 def _find_onset_ns(run: RunFiles, incident: Incident) -> int:

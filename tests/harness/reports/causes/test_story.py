@@ -255,7 +255,8 @@ def test_replica_that_differs_is_told_by_its_lost_files_however_old(load):
 
 
 def test_failed_start_names_the_lost_files_and_skips_no_start(load):
-    run = load(LOST_WRITE[:2], crash("n2", 3, lost=["snap"], kills=[("n2", 5)]), kill("n2", 8))
+    operations = [*LOST_WRITE[:2], (4.9, 4.91, "read", None, 2, "n2")]
+    run = load(operations, crash("n2", 3, lost=["snap"], kills=[("n2", 5)]), kill("n2", 8))
     assert tell_story(add_exit(run, "n2", 6, "bad checksum")).lines == [
         (
             "At 3.000 s, n2 lost power before syncing `log` while it was restarting (down until 3.500 s);"
