@@ -12,13 +12,16 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY, PERMANENT_KEY_GONE
-from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK
+from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK, WRONG_VERSION
 from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, AMBIGUOUS_REVISIONS
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.links import RunFacts, get_time_ns
 from splitbrain.harness.diagnosis.node_roles import RESTARTED
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.outcome import Check
+
+RULES_OF_REVISIONS = (*AMBIGUOUS_REVISIONS, REVISION_WENT_BACK, WRONG_VERSION)
+MIN_DISPUTES = 8  # Fewer may all be between different nodes by chance.
 
 
 def name_damage(findings: Sequence[Finding], facts: RunFacts) -> list[Finding]:
@@ -53,10 +56,13 @@ def _infer_loss(finding: Finding) -> Iterator[Finding]:
 
 
 def _infer_divergence(findings: Sequence[Finding], facts: RunFacts) -> Iterator[Finding]:
-    """A revision with two changes often shows long before a value differs."""
-    if not any(finding.check == Check.REPLICAS or finding.rule == rules.DIVERGED for finding in findings):
-        return
-    headline = "Diverged: responses disagree on what happened at one revision, and the replicas differ"
-    for finding in sorted(findings, key=get_time_ns):
-        if finding.rule in AMBIGUOUS_REVISIONS and not facts.list_upheavals(finding):
-            yield replace(finding, rule=rules.DIVERGED, headline=headline)
+    """Nodes often disagree on revisions long before a value differs, and overwrites can make the values equal again."""
+    disputes = [each for each in findings if each.rule in RULES_OF_REVISIONS and each.role is None]  # not lagging reads
+    disputes = [each for each in disputes if not facts.list_upheavals(each)]
+    are_between_nodes = [len(facts.list_nodes(each)) > 1 for each in disputes if each.rule in AMBIGUOUS_REVISIONS]
+    is_each_node_consistent = len(are_between_nodes) >= MIN_DISPUTES and all(are_between_nodes)
+    if is_each_node_consistent or any(each.check == Check.REPLICAS or each.rule == rules.DIVERGED for each in findings):
+        headline = "Diverged: the nodes disagree on the revisions of changes"
+        for dispute in sorted(disputes, key=get_time_ns):
+            if len(facts.list_nodes(dispute)) > 1:
+                yield replace(dispute, rule=rules.DIVERGED, part="", headline=headline)

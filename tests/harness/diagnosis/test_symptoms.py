@@ -118,10 +118,20 @@ def test_undecided_value_passes_on_a_loss_but_no_lag() -> None:
     assert list_signatures(f"stale-read/follower n2 c 1-2, {others}") == "stale-read/follower wrong-refusal"
 
 
-def test_ambiguous_revisions_are_a_divergence_if_the_replicas_differ() -> None:
-    findings = "revision-reused n2 a 4-5, watch-diverged n1 b 6-7, watch-resume-gap n3 c 50-51"
-    assert list_signatures(findings) == "revision-reused"
-    assert list_signatures(f"{findings}, replicas n2 d 70-70") == "updates-diverged"
+@pytest.mark.parametrize(
+    "nodes, others, signature",
+    [
+        ("2", [], "revision-reused"),
+        ("2", ["replicas n1 d 70-70", "revision-went-back/update n2 a 1-2"], "updates-diverged"),
+        ("22223333", [], "updates-diverged"),
+        ("222233331", [], "revision-reused"),
+    ],
+)
+def test_disputed_revisions_may_prove_a_divergence(nodes: str, others: list[str], signature: str) -> None:
+    texts = [*(f"revision-reused n{node} a 6-7" for node in nodes), "watch-resume-gap n3 c 50-51", *others]
+    findings = [replace(parse_finding(text), proof=(0,), role=None) for text in texts]
+    facts = replace(FACTS, responders={0: "n1"})
+    assert [each.rule for each in separate_symptoms(name_damage(findings, facts), facts)[0]] == [signature]
 
 
 @pytest.mark.parametrize(
