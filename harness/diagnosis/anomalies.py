@@ -169,14 +169,17 @@ _OF_RAFT = (
     AnomalyType("release-order", shows_as=("promise-kept", "history")),
 )
 _OF_TRANSACTIONS = (
-    AnomalyType("duplicate-elements", "a read returned an element twice", is_wrong_read=True),
+    # A transaction may abort at the node that responds, commit at a diverged one, and be tried again.
+    AnomalyType("duplicate-elements", "a read returned an element twice", is_wrong_read=True, follows_from=_TWO_STATES),
     AnomalyType("garbage-read", "a read returned a value that no transaction wrote", is_wrong_read=True),
-    AnomalyType("G1a", "a read returned a write of an aborted transaction", is_wrong_read=True),
+    AnomalyType(
+        "G1a", "a read returned a write of an aborted transaction", is_wrong_read=True, follows_from=_TWO_STATES
+    ),
     AnomalyType("G1b", "a read returned an intermediate state of another transaction", is_wrong_read=True),
     AnomalyType("internal", "a read contradicted an earlier step of its transaction", is_wrong_read=True),
     AnomalyType("missed-own-write", "a transaction did not see its own write", is_wrong_read=True),
     AnomalyType("future-read", "a transaction read what it wrote only later", is_wrong_read=True),
-    AnomalyType("dirty-update", "a committed update built on an aborted one"),
+    AnomalyType("dirty-update", "a committed update built on an aborted one", follows_from=_TWO_STATES),
     AnomalyType(
         "incompatible-order",
         "two reads disagree on the order of a list",
@@ -221,7 +224,7 @@ _OF_WATCHES = (
     AnomalyType(
         watch.DIVERGED,
         "responses disagree on what happened at one revision",
-        may_be=(rules.DIVERGED,),
+        sign_of=(rules.DIVERGED,),
         follows_from=(*_DAMAGE, ordered.REVISION_REUSED, ordered.REVISION_WENT_BACK),
     ),
     AnomalyType(

@@ -63,6 +63,7 @@ def list_signatures(text: str, facts: RunFacts = FACTS) -> str:
         ("lost-update n1 a 2-8", "stale-or-lost n1 b 2-3", Link.GAP),
         ("updates-diverged n1 a 4-5", "stale-read/leader n1 b 20-21", Link.NODE),
         ("updates-diverged n1 a 4-5", "refused-update-happened/put:if-version n1 b 20-21", Link.NODE),
+        ("updates-diverged n1 a 4-5", "G1a n1 b 20-21", Link.NODE),
         ("revision-reused n1 a 4-5", "value-from-nowhere/delete-event n2 b 20-21", Link.REVISIONS),
         ("stale-read/follower n1 a 4-5", "stale-read/restarted n2 b 60-61", Link.ROLE),
         ("stale-read/restarted n1 a 4-5", "stale-read/deposed-leader n2 b 1-2", Link.ROLE),
