@@ -23,7 +23,14 @@ from splitbrain.checker import rules
 from splitbrain.harness.analysis.legacy_results import migrate_legacy_failure_signatures
 from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, MISSED_UPDATE
 from splitbrain.harness.diagnosis.conditions import Condition, ConditionSet
-from splitbrain.harness.diagnosis.failure import Failure, Match, list_other_forms, match_failure, needs_conditions
+from splitbrain.harness.diagnosis.failure import (
+    Failure,
+    Match,
+    can_stem_from,
+    list_other_forms,
+    match_failure,
+    needs_conditions,
+)
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.text import format_toml_value
@@ -132,7 +139,9 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
         """Never returns `POSSIBLE`: a guess must not pass a night."""
         if self.planted and build not in self.planted:
             return Match.DIFFERENT
-        matches = {match_failure(Failure(signature, self.conditions), seen) for signature in self.signatures}
+        # Entries of earlier releases have no `evidence`, and no precautions in `also`.
+        names = self.signatures if can_stem_from(self.signature, seen) or not self.evidence else self.own_signatures
+        matches = {match_failure(Failure(signature, self.conditions), seen) for signature in names}
         return next((match for match in (Match.SAME, Match.OUTSIDE) if match in matches), Match.DIFFERENT)
 
     def is_about(self, signature: str) -> bool:

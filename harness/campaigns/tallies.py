@@ -375,12 +375,13 @@ class CampaignResults:
         """Groups the failures by cause, and returns the group with the most runs first."""
         buckets = [self.buckets[key] for key in sorted(self.buckets)]
         all_signatures = {bucket.signature for bucket in buckets}
+        sightings = [sighting.failure for bucket in buckets for sighting in bucket.examples]
         signature_counts: list[Mapping[str, int]] = []
         for bucket in buckets:
             if len(bucket.variant_signatures) > 1:
                 signature_counts.append(bucket.variant_signatures)
             else:
-                signature_counts.append({find_group_signature(bucket.signature, all_signatures): 1})
+                signature_counts.append({find_group_signature(bucket.signature, all_signatures, sightings): 1})
         buckets_by_cause: dict[int, list[FailureBucket]] = {}
         for bucket, cause in zip(buckets, group_failures_by_similar_symptoms(signature_counts), strict=True):
             buckets_by_cause.setdefault(cause, []).append(bucket)

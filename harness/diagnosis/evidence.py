@@ -90,12 +90,11 @@ def has_failure(signatures: Collection[str], observation: Observation) -> bool |
 
 def learn_failures(observations: Sequence[Observation]) -> Iterator[LearnedFailure]:
     """Groups the sightings. One that lacks a condition which had been shown to be needed begins another failure."""
-    seen = dict.fromkeys(
-        sighting.failure.signature for each in observations for sighting in each.sightings if not sighting.is_symptom
-    )
+    failures = [sighting.failure for each in observations for sighting in each.sightings if not sighting.is_symptom]
+    seen = dict.fromkeys(failure.signature for failure in failures)
     groups: dict[str, list[str]] = {}
     for signature in seen:
-        groups.setdefault(find_group_signature(signature, seen), []).append(signature)
+        groups.setdefault(find_group_signature(signature, seen, failures), []).append(signature)
     for name, signatures in groups.items():
         runs = list(_select_runs_with_verdict(signatures, observations))
         came_without: frozenset[Condition] = frozenset()

@@ -13,8 +13,8 @@ from functools import lru_cache
 import msgspec
 
 from splitbrain.checker import rules
-from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
-from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, ANOMALY_TYPES
+from splitbrain.harness.diagnosis.conditions import RESTART, ConditionSet
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.diagnosis.node_roles import EXPLAINED_ROLES, FOLLOWER
 from splitbrain.harness.diagnosis.signatures import (
@@ -77,21 +77,30 @@ def list_other_forms(signature: str) -> list[str]:
     return [str(form) for form in map(own.rename, names) if not _covers(own, form)]
 
 
-def find_group_signature(signature: str, all_signatures: Collection[str]) -> str:
+def can_stem_from(signature: str, seen: Failure) -> bool:
+    """What came before any node went down is no form of a loss after a crash. A run without requests was not observed."""
+    needs_restart = parse_signature(signature).detail == AFTER_CRASH and bool(seen.conditions.requests)
+    return not (needs_restart and ConditionSet(faults=(RESTART,)).find_unmet(seen.conditions))
+
+
+def find_group_signature(signature: str, all_signatures: Collection[str], sightings: Collection[Failure] = ()) -> str:
     """Returns the signature whose group this one joins in a report, or else itself.
 
     A special case joins its plain form. A sign joins what it is a sign of, unless the runs offer another explanation.
     """
     own = parse_signature(signature)
     if own.plain != own and str(own.plain) in all_signatures:
-        return find_group_signature(str(own.plain), all_signatures)
+        return find_group_signature(str(own.plain), all_signatures, sightings)
     if not own.anomaly.sign_of:
         return signature
     others = sorted(map(parse_signature, all_signatures))
     if any(_covers(own.rename(name), other) for name in own.anomaly.may_be for other in others):
         return signature
     groups = (other for name in own.anomaly.sign_of for other in others if other.plain == own.rename(name))
-    return str(next(groups, own))
+    own_sightings = [seen for seen in sightings if seen.signature == signature]
+    return next(
+        (name for name in map(str, groups) if all(can_stem_from(name, seen) for seen in own_sightings)), signature
+    )
 
 
 @lru_cache(maxsize=16384)

@@ -17,9 +17,8 @@ def await_members(loop: LoopState) -> None:
     log = loop.log
     responders = log.final_readers | log.final_redirectors
     log.down_nodes = loop.list_down_nodes(responders)
-    if (
-        loop.has_unhealed_faults() or log.abandoned_nodes
-    ):  # The run cannot pass, and that may be what keeps a node down.
+    if loop.has_unhealed_faults() or log.abandoned_nodes:
+        # The run cannot pass, and that may be what keeps a node down.
         log.down_nodes = [node for node in log.down_nodes if node in log.failed_starts]
         return
     if not (awaited := _list_awaited_nodes(log)):

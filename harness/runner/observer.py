@@ -76,13 +76,13 @@ class _Observer:
         sightings = []
         for signature, own_findings in findings.items():
             first = min(own_findings, key=_get_time_ns)
-            failure = Failure(signature, self._select_conditions(_get_time_ns(first)))
+            failure = Failure(signature, self._select_conditions(first))
             suspects = ConditionSet.of(self._list_suspects(first) if signature in reported else ())
             sightings.append(Sighting(failure, suspects, is_symptom=signature not in reported))
         has_ended_early = log.interrupted or log.stopped_at_violation or log.abandoned_nodes or not log.completed
         is_checked = all(verdict.verdict != "unknown" for verdict in analysis.verdicts.values())
         is_complete = analysis.outcome in {Outcome.PASS, Outcome.VIOLATION} and is_checked and not has_ended_early
-        return Observation(self._run.folder.name, self._select_conditions(NEVER_NS), tuple(sightings), is_complete)
+        return Observation(self._run.folder.name, self._select_conditions(), tuple(sightings), is_complete)
 
     def find_suspect_fault(self) -> SuspectFault | None:
         """Returns the fault that the report names first. An error in a log counts only without other violations."""
@@ -93,8 +93,15 @@ class _Observer:
         crashes = [step for step in self._steps if step.fault_id == fault.id and step.crash_point is not None]
         return SuspectFault(fault, sum(step.start_ns <= _get_time_ns(violation) for step in crashes))
 
-    def _select_conditions(self, before_ns: int) -> ConditionSet:
-        return ConditionSet.of(condition for condition, at_ns in self._first_times_ns.items() if at_ns < before_ns)
+    def _select_conditions(self, finding: Finding | None = None) -> ConditionSet:
+        """Returns those before the finding, or else all. A crash in the first start cannot take a client's update."""
+        end_ns = _get_time_ns(finding) if finding else NEVER_NS
+        conditions = [condition for condition, at_ns in self._first_times_ns.items() if at_ns < end_ns]
+        if finding is None or finding.check != Check.HISTORY:
+            conditions += [
+                each for step in self._steps if not step.start_ns for each in self._list_step_conditions(step)
+            ]
+        return ConditionSet.of(conditions)
 
     @cached_property
     def _first_times_ns(self) -> dict[Condition, int]:
@@ -111,8 +118,8 @@ class _Observer:
         for request in self._requests.values():
             yield from ((Condition(ConditionKind.REQUEST, kind), request.at_ns - 1) for kind in request.kinds)
         for step in self._steps:
-            at_ns = step.start_ns - RECORDING_DELAY_NS if step.start_ns > 0 else -NEVER_NS
-            yield from ((condition, at_ns) for condition in self._list_step_conditions(step))
+            if step.start_ns:
+                yield from ((each, step.start_ns - RECORDING_DELAY_NS) for each in self._list_step_conditions(step))
         for exits_ns in log.crash_times.values():  # For what follows, a node's own crash is as good as a kill.
             yield from ((Condition(ConditionKind.FAULT, KILL), at_ns + RECORDING_DELAY_NS) for at_ns in exits_ns)
 

@@ -50,10 +50,10 @@ def write_results(
     log: RunLog,
     analysis: RunAnalysis,
     progress: ProgressReporter,
+    observation: Observation | None = None,
     *,
     with_report: bool = True,
     coverage: SearchCoverage | None = None,
-    observation: Observation | None = None,
 ) -> RunResult:
     """Writes a run's result files and returns its `RunResult`. A write error never hides a violation."""
     result = make_run_result_from_analysis(scenario, log, analysis, metadata["command"])

@@ -192,23 +192,12 @@ def run_scenario(
         record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata), suspect)
         record = msgspec.structs.replace(record, observation=observation, avoided=_describe_avoided(plan))
         search_history, coverage = _add_run_to_search(log, record, search_history, folder, progress)
-        # The results show how often the harness has crashed a node at each file system call, over all runs. So take the
-        # counts from the record of all runs (`search_history`), which was just updated. This run's crashes count only
-        # if the run finished its final checks or found a violation.
-        crash_points = search_history.crash_points
+        crash_points = search_history.crash_points  # The results count the crashes of all runs.
     log.crash_points = count_crashes_per_crash_point(crash_points, log.crash_visits)
     if report == "unless-pass":
         report = analysis.outcome != Outcome.PASS
     return write_results(
-        scenario,
-        folder,
-        metadata,
-        log,
-        analysis,
-        progress,
-        with_report=report,
-        coverage=coverage,
-        observation=observation,
+        scenario, folder, metadata, log, analysis, progress, observation, with_report=report, coverage=coverage
     )
 
 

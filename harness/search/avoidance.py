@@ -88,9 +88,12 @@ def _list_targets(
 
 
 def _choose_targets(evidence: Evidence, can_avoid: Callable[[Condition], bool], seed: int) -> list[_Target]:
-    if needed := _select_narrowest(filter(can_avoid, evidence.conditions)):
-        return [_Target(needed)]
     candidates = [support for support in evidence.undecided if can_avoid(support.condition)]
+    if needed := _select_narrowest(filter(can_avoid, evidence.conditions)):
+        narrower = (
+            each.condition for each in candidates if each.is_suspect and needed in each.condition.list_implied()
+        )
+        return [_Target(next(narrower, needed))]
     if not candidates:
         return []
     best = candidates[0]

@@ -5,9 +5,10 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.diagnosis.conditions import ConditionSet
-from splitbrain.harness.diagnosis.evidence import learn_conditions
-from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.evidence import learn_conditions, learn_failures
+from splitbrain.harness.diagnosis.failure import Failure, Match
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 
 LOSS = "lost-update"
@@ -62,3 +63,12 @@ def test_widening_keeps_what_both_have_in_common():
     assert not widened.find_unmet(mark)
     assert not widened.find_unmet(seen)
     assert widened.find_unmet(replace(seen, settings=("sync=maybe",))).settings == ("sync=no", "sync=yes")
+
+
+@pytest.mark.parametrize("faults, is_form_of_loss", [((), False), (("kill",), True)])
+def test_a_sign_before_any_crash_is_neither_filed_nor_known_as_a_loss_after_one(faults, is_form_of_loss):
+    sign = Failure("value-replaced-twice", ConditionSet(requests=("cas",), faults=faults))
+    observations = [*runs(1, "kill", f"{LOSS}/after-crash"), Observation("other", sign.conditions, (Sighting(sign),))]
+    assert len(list(learn_failures(observations))) == (1 if is_form_of_loss else 2)
+    mark = KnownFailure(f"{LOSS}/after-crash", also=(sign.signature,), evidence=("none yet",))
+    assert (mark.match(sign, "") is Match.SAME) == is_form_of_loss
