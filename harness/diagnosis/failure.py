@@ -78,7 +78,7 @@ def list_other_forms(signature: str) -> list[str]:
 
 
 def can_stem_from(signature: str, seen: Failure) -> bool:
-    """What came before any node went down is no form of a loss after a crash. A run without requests was not observed."""
+    """What came before any node went down is no form of a loss after a crash. Unobserved runs have no requests."""
     needs_restart = parse_signature(signature).detail == AFTER_CRASH and bool(seen.conditions.requests)
     return not (needs_restart and ConditionSet(faults=(RESTART,)).find_unmet(seen.conditions))
 

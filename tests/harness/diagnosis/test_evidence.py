@@ -67,7 +67,7 @@ def test_widening_keeps_what_both_have_in_common():
 
 @pytest.mark.parametrize("faults, is_form_of_loss", [((), False), (("kill",), True)])
 def test_a_sign_before_any_crash_is_neither_filed_nor_known_as_a_loss_after_one(faults, is_form_of_loss):
-    sign = Failure("value-replaced-twice", ConditionSet(requests=("cas",), faults=faults))
+    sign = Failure("stale-or-lost", ConditionSet(requests=("cas",), faults=faults))
     observations = [*runs(1, "kill", f"{LOSS}/after-crash"), Observation("other", sign.conditions, (Sighting(sign),))]
     assert len(list(learn_failures(observations))) == (1 if is_form_of_loss else 2)
     mark = KnownFailure(f"{LOSS}/after-crash", also=(sign.signature,), evidence=("none yet",))
