@@ -33,6 +33,7 @@ from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.trial_planner import TrialPlanner
 from splitbrain.harness.failures.trial_setups import TrialSetups
 from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import (
     Conclusion,
     Experiment,
@@ -258,6 +259,8 @@ class _Experimenter:
             stop_at_violation=self._stops_at_violation and not restarts_nodes,
         )
         result = run_scenario(scenario, _TrialProgress(self._series, self._progress, label), report=False)
+        if result.is_interrupted and result.outcome != Outcome.VIOLATION:
+            return result
         observation = result.observation or Observation(Path(result.run).name, ConditionSet(), is_complete=False)
         self._planner.add_run(setup, replace(observation, experiment=self._subject.observation.run))
         if self._has_other_failure(observation):

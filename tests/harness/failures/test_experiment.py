@@ -332,7 +332,7 @@ def test_ctrl_c_keeps_the_counts_so_far_and_the_experiment_can_be_continued(stor
     for _ in range(2):
         result = store.experiment(store.needing("kill"))
         assert (result.sufficient_fault_ids, len(store.scenarios)) == (("kill-1",), 8)
-        assert result.wall_seconds == store.seconds
+        assert result.wall_seconds == store.seconds * 7 / 8
 
 
 def test_pass_before_an_interruption_becomes_a_control_afterwards(store):
