@@ -43,6 +43,7 @@ class Case(NamedTuple):
     ground: Ground
     reason: str
     may_be_skipped: bool  # see `Fate`
+    unobserved_holders: list[str]  # They may still have the update.
 
     @property
     def is_proved(self) -> bool:
@@ -100,18 +101,18 @@ def _make_case(absence: Absence, evidence: Evidence) -> Case:
     wrong = {Ground.FORK_THEN_SEEN: absence.forks, Ground.OVERTAKEN: absence.overtaken_repeats}.get(
         ground, absence.wrong
     )
-    reason = _write_reason(ground, absence)
+    unobserved = absence.list_unobserved_holders()
+    reason = _write_reason(ground, absence, " and ".join(unobserved))
     may_be_skipped = anomaly is Anomaly.STALE and evidence.is_catch_up_hidden
     if may_be_skipped:
         reason += f" Nothing shows whether {wrong[0].op.node} applied it later or skipped it."
     if anomaly is Anomaly.RESURRECTED:
         reason += " The delete was seen to work, and later updates survived."
-    return Case(absence.key, absence.trace, absence.miss, wrong, anomaly, ground, reason, may_be_skipped)
+    return Case(absence.key, absence.trace, absence.miss, wrong, anomaly, ground, reason, may_be_skipped, unobserved)
 
 
-def _write_reason(ground: Ground, absence: Absence) -> str:
+def _write_reason(ground: Ground, absence: Absence, unobserved: str) -> str:
     first = (absence.forks or absence.wrong)[0].op
-    unobserved = " and ".join(absence.list_unobserved_holders())
     is_missed_again = len(absence.wrong) < len(absence.miss.wrong)
     was_in_final_read = absence.is_final and absence.final_sightings
     return ground.sentence.format(

@@ -48,9 +48,12 @@ def describe_case(case: Case, classifier: Classifier, noun: str = "update") -> F
         start = min(wrong.source.invoked, miss.since)
         unknown = [op for op in unknown if op.invoked >= start]
     last_responses = sorted(classifier.last_responses[case.key], key=lambda response: str(response.op.node))
+    headline = write_headline(case.anomaly, miss.update, wrong.op, noun)
+    if case.anomaly in {Anomaly.LOST, Anomaly.VANISHED} and case.unobserved_holders and wrong.op.node:
+        headline += f" at {case.wrong[-1].op.node or wrong.op.node}"
     return Fate(
         anomaly=case.anomaly,
-        headline=write_headline(case.anomaly, miss.update, wrong.op, noun),
+        headline=headline,
         reason=case.reason,
         may_be_skipped=case.may_be_skipped,
         key=wrong.op.key,

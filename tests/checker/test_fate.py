@@ -196,7 +196,7 @@ def test_read_during_an_update_does_not_hide_its_loss() -> None:
 
 def test_fate_tells_the_story_of_the_value() -> None:
     fate = find_fate("append", "1a1 3r[] 1a2 1r[1,2] 3r[1,2] 1a9? 2r[1] 2a3 1R[1,3]")
-    assert fate.headline == "Lost update: the append of 2 on key k was acknowledged by n1, and is gone"
+    assert fate.headline == "Lost update: the append of 2 on key k was acknowledged by n1, and is gone at n1"
     assert list_fate_lines(fate) == [
         "No final read has it; n3 acknowledged or showed it, and served no further read.",
         "earlier wrong response: read [] (n3, at event 3)",
