@@ -24,6 +24,7 @@ REMOVED_TWICE = "or-lost-removal"  # the detail of an element that came out of a
 CAS_REQUESTS = ("put:if-value", "put:if-version", "transaction:if-value", "transaction:if-version")
 EXTRA_UPDATES = (rules.REFUSED, rules.TWICE)
 AMBIGUOUS_REVISIONS = (ordered.REVISION_REUSED, watch.DIVERGED)
+RULES_OF_REVISIONS = (*AMBIGUOUS_REVISIONS, ordered.REVISION_WENT_BACK, ordered.WRONG_VERSION)
 
 
 class AnomalyType(msgspec.Struct, frozen=True):
@@ -225,7 +226,7 @@ _OF_WATCHES = (
         watch.DIVERGED,
         "responses disagree on what happened at one revision",
         sign_of=(rules.DIVERGED,),
-        follows_from=(*_DAMAGE, ordered.REVISION_REUSED, ordered.REVISION_WENT_BACK),
+        follows_from=(*_DAMAGE, rules.REFUSED, ordered.REVISION_REUSED, ordered.REVISION_WENT_BACK),
     ),
     AnomalyType(
         watch.EARLY_PROGRESS,
@@ -298,10 +299,12 @@ _OF_ORDERED_KEYS = (
     AnomalyType(ordered.EMPTY_GROUP, "a listing had a common prefix without keys", follows_from=_MISSING_REVISION),
     AnomalyType(ordered.OVER_LIMIT, "a listing had more keys than its limit"),
     AnomalyType(
-        ordered.REVISION_WENT_BACK, "the store's revision went back", follows_from=(*_DAMAGE, ordered.REVISION_REUSED)
+        ordered.REVISION_WENT_BACK,
+        "the store's revision went back",
+        follows_from=(*_DAMAGE, rules.REFUSED, ordered.REVISION_REUSED),
     ),
-    AnomalyType(ordered.REVISION_REUSED, "two changes got the same revision", follows_from=_DAMAGE),
-    AnomalyType(f"{ordered.REVISION_WENT_BACK}/read", follows_from=(*_MISSING_REVISION, rules.STALE)),
+    AnomalyType(ordered.REVISION_REUSED, "two changes got the same revision", follows_from=(*_DAMAGE, rules.REFUSED)),
+    AnomalyType(f"{ordered.REVISION_WENT_BACK}/read", follows_from=(*_MISSING_REVISION, rules.REFUSED, rules.STALE)),
     AnomalyType(f"{ordered.REVISION_WENT_BACK}/read/{RESTARTED}", follows_from=(*_MISSING_REVISION, rules.STALE)),
     # A condition may fail at the node that responds, and hold at another.
     *(AnomalyType(f"{rules.REFUSED}/{request}", follows_from=_TWO_STATES) for request in _CONDITIONAL_PUTS),

@@ -12,15 +12,14 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY, PERMANENT_KEY_GONE
-from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK, WRONG_VERSION
-from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, AMBIGUOUS_REVISIONS
+from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK
+from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, AMBIGUOUS_REVISIONS, RULES_OF_REVISIONS
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.links import RunFacts, get_time_ns
 from splitbrain.harness.diagnosis.node_roles import RESTARTED
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.outcome import Check
 
-RULES_OF_REVISIONS = (*AMBIGUOUS_REVISIONS, REVISION_WENT_BACK, WRONG_VERSION)
 MIN_DISPUTES = 8  # Fewer may all be between different nodes by chance.
 
 

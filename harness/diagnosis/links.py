@@ -17,7 +17,12 @@ from typing import NamedTuple
 import msgspec
 
 from splitbrain.checker import rules
-from splitbrain.harness.diagnosis.anomalies import AMBIGUOUS_REVISIONS, EXTRA_UPDATES, get_anomaly_type
+from splitbrain.harness.diagnosis.anomalies import (
+    AMBIGUOUS_REVISIONS,
+    EXTRA_UPDATES,
+    RULES_OF_REVISIONS,
+    get_anomaly_type,
+)
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.node_roles import EXPLAINED_ROLES
 from splitbrain.harness.outcome import Check
@@ -86,6 +91,8 @@ def iter_place(finding: Finding, facts: RunFacts) -> Iterator[Scope]:
         yield Scope(Link.GAP, (finding.node, since_ns // facts.margin_ns), shown_ns, shown_ns)
     for node in facts.list_nodes(finding) or sorted(facts.client_nodes):
         yield Scope(Link.NODE, node, at_ns, at_ns)
+        if rule in RULES_OF_REVISIONS:
+            yield Scope(Link.REVISIONS, node, at_ns, at_ns)
     yield Scope(Link.REVISIONS, None, at_ns, at_ns)
     if rule != rules.STALE_OR_LOST or at_ns < facts.final_reads_ns:  # By then, every node has had time to catch up.
         yield Scope(Link.ROLE, finding.role)
@@ -116,6 +123,8 @@ def _iter_reach_of_wrong_state(finding: Finding, facts: RunFacts) -> Iterator[Sc
     elif get_anomaly_type(finding.rule).is_damage:
         for offset in (-1, 0, 1):
             yield Scope(Link.GAP, (finding.node, since_ns // facts.margin_ns + offset), onset_ns)
+    if finding.rule == rules.REFUSED:  # If the node that refused it did not apply it, it now counts one revision less.
+        yield from (Scope(Link.REVISIONS, node, since_ns) for node in facts.list_nodes(finding) if node != finding.node)
     if finding.rule in AMBIGUOUS_REVISIONS and not upheavals:
         yield Scope(Link.REVISIONS, None, onset_ns - facts.margin_ns)
 

@@ -108,6 +108,15 @@ def test_violations_without_a_link_or_a_possible_cause_both_remain(findings: str
     assert list_signatures(findings).split() == sorted(map(list_signatures, findings.split(",")))
 
 
+@pytest.mark.parametrize(
+    "effect, count", [("revision-went-back/read n1", 1), ("revision-went-back/read n3", 2), ("key-omitted n1", 2)]
+)
+def test_failed_update_explains_only_the_revisions_of_the_node_that_refused_it(effect: str, count: int) -> None:
+    failed = replace(parse_finding("refused-update-happened n2 a 4-5"), proof=(0,))
+    findings = [failed, parse_finding(f"{effect} b 7-8")]
+    assert len(separate_symptoms(findings, replace(FACTS, responders={0: "n1"}))[0]) == count
+
+
 def test_one_occurrence_without_a_link_is_reported() -> None:
     remaining, symptoms = separate("lost n1 a 9-11, key-omitted n1 b 9-11, key-omitted n1 c 20-21")
     assert ([each.key for each in remaining], [each.key for each in symptoms]) == (["a", "c"], ["b"])
