@@ -15,7 +15,7 @@ from splitbrain.harness.diagnosis.findings import sort_root_causes_first
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.causes.experiment import Experiment, read_experiment
+from splitbrain.harness.reports.causes.experiment import Experiment, OtherViolation, read_experiment
 from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.runner.run_result import RunResult
 
@@ -39,7 +39,8 @@ class RunGroup(msgspec.Struct, frozen=True):
 
 def summarize_groups(results: Sequence[RunResult]) -> list[RunGroup]:
     """Returns the groups of failures, the worst first."""
-    observations, others = [], []
+    observations: list[Observation] = []
+    others: list[OtherViolation] = []
     for number, result in enumerate(results, 1):
         observations.append(replace(result.observation or _observe_signatures(result), run=str(number)))
         if result.outcome == Outcome.VIOLATION and (experiment := read_experiment(Path(result.run))):
