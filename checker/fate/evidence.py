@@ -56,7 +56,7 @@ class Evidence(NamedTuple):
     is_behind: bool  # The node showed none of the many updates since then, although some of those survived.
     is_overtaken: bool  # repeatedly, in a store whose keys were not seen to lag independently
     has_sign_of_skip: bool
-    is_catch_up_hidden: bool  # One node has all lags. It missed few updates, and overwrites hide whether it got them.
+    is_catch_up_hidden: bool  # One node has all lags. It missed few updates, and nothing shows whether it got them.
 
 
 class EvidenceCollector:
@@ -181,4 +181,9 @@ def _is_catch_up_hidden(lags: Sequence[Absence]) -> bool:
     if len(nodes) != 1 or None in nodes or any(each.has_caught_up(each.wrong[-1]) for each in lags):
         return False
     missed = {update.invoked for each in lags for update in each.list_missed_updates()}
-    return len(missed) < _MIN_UPDATES_BEHIND and any(each.find_next_response(each.wrong[-1]) for each in lags)
+    return len(missed) < _MIN_UPDATES_BEHIND and any(map(_had_time_to_catch_up, lags))
+
+
+def _had_time_to_catch_up(lag: Absence) -> bool:
+    has_later_final_reads = bool(lag.survey.final_responses[lag.key]) and not lag.is_final
+    return has_later_final_reads or lag.find_next_response(lag.wrong[-1]) is not None

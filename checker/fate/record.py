@@ -48,7 +48,7 @@ class Fate(msgspec.Struct, frozen=True, kw_only=True):
     anomaly: Anomaly
     headline: str
     reason: str = ""  # one sentence: the evidence that decides the anomaly, or why none does
-    may_be_skipped: bool = False  # The read was stale, but an overwrite hides whether its node ever applied the update.
+    may_be_skipped: bool = False  # The read was stale, but nothing shows whether its node ever applied the update.
     key: Any = None
     value: Any = None  # what `update` wrote or added
     update: Event | None = None  # None if it cannot be identified, as in a counter

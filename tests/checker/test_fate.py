@@ -166,6 +166,11 @@ def test_stale_read_says_if_an_overwrite_hides_whether_the_node_caught_up() -> N
     assert "or skipped it" not in find_fate("register", "1w1 1w2 2r1 2r2 1w3 2r3").reason
 
 
+def test_node_may_have_skipped_the_update_if_only_other_nodes_serve_final_reads() -> None:
+    assert find_fate("register", "1w1 1w2 3r1 1R2").may_be_skipped
+    assert not find_fate("register", "1w1 1w2 3r1 1R2 3R2").may_be_skipped
+
+
 def test_node_has_caught_up_if_a_read_that_began_earlier_returns_the_update_later() -> None:
     events = parse_events("1a1 1a2 1a3/b 1r[3]/b 1r[1,2] 1r[1] 2R[1,2]")
     events.insert(11, events.pop(9))

@@ -29,7 +29,7 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
 )
 from splitbrain.harness.campaigns.compare.confidence_intervals import ALPHA, Ratio, estimate_geometric_mean
 from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
-from splitbrain.harness.campaigns.compare.violations import BLAME_LEVEL, Excess, count_failures
+from splitbrain.harness.campaigns.compare.violations import BLAME_LEVEL, Excess, count_failures, list_more_frequent
 from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value, wilson_interval
@@ -117,10 +117,16 @@ def _judge_failures(pairs: PairedRuns) -> tuple[Outcome, str | None, list[str]]:
         if new := sorted({signature for run in b.runs for signature in pairs.find_new_signatures(run.record)}):
             return Outcome.VIOLATION, f"{b.name} has a new failure", [f"not marked as known: {', '.join(new)}"]
         return Outcome.PASS, headline, [f"those of {b.name} are known"]
-    if not excess.failures:
-        return Outcome.PASS, None, []
     if excess.significant:
         return Outcome.VIOLATION, headline, []
+    frequent = [each for each in list_more_frequent(b.failures, a.failures) if each not in a.failures.reported]
+    if new := [each for each in frequent if not a.failures.has_reported_form(each)]:
+        return Outcome.VIOLATION, f"{b.name} had {new[0]} far more often", [f"{a.name} had it only as a symptom"]
+    if frequent:
+        headline = f"undecided whether {frequent[0]} is a new failure of {b.name}"
+        return Outcome.INCONCLUSIVE, headline, [f"it may be another form of a failure of {a.name}"]
+    if not excess.failures:
+        return Outcome.PASS, None, []
     doubt = f"these runs are too few to rule out that {a.name} has it too: try more --seeds, or other --faults"
     if not a.violation_count:
         return Outcome.VIOLATION, headline, [doubt]
@@ -179,9 +185,8 @@ def _describe_which_build_is_better(pairs: PairedRuns, alpha: float) -> str:
 
 def _has_significantly_more_bad_runs(build: BuildRuns, other: BuildRuns) -> bool:
     """Returns whether `build` had some failure, or was unavailable, in significantly more runs than the `other`."""
-    hits = [(other.violation_count, build.violation_count)]
-    hits += [(count.a, count.b) for count in count_failures(other.failures, build.failures)]
-    if any(fisher_exact_p_value(each, (other.conclusive_count, build.conclusive_count)) < BLAME_LEVEL for each in hits):
+    hits, tries = (other.violation_count, build.violation_count), (other.conclusive_count, build.conclusive_count)
+    if fisher_exact_p_value(hits, tries) < BLAME_LEVEL or list_more_frequent(build.failures, other.failures):
         return True
     run_counts = other.run_count, build.run_count
     return fisher_exact_p_value((other.unavailable_count, build.unavailable_count), run_counts) < SIGNIFICANCE_LEVEL

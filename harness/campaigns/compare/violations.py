@@ -61,6 +61,7 @@ class BuildFailures:
     def __init__(self, results: Sequence[RunResult]) -> None:
         self.by_run = [_list_failures(each) for each in results if each.outcome in {Outcome.PASS, Outcome.VIOLATION}]
         self.signatures = list(dict.fromkeys(failure.signature for run in self.by_run for failure in run))
+        self.reported = {name for result in results for name in compute_violation_signatures(result.findings)}
         observations = [result.observation for result in results if result.observation]
         self._expected: list[Failure] = []
         for signature in self.signatures:
@@ -71,6 +72,11 @@ class BuildFailures:
 
     def count_runs(self, signature: str) -> int:
         return sum(any(failure.signature == signature for failure in run) for run in self.by_run)
+
+    def has_reported_form(self, signature: str) -> bool:
+        """Returns whether a violation other than a symptom covers the signature."""
+        forms = (form for own in self.reported for form in (own, *list_other_forms(own)))
+        return any(match_failure(Failure(form), Failure(signature)) is Match.SAME for form in forms)
 
     def list_uncovered(self, failures: Sequence[Failure]) -> dict[str, ConditionSet]:
         """Returns the signatures that this build's failures do not cover, each with the conditions that it lacked."""
@@ -119,6 +125,13 @@ class Excess:
 def count_failures(a: BuildFailures, b: BuildFailures) -> list[FailureCount]:
     signatures = dict.fromkeys([*b.signatures, *a.signatures])
     return [FailureCount(signature, a.count_runs(signature), b.count_runs(signature)) for signature in signatures]
+
+
+def list_more_frequent(own: BuildFailures, other: BuildFailures) -> list[str]:
+    """Returns the signatures that a build has in significantly more runs than the other."""
+    tries = len(other.by_run), len(own.by_run)
+    counts = count_failures(other, own)
+    return [count.signature for count in counts if fisher_exact_p_value((count.a, count.b), tries) < BLAME_LEVEL]
 
 
 def _list_failures(result: RunResult) -> list[Failure]:

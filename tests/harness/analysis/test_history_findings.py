@@ -189,7 +189,7 @@ def test_allowed_stale_read_is_not_reported_next_to_another_anomaly(notation: st
 
 def test_most_severe_anomaly_comes_first_in_any_order_of_workloads() -> None:
     """The run has a stale read of a register, and later a lost append."""
-    stale, lost = make_history("w1@1 w2@1 r1@3 R2@1 R2@2"), make_history("w1@1/l w2@1/l r1@2/l R1@1/l R1@2/l", "append")
+    stale, lost = make_history("w1@1 w2@1 r1@3 R2@1 R2@3"), make_history("w1@1/l w2@1/l r1@2/l R1@1/l R1@2/l", "append")
     events = [*stale, *({**event, "process": event["process"] + 100, "i": event["i"] + 1000} for event in lost)]
     for workloads in (("register", "append"), ("append", "register")):
         log = create_empty_run_log(Plan(workloads=workloads, system="my_store.py", nodes=3, faults=()), ())

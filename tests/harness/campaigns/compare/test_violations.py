@@ -69,7 +69,8 @@ def test_forms_of_one_bug_count_together() -> None:
 
 def test_undecided_form_of_a_loss_is_not_new_but_a_loss_is() -> None:
     lost, undecided = make_runs(8, LOST), make_runs(8, "stale-or-lost")
-    assert compare_measured_runs(lost, undecided).outcome == Outcome.PASS
+    assert compare_measured_runs(lost, [*lost[:6], *undecided[6:]]).outcome == Outcome.PASS
+    assert compare_measured_runs(lost, undecided).outcome == Outcome.INCONCLUSIVE
     assert compare_measured_runs(undecided, lost).outcome == Outcome.VIOLATION
 
 
@@ -78,6 +79,12 @@ def test_symptom_that_only_b_has_counts() -> None:
     for run in runs_b:
         run.record.symptoms = [make_finding("lock-held-by-two")]
     assert compare_measured_runs(make_runs(8, LOST), runs_b).outcome == Outcome.VIOLATION
+
+
+def test_rare_symptom_of_a_does_not_cover_a_frequent_failure_of_b() -> None:
+    runs_a = make_runs(12, LOST)
+    runs_a[0].record.symptoms = [make_finding("updates-diverged")]
+    assert compare_measured_runs(runs_a, make_runs(12, LOST, "updates-diverged")).outcome == Outcome.VIOLATION
 
 
 def test_runs_of_a_without_a_verdict_are_no_evidence() -> None:
