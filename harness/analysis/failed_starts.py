@@ -24,12 +24,17 @@ MAX_FAILED_STARTS = 5
 PASSING_OBSTACLE = re.compile(
     r"(?<!b)lock|(?<![a-z])lease|session|expir|\bpid|peer|leader|primary|master|quorum|majority|\bjoin|connect|reach"
     r"|resolve|unavailable|busy|in use|\bheld|another|already|\bstill|\byet\b|ready|wait|retry|again|later|temporar"
-    rf"|{NETWORK_ERROR.pattern}",
+    rf"|in progress|(?<!be )repair(ed|ing)|{NETWORK_ERROR.pattern}",
     re.IGNORECASE,
 )
+OWN_DATA = r"(snap|\b(wal|log|journal|segment|record|entry|index|database|db)\b)"
+UNUSABLE = (
+    r"inconsisten|mismatch|not match|missing|decod|unmarshal|deserializ"
+    r"|(failed to|unable to|cannot|can't|could not) (load|read|parse|recover|replay|restore)"
+)
 LASTING_DAMAGE = re.compile(
-    r"corrupt|damaged|checksum|\bcrc|\btorn\b|truncated|malformed|inconsisten|mismatch|\bgap\b|out of (range|bounds)"
-    r"|decod|unmarshal|deserializ|\bmagic\b|snapshot|\bwal\b|(bad|invalid|incomplete) (record|entry|header|file)",
+    r"corrupt|damaged|checksum|\bcrc|\btorn\b|truncated|malformed|\bgap\b|out of (range|bounds)|\bmagic\b"
+    rf"|(bad|invalid|incomplete) (record|entry|header|file)|^(?=.*{OWN_DATA}).*({UNUSABLE})",
     re.IGNORECASE,
 )
 FOLDERS = re.compile(r"/\S*/")
@@ -59,6 +64,8 @@ def is_start_hopeless(log: RunLog, node: str) -> bool:
     words = _get_words(last)
     if LASTING_DAMAGE.search(words) or FAILED_ASSERTION.search(words):
         return True
+    if not log.recovery.declared_timeout_seconds:  # Missing the default timeout is no violation.
+        return False
     return last.at_ns - max(starts[0].at_ns, log.last_heal_ns) >= log.recovery_timeout_ns
 
 

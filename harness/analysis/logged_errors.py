@@ -20,6 +20,7 @@ from splitbrain.harness.diagnosis.error_signature import compute_error_signature
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, find_rust_error_kind
 from splitbrain.harness.nodes.crash_kinds import classify_logged_error
+from splitbrain.harness.nodes.log_patterns import REDIS_REPORT
 from splitbrain.harness.nodes.log_scanner import LogError, scan_log
 from splitbrain.harness.nodes.log_times import LogTimeIndex
 from splitbrain.harness.nodes.output import NodeOutput, OutputSpan
@@ -175,6 +176,8 @@ def _logged_error_finding(occurrences: list[LoggedError]) -> Finding:
     )
     evidence = "\n".join(lines)
     signature, earlier = compute_error_signatures(first.error.message, first.error.frame)
+    if first.error.frame and REDIS_REPORT.match(first.error.message):  # Release 1.0 found no frame there.
+        earlier = error_signature(first.error.message)
     return Finding(
         Outcome.VIOLATION,
         Check.LOG,

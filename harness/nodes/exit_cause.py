@@ -132,8 +132,8 @@ def _iter_last_words(lines: Sequence[str]) -> Iterator[ExitCause]:
     """Yields the lines that may be the cause, the most likely first."""
     tail = [index for index in _list_unindented(lines)[-TAIL_LINES:] if not _is_closing_line(lines, index)]
     shapes = [VALUE.sub("#", line) for line in lines]
-    notable = [index for index in tail if not LOW_LEVEL.search(lines[index])]
-    fatal = [index for index in notable if FATAL_LEVEL.search(lines[index]) and shapes.index(shapes[index]) >= tail[0]]
+    notable = [index for index in tail if not _has_low_level(lines[index])]
+    fatal = [index for index in notable if _is_fatal(lines[index]) and shapes.index(shapes[index]) >= tail[0]]
     for index in sorted(fatal, key=lambda index: bool(NETWORK_ERROR.search(lines[index]))):
         message = join_error_lines(lines, index)
         later = [lines[other] for other in notable if other > index] if BARE_HEADING.search(message) else []
@@ -153,6 +153,16 @@ def _iter_last_words(lines: Sequence[str]) -> Iterator[ExitCause]:
             yield ExitCause(Source.EARLIER_ERROR, messages[index])
     if last_line:
         yield ExitCause(Source.LAST_LINE, last_line)
+
+
+def _has_low_level(line: str) -> bool:
+    """The first level counts. A later one is part of the message."""
+    level = LOW_LEVEL.search(line)
+    return level is not None and not re.search(r"\b(FATAL|PANIC|CRITICAL|ERROR)\b", line[: level.start()])
+
+
+def _is_fatal(line: str) -> bool:
+    return FATAL_LEVEL.search(line) is not None and not re.search(r"(?i)\b(non-|not )(fatal|critical)", line)
 
 
 def _is_closing_line(lines: Sequence[str], index: int) -> bool:

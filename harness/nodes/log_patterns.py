@@ -81,6 +81,7 @@ NATIVE_FRAME = (
     r"(?:.*\((?=\w+\+0x\w+\) ?\[0x)| +@ +0x\w+ +(?:\d+ +)?|# [CV] +\[.*\] +|  File .*, line \d+ in )"
     r"(?!__|(?:abort|raise|gsignal|pthread_kill)\b|google::|absl::"
     r"|[\w:]*(?i:sig(?:segv|nal)_?handler|fatal_signal|stack_?trace|crashreport|assert|panic))([A-Za-z_][\w:~]*)"
+    r"(?!(?:.*\n){1,100}?\d+ \S+ \*$)"  # Redis may list idle threads before the crashed one, which has a star.
 )
 
 REDIS_ASSERTION = r"==> \S+:\d+ '.*' is not true"

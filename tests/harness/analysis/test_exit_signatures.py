@@ -14,6 +14,7 @@ BUG_REPORT = (
     "/a/kv.so(applyEntry+0xab)[0x4]\n" + "used_memory:1\n" * 200 + "Suspect RAM error? Use --test-memory.\n"
 )
 GLOG_STACK = "    @     0x7f1 google::LogMessage::Fail()\n    @     0x7f2 (unknown)\n    @     0x7f3 kv::Log::Cut()\n"
+THREADS = "8 bio_aof\nredis-server *:1(bioProcessBackgroundJobs+0x1)[0x1]\n\n7 redis-server *"
 ROUTINE = "ERROR peer 2 is slow\nINFO critical section entered\nERROR peer 3 is slow\n"
 CRASHES = [
     (
@@ -42,6 +43,9 @@ CRASHES = [
     ("bad checksum: exiting\n", 1, "bad checksum exiting"),
     ("applied 1\napplied 2\n", -6, "signal 6"),
     ("INFO became leader\n", 1, "status 1"),
+    ("FATAL cannot parse the INFO reply\n", 1, "FATAL cannot parse the INFO reply"),
+    ("WARN non-fatal: slow disk\nERROR the log has a gap\n", 1, "ERROR the log has a gap"),
+    (BUG_REPORT.format(11).replace("Backtrace:", THREADS), -11, "signal 11/crashed by signal #/in applyEntry"),
     ("became leader\n", -11, "signal 11"),
 ]
 
@@ -66,6 +70,12 @@ def test_line_from_long_before_an_exit_does_not_name_it(run):
     run.exit_node("n1", 9, "", crashed=True, code=1)
     (finding,) = run.analyze_findings()
     assert (finding.part, finding.earlier_error) == ("status 1", "became leader")
+
+
+def test_logged_crash_of_redis_keeps_its_released_name(run):
+    run.write_output("n1", 1, BUG_REPORT.format(11))
+    (finding,) = run.analyze_findings()
+    assert (finding.rule, finding.earlier_error) == ("crashed by signal # in applyEntry", "crashed by signal #")
 
 
 def test_each_distinct_crash_of_a_node_is_a_finding(run):
