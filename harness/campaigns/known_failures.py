@@ -141,16 +141,24 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
             return Match.DIFFERENT
         # Entries of earlier releases have no `evidence`, and no precautions in `also`.
         names = self.signatures if can_stem_from(self.signature, seen) or not self.evidence else self.own_signatures
+        names = self._omit_bare_signals(names, seen.signature)
         matches = {match_failure(Failure(signature, self.conditions), seen) for signature in names}
         return next((match for match in (Match.SAME, Match.OUTSIDE) if match in matches), Match.DIFFERENT)
 
     def is_about(self, signature: str) -> bool:
-        return any(match_failure(Failure(own), Failure(signature)) is Match.SAME for own in self.own_signatures)
+        names = self._omit_bare_signals(self.own_signatures, signature)
+        return any(match_failure(Failure(own), Failure(signature)) is Match.SAME for own in names)
 
     def allows_settings(self, fixed: tuple[str, ...]) -> bool:
         """Returns whether it can cover a run with these fixed settings."""
         unmet = {setting.partition("=")[0] for setting in self.conditions.find_unmet(ConditionSet(fixed)).settings}
         return unmet.isdisjoint(setting.partition("=")[0] for setting in fixed)
+
+    def _omit_bare_signals(self, names: set[str], seen: str) -> set[str]:
+        """`exit/signal 6` covers crashes with a message only in entries of earlier releases, which left it out."""
+        if not self.evidence or needs_conditions(seen):
+            return names
+        return {name for name in names if "/" not in name or not needs_conditions(name)}
 
     def _compute_checksum(self) -> str:
         return blake2b(msgspec.json.encode([self.signature, *self.conditions]), digest_size=4).hexdigest()

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgspec
 
 from splitbrain.harness.diagnosis.conditions import ANY_FAULT, KILL, POWER, Condition, ConditionKind, ConditionSet
-from splitbrain.harness.diagnosis.failure import Failure, Match, find_group_signature, match_failure
+from splitbrain.harness.diagnosis.failure import Failure, Match, find_group_signature, match_failure, needs_conditions
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.util.text import format_count
 
@@ -99,7 +99,7 @@ def learn_failures(observations: Sequence[Observation]) -> Iterator[LearnedFailu
         runs = list(_select_runs_with_verdict(signatures, observations))
         came_without: frozenset[Condition] = frozenset()
         while any(run.has_failed for run in runs):
-            needed = _find_contradicted_conditions(runs)
+            needed = _find_contradicted_conditions(runs) if needs_conditions(name) else frozenset()
             own = [run for run in runs if not run.has_failed or needed <= run.conditions]
             sightings = {run.name: Failure(name, ConditionSet.of(run.conditions)) for run in own if run.has_failed}
             yield LearnedFailure(name, sightings, _learn(own), ConditionSet.of(came_without))

@@ -28,6 +28,7 @@ from splitbrain.harness.search.fault_conditions import can_give, is_plain_fault_
 from splitbrain.harness.search.history import FaultKindStats, SearchHistory
 
 CYCLE_RUNS = 3
+MAX_GAP_RUNS = 2 * (CYCLE_RUNS - 1)  # the most that consecutive seeds go without a target
 RECENT_RUNS = 12  # A failure that has stayed away for so many runs no longer keeps coming back.
 NARROWEST_KINDS_FIRST = (ConditionKind.REQUEST, ConditionKind.SETTING, ConditionKind.FAULT)
 # Any of these can cause a failover. Repeating the script that found a failure would make its type seem needed.
@@ -52,7 +53,7 @@ def steer_plan(plan: Plan, history: SearchHistory, known: Sequence[Failure], var
     for condition, cycle in targets.items():
         block, position = divmod(plan.seed, CYCLE_RUNS)
         is_its_turn = position == Random(f"avoidance/{cycle}/{block}").randrange(CYCLE_RUNS)  # noqa: S311
-        if is_its_turn or not _can_avoid(plan, varied, condition):
+        if is_its_turn or _is_overdue(history, condition) or not _can_avoid(plan, varied, condition):
             kept.append(condition)
         else:
             plan = replace(plan, avoided=(*plan.avoided, (condition.kind.value, condition.name)))
@@ -69,12 +70,18 @@ def list_avoided(plan: Plan) -> list[Condition]:
     return [Condition(ConditionKind(kind), name) for kind, name in plan.avoided]
 
 
+def _is_overdue(history: SearchHistory, condition: Condition) -> bool:
+    """A campaign may run the same few seeds every night, and none of them may have the condition's turn."""
+    latest = [each.conditions for each in history.observations if not each.experiment][-MAX_GAP_RUNS:]
+    return len(latest) == MAX_GAP_RUNS and not any(condition in each.expand() for each in latest)
+
+
 def _list_targets(
     history: SearchHistory, known: Sequence[Failure], can_avoid: Callable[[Condition], bool], seed: int
 ) -> Iterator[_Target]:
     """A mark comes first: if a second bug refutes its conditions, the following nights must go on showing that."""
     marks = {mark: _select_narrowest(filter(can_avoid, mark.conditions)) for mark in known}
-    yield from (_Target(condition) for condition in marks.values() if condition)
+    learned_targets = []
     recent = [observation.run for observation in history.observations if not observation.experiment][-RECENT_RUNS:]
     for learned in learn_failures(history.observations):
         own_marks = [
@@ -83,17 +90,26 @@ def _list_targets(
             if all(match_failure(mark, seen) is Match.SAME for seen in learned.sightings.values())
         ]
         is_recurring = len(learned.sightings) > 1 or bool(own_marks)
-        if is_recurring and learned.sightings.keys() & recent and not any(marks[mark] for mark in own_marks):
-            yield from _choose_targets(learned.evidence, can_avoid, seed)
+        if not is_recurring or learned.sightings.keys().isdisjoint(recent):
+            continue
+        if marked := {mark: condition for mark in own_marks if (condition := marks[mark])}:
+            marks.update({mark: _narrow(condition, learned.evidence, can_avoid) for mark, condition in marked.items()})
+        else:
+            learned_targets += _choose_targets(learned.evidence, can_avoid, seed)
+    yield from (_Target(condition) for condition in marks.values() if condition)
+    yield from learned_targets
+
+
+def _narrow(needed: Condition, evidence: Evidence, can_avoid: Callable[[Condition], bool]) -> Condition:
+    """Prefers a narrower suspect while that is undecided: runs without restarts say nothing about power cuts."""
+    suspects = (support.condition for support in evidence.undecided if support.is_suspect)
+    return next((each for each in suspects if needed in each.list_implied()[1:] and can_avoid(each)), needed)
 
 
 def _choose_targets(evidence: Evidence, can_avoid: Callable[[Condition], bool], seed: int) -> list[_Target]:
     candidates = [support for support in evidence.undecided if can_avoid(support.condition)]
     if needed := _select_narrowest(filter(can_avoid, evidence.conditions)):
-        narrower = (
-            each.condition for each in candidates if each.is_suspect and needed in each.condition.list_implied()
-        )
-        return [_Target(next(narrower, needed))]
+        return [_Target(_narrow(needed, evidence, can_avoid))]
     if not candidates:
         return []
     best = candidates[0]

@@ -244,3 +244,12 @@ def test_runs_get_the_known_failures_of_their_store(tmp_path, monkeypatch):
     monkeypatch.setattr(jobs, "run_plan", run_plan)
     run_fake_campaign(tmp_path, None, Campaign("x", (Matrix(seeds="1"),)))
     assert received == [Failure(LOST, POWER_MARK.conditions)]
+
+
+def test_new_mark_of_a_bare_signal_does_not_cover_a_crash_with_a_message():
+    bare, specific = see("exit/signal 6"), see("exit/signal 6/the log is torn")
+    known = mark([], bare)
+    assert specific.judge(known) == "new"
+    assert len(mark(known, specific)) == 2
+    assert specific.judge([KnownFailure("exit/signal 6")]) == "known"
+    assert specific.judge([replace(known[0], signature="exit")]) == "known"

@@ -107,3 +107,23 @@ def test_a_failure_that_has_gone_is_no_longer_avoided():
     assert any(steer_plan(replace(PLAN, seed=seed), history, (), {}).avoided for seed in range(3))
     search([], range(9, 21), history=history)
     assert not any(steer_plan(replace(PLAN, seed=seed), history, (), {}).avoided for seed in range(3))
+
+
+def test_a_wide_mark_does_not_stop_the_search_for_a_narrower_condition():
+    known = [Failure(LOSS, ConditionSet(faults=("restart",)))]
+    history = search([Failure(LOSS, POWER)], range(18), known=known)
+    assert learn_conditions([LOSS], history.observations).conditions == POWER
+    assert sum("restart" not in each.conditions.faults for each in history.observations[-3:]) == 2
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_nights_with_the_same_seed_do_not_avoid_a_condition_for_ever(seed):
+    history = SearchHistory(observations=[Observation(str(night), KILL) for night in range(4)])
+    assert not steer_plan(replace(PLAN, seed=seed), history, [Failure(LOSS, POWER)], {}).avoided
+
+
+def test_a_crash_with_its_own_message_is_one_failure_under_all_conditions():
+    crash = "exit/signal 6/the log is torn"
+    history = search([Failure(crash, POWER)], range(12))
+    search([Failure(crash, KILL)], range(12, 15), history=history)
+    assert len(list(learn_failures(history.observations))) == 1
