@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -34,6 +34,12 @@ class Occurrence(msgspec.Struct, frozen=True, kw_only=True):
     window: tuple[int | None, int | None] = (None, None)
     may_be_loss: bool = False  # The loss of an update within the window would explain it.
     may_be_skipped: bool = False  # see `Fate`
+
+
+def add_loss_windows(example: dict[str, Any], occurrences: Iterable[Occurrence]) -> None:
+    """Adds a key of `check --json`: the windows of the example's anomaly, if a loss may explain every occurrence."""
+    own = [each for each in occurrences if (each.rule, each.kind) == (example["rule"], example["kind"])]
+    example["loss_windows"] = [list(each.window) for each in own] if all(each.may_be_loss for each in own) else []
 
 
 def measure_window(operations: Sequence[Op]) -> tuple[int | None, int | None]:

@@ -11,7 +11,7 @@ from ..explain import rules
 from ..explain.text_formatting import format_completion_time, format_invocation_time
 from ..history import FAIL, OK, Op, freeze
 from ..models.base import format_frozen_value
-from ..occurrence import Occurrence, measure_window, sample_evenly
+from ..occurrence import Occurrence, add_loss_windows, measure_window, sample_evenly
 from ..verdict import INVALID, Verdict
 from .timers import get_ttl_seconds
 
@@ -57,6 +57,7 @@ def add_anomalies(verdict: Verdict, anomalies: Sequence[LeaseAnomaly]) -> None:
             continue
         example = _describe_occurrence(anomaly)
         verdict.anomalies[anomaly.rule] = {"count": 1, "forbidden": True, "example": msgspec.to_builtins(example)}
+        add_loss_windows(verdict.anomalies[anomaly.rule]["example"], verdict.occurrences)
         if verdict.verdict != INVALID:
             verdict.verdict, verdict.key = INVALID, anomaly.read.key
             verdict.reason = verdict.explanation = f"{example.headline}. {example.explanation}"

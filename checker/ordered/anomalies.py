@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -17,7 +17,7 @@ from ..explain.text_formatting import (
 from ..fate.record import Fate
 from ..fate.verdicts import RULE_BY_ANOMALY
 from ..history import OK, Op
-from ..occurrence import Occurrence, measure_window, sample_evenly
+from ..occurrence import Occurrence, add_loss_windows, measure_window, sample_evenly
 from ..verdict import INVALID, Verdict
 from .records import Call, Request, Response, list_request_kinds
 from .wording import describe_request, describe_response, quote
@@ -151,7 +151,7 @@ class Anomalies:
             example = self._describe(anomaly, kind, evidence, rounds)
             verdict.occurrences.append(example)
             if not self._is_probable_effect(anomaly):
-                summary = {"count": self._counts[rule], "forbidden": True, "examples": {}}
+                summary: dict[str, Any] = {"count": self._counts[rule], "forbidden": True, "examples": {}}
                 verdict.anomalies.setdefault(rule, summary)["examples"][kind] = msgspec.to_builtins(example)
             if verdict.verdict != INVALID:
                 verdict.verdict, verdict.key, verdict.fate = INVALID, wrong.key, anomaly.fate
@@ -165,6 +165,9 @@ class Anomalies:
         for anomaly in sample_evenly(others, lambda each: (each.rule, kinds[each.rule, each.kinds], not each.loss)):
             evidence = anomaly.explain()._replace(rows=anomaly.loss or ())
             verdict.occurrences.append(self._describe(anomaly, kinds[anomaly.rule, anomaly.kinds], evidence, rounds))
+        for summary in verdict.anomalies.values():
+            for listed in summary["examples"].values():
+                add_loss_windows(listed, verdict.occurrences)
 
     def _describe(
         self, anomaly: Anomaly, kind: str, evidence: Evidence, rounds: Mapping[Hashable, Sequence[int]]

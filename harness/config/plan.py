@@ -79,6 +79,7 @@ FIELDS_SET_BY_ADAPTER = (
     "load_periods",
     "avoided",
     "kept_faults",
+    "kept_requests",
 )
 FIELDS_SET_BY_ROLES = ("nodes", "rate", "concurrency")
 
@@ -184,6 +185,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # (kind, name) of the conditions of earlier failures that chaos does without in this run (`search/avoidance.py`).
     avoided: tuple[tuple[str, str], ...] = ()
     kept_faults: tuple[str, ...] = ()  # Chaos includes these because of earlier failures.
+    kept_requests: tuple[str, ...] = ()  # likewise
 
     @property
     def opening_seconds(self) -> float:

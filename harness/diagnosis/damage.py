@@ -26,7 +26,8 @@ MIN_DISPUTES = 8  # Fewer may all be between different nodes by chance.
 def name_damage(findings: Sequence[Finding], facts: RunFacts) -> list[Finding]:
     # A single occurrence without a crash shows a bug of its own.
     independent = {compute_finding_signature(each) for each in findings if not facts.spans_crash_of_all(each)}
-    named, inferred = [], []
+    named: list[Finding] = []
+    inferred: list[Finding] = []
     for finding in findings:
         signature = compute_finding_signature(finding)
         if signature in {rules.LOST, rules.REPLACED_TWICE}:

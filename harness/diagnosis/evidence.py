@@ -3,7 +3,7 @@
 A *candidate* is a condition that came before every sighting of the failure: one sighting without it refutes it. A
 *control* is a complete run that lacked the candidate, and had the next wider condition. So only runs with plain kills
 can show that a power cut is needed. A candidate is *needed* if it is unlikely that the failure has spared all controls
-by chance (Fisher's exact test).
+by chance (Fisher's exact test). An anomaly that is named after a kind of request needs that kind by definition.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import msgspec
 from splitbrain.harness.diagnosis.conditions import ANY_FAULT, KILL, POWER, Condition, ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, Match, find_group_signature, match_failure, needs_conditions
 from splitbrain.harness.diagnosis.observation import Observation
+from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.util.text import format_count
 
 # Below the usual 5 %, because the test is repeated after each run. 4 failures in 4 runs against 0 in 3 reach it.
@@ -39,6 +40,7 @@ class Support(msgspec.Struct, frozen=True):
     # The chance of such counts if the condition does not matter. Unless it was mostly a suspect, this is multiplied by
     # the number of conditions of its kind that the runs differ in, of which some fit by luck.
     chance: float
+    names_anomaly: bool = False
 
     @property
     def is_suspect(self) -> bool:
@@ -49,6 +51,8 @@ class Support(msgspec.Struct, frozen=True):
         return self.chance <= SIGNIFICANCE_LEVEL and min(self.failed, self.controls) >= MIN_RUNS
 
     def describe(self) -> str:
+        if self.names_anomaly:
+            return f"needs {self.condition.describe()}, in which it occurs"
         counts = f"{self.failed} of {format_count(self.runs, 'run')} with, 0 of {self.controls} without"
         return f"needs {self.condition.describe()}: {counts}"
 
@@ -76,6 +80,7 @@ class _Run(NamedTuple):
     suspects: frozenset[Condition]
     has_failed: bool
     experiment: str
+    details: frozenset[str] = frozenset()  # of the failure's signatures
 
 
 def learn_conditions(signatures: Collection[str], observations: Iterable[Observation]) -> Evidence:
@@ -124,8 +129,9 @@ def _learn(runs: Sequence[_Run]) -> Evidence:
     needed: list[Support] = []
     while True:
         ranked = _rank_candidates(candidates, runs)
-        best = next((support for support in ranked if support.is_significant), None)
-        if best is None or _has_rival(best, ranked, runs):
+        named = [support for support in ranked if support.names_anomaly]
+        best = next(iter(named or [support for support in ranked if support.is_significant]), None)
+        if best is None or (not named and _has_rival(best, ranked, runs)):
             return Evidence(tuple(needed), tuple(ranked))
         implied = best.condition.list_implied()
         needed = [*(support for support in needed if support.condition not in implied), best]
@@ -145,7 +151,15 @@ def _select_runs_with_verdict(signatures: Collection[str], observations: Iterabl
         if own:
             conditions = frozenset.intersection(*(sighting.failure.conditions.expand() for sighting in own))
             suspects = frozenset.union(*(sighting.suspects.expand() for sighting in own))
-            yield _Run(observation.run, conditions, suspects, has_failed=True, experiment=observation.experiment)
+            details = frozenset(parse_signature(signature).detail for signature in signatures)
+            yield _Run(
+                observation.run,
+                conditions,
+                suspects,
+                has_failed=True,
+                experiment=observation.experiment,
+                details=details,
+            )
         elif observation.is_complete and all(match is Match.DIFFERENT for _, match in matches):
             conditions = observation.conditions.expand()
             yield _Run(observation.run, conditions, frozenset(), has_failed=False, experiment=observation.experiment)
@@ -173,7 +187,9 @@ def _weigh(condition: Condition, runs: Sequence[_Run], candidate_count: int) -> 
     suspected = sum(condition in run.suspects for run in runs)
     if 2 * suspected <= failed.total():
         chance *= candidate_count
-    return Support(condition, failed.total(), exposed.total(), len(runs) - exposed.total(), suspected, chance)
+    names_anomaly = condition.kind == ConditionKind.REQUEST and any(run.details == {condition.name} for run in runs)
+    controls = len(runs) - exposed.total()
+    return Support(condition, failed.total(), exposed.total(), controls, suspected, chance, names_anomaly)
 
 
 def _has_rival(best: Support, ranked: Sequence[Support], runs: Sequence[_Run]) -> bool:

@@ -133,7 +133,10 @@ def _avoid_earlier_failures(
     adapter = prepare_plan_adapter(plan, default_simulator_parameters(plan), SilentProgress())
     adapter = probe_server(plan, adapter, SilentProgress())
     plan = fit_plan_to_adapter(plan, adapter.capabilities)
-    return msgspec.structs.replace(plan, avoided=steered.avoided, kept_faults=steered.kept_faults), adapter
+    plan = msgspec.structs.replace(
+        plan, avoided=steered.avoided, kept_faults=steered.kept_faults, kept_requests=steered.kept_requests
+    )
+    return plan, adapter
 
 
 def run_scenario(

@@ -62,6 +62,9 @@ def steer_plan(plan: Plan, history: SearchHistory, known: Sequence[Failure], var
     return replace(
         plan,
         kept_faults=tuple(filter(None, faults)),
+        kept_requests=tuple(
+            sorted(name for kind, name in ConditionSet.of(kept).expand() if kind == ConditionKind.REQUEST)
+        ),
         varied_options=tuple(_steer_setting(plan, varied, option, kept) for option in plan.varied_options),
     )
 

@@ -61,6 +61,7 @@ def choose_load_variation(plan: Plan, search_history: SearchHistory, avoided: Co
     adapter_kinds = [kind for kind in kinds if kind in plan.adapter_requests]
     chances = _rate_by_tries(workload_kinds, search_history, *WORKLOAD_OMISSION_RANGE)
     chances |= _rate_by_tries(adapter_kinds, search_history, *ADAPTER_OMISSION_RANGE)
+    chances |= dict.fromkeys(plan.kept_requests, 0.0)
     rng = Random(f"{plan.seed}/load/requests")  # noqa: S311 - not used for security
     words += [f"-{kind}" for kind in kinds if rng.random() < chances.get(kind, 0) or kind in avoided]
     return tuple(words)

@@ -72,3 +72,10 @@ def test_a_sign_before_any_crash_is_neither_filed_nor_known_as_a_loss_after_one(
     assert len(list(learn_failures(observations))) == (1 if is_form_of_loss else 2)
     mark = KnownFailure(f"{LOSS}/after-crash", also=(sign.signature,), evidence=("none yet",))
     assert (mark.match(sign, "") is Match.SAME) == is_form_of_loss
+
+
+def test_an_anomaly_of_one_kind_of_request_needs_that_kind():
+    seen = Failure("condition-ignored/put:if-absent", ConditionSet(requests=("put:if-absent", "scan")))
+    observations = [Observation("run", seen.conditions, (Sighting(seen),))]
+    assert learn_conditions([seen.signature], observations).conditions.requests == ("put:if-absent",)
+    assert not learn_conditions(["condition-ignored"], observations).needed

@@ -108,3 +108,9 @@ def test_an_avoided_kind_is_always_omitted():
 def test_an_opening_that_cannot_be_fast_takes_little_time_from_the_faults():
     (plan,) = draw(replace(PLAN, rate=100), SearchHistory(), count=1)
     assert plan.opening_seconds == 1
+
+
+def test_a_kept_kind_is_never_omitted():
+    plan, history = replace(PLAN, adapter_requests=("k",)), replace(BEGUN, requests={"k": RequestKindStats(9)})
+    assert any(drawn.omitted_requests for drawn in draw(plan, history))
+    assert not any(drawn.omitted_requests for drawn in draw(replace(plan, kept_requests=("k",)), history))
