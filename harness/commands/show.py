@@ -26,6 +26,7 @@ from splitbrain.harness.commands.terminal_output import (
 )
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import read_experiment
+from splitbrain.harness.reports.causes.incident import list_conflicting_responses
 from splitbrain.harness.reports.counterexample import (
     CounterexampleRow,
     build_counterexample_table_rows,
@@ -79,7 +80,7 @@ def print_saved_run_summary(
                 "experiment": experiment.summary if (experiment := read_experiment(folder)) else None,
                 "headline": overview.headline if overview else explain_outcome(files)[0],
                 "client_errors": files.client_errors,
-                "operations": build_counterexample_table_rows(files),
+                "operations": build_counterexample_table_rows(files, list_conflicting_responses(files)),
                 "surroundings": describe_faults_and_leader_at_violation(files),
                 "next": _suggest_next_commands(files),
             }
@@ -87,7 +88,7 @@ def print_saved_run_summary(
         return
     if overview:
         print_overview(overview)
-        _print_counterexample(build_counterexample_table_rows(files))
+        _print_counterexample(build_counterexample_table_rows(files, list_conflicting_responses(files)))
         print_lines_with_label("excused", *describe_excused_crashes(files.excused_crashes))
         print_next_steps(folder, overview.commands)
         return
@@ -105,7 +106,7 @@ def print_saved_run_summary(
 
 
 def _print_counterexample(rows: list[CounterexampleRow]) -> None:
-    """Prints the last few operations of a counterexample, and highlights the one whose result is impossible."""
+    """Prints the last few operations of a counterexample, and highlights the impossible or conflicting results."""
     if not rows:
         return
     time_column = Column("at, s", justify="right")
@@ -114,7 +115,7 @@ def _print_counterexample(rows: list[CounterexampleRow]) -> None:
         cells = [
             escape(cell) for cell in (f"{row.start_ms / 1000:.4f}", row.process, row.operation, row.result, row.node)
         ]
-        if row.impossible:
+        if row.impossible or row.conflicting:
             cells = [f"[bold red]{cell}[/]" for cell in cells]
         table.add_row(*cells)
     make_stdout_console().print(table)

@@ -6,6 +6,7 @@ that contradict each other, and "first_impossible" is the first operation that n
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -52,6 +53,7 @@ class CounterexampleRow(msgspec.Struct, frozen=True):
     attempts_summary: str = msgspec.field(name="tried", default="")
     # In a dependency cycle of transactions, this explains why the transaction must precede the next one.
     ordering_reason: str = msgspec.field(name="why", default="")
+    conflicting: bool = False  # one of two responses, either of which may be the wrong one
 
 
 class ContextFact(msgspec.Struct, frozen=True):
@@ -204,7 +206,9 @@ def list_linearized_prefix(verdict: dict[str, Any]) -> list[tuple[int | None, st
     return [((step.get("op") or {}).get("invoke_index"), str(step.get("state"))) for step in steps]
 
 
-def build_counterexample_table_rows(run: RunFiles) -> list[CounterexampleRow]:
+def build_counterexample_table_rows(
+    run: RunFiles, conflicting: Sequence[RecordedOperation] = ()
+) -> list[CounterexampleRow]:
     """Returns one table row for each operation of the counterexample.
 
     The operations are taken from the history, and not from the checker's verdict. The verdict omits results that are
@@ -220,15 +224,16 @@ def build_counterexample_table_rows(run: RunFiles) -> list[CounterexampleRow]:
     impossible_index = find_first_nonlinearizable_index(run)
     state_by_index = dict(list_linearized_prefix(verdict))
     rows = []
-    for operation in sorted([*list_counterexample_operations(run), *support], key=lambda each: each.invocation.i):
-        if operation.invocation.i == impossible_index:
+    operations = {each.invocation.i: each for each in (*list_counterexample_operations(run), *support, *conflicting)}
+    for index, operation in sorted(operations.items()):
+        if index == impossible_index:
             row = _build_operation_row(operation, _format_possible_states(verdict), is_impossible=True)
         else:
-            state = _abbreviate_state(state_by_index.get(operation.invocation.i, ""))
+            state = _abbreviate_state(state_by_index.get(index, ""))
             row = _build_operation_row(operation, state, is_impossible=False)
         if ELLIPSIS in row.result and (difference := describe_list_difference(run, operation)):
             row = msgspec.structs.replace(row, result=f"{difference}: {row.result}")
-        rows.append(row)
+        rows.append(msgspec.structs.replace(row, conflicting=operation in conflicting))
     return rows
 
 

@@ -23,6 +23,7 @@ from splitbrain.harness.analysis.excused_crashes import (
 )
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.animation.chapters import Walkthrough, build_step_by_step_animation
+from splitbrain.harness.reports.causes.incident import list_conflicting_responses
 from splitbrain.harness.reports.causes.log_excerpts import read_log_tail
 from splitbrain.harness.reports.causes.story import Story
 from splitbrain.harness.reports.counterexample import (
@@ -144,7 +145,7 @@ def write_counterexample(folder: Path) -> Path | None:
     story = overview.story if overview else None
     shared_variables: TemplateVariables = {
         "command": _format_rerun_command(run, overview),
-        "counterexample": build_counterexample_table_rows(run),
+        "counterexample": build_counterexample_table_rows(run, list_conflicting_responses(run)),
         "is_invariant": is_user_invariant_violation(run),
         "is_sufficient": is_counterexample_sufficient(run),
     }
@@ -194,7 +195,7 @@ def _build_explanation_variables(run: RunFiles, outcome: Outcome) -> TemplateVar
         "is_sufficient": is_counterexample_sufficient(run),
     }
     if outcome == Outcome.VIOLATION:
-        variables["counterexample"] = build_counterexample_table_rows(run)
+        variables["counterexample"] = build_counterexample_table_rows(run, list_conflicting_responses(run))
         variables["explanation"] = _list_proof_sentences(run)
         variables["reasons"] = format_secondary_findings(run)
     elif outcome == Outcome.PASS:

@@ -88,6 +88,12 @@ def find_incident(run: RunFiles) -> Incident | None:
     return None
 
 
+def list_conflicting_responses(run: RunFiles) -> list[RecordedOperation]:
+    """Returns two responses if the history does not say which of them is wrong, and otherwise none."""
+    incident = find_incident(run)
+    return [incident.rival, incident.first_wrong] if incident and incident.rival and incident.first_wrong else []
+
+
 def focus_on_finding(run: RunFiles, finding: Finding) -> RunFiles:
     """Returns the run as if `finding` were its only violation."""
     metadata = {**run.metadata, "findings": msgspec.to_builtins([finding])}

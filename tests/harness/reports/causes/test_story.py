@@ -11,6 +11,7 @@ from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.causes.suspects import list_suspect_steps
 from splitbrain.harness.reports.counterexample import build_counterexample_table_rows
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.run_report import write_counterexample
 from splitbrain.harness.reports.steps.reader import list_fault_steps
 from splitbrain.harness.reports.timeline import build_timeline_data
 from splitbrain.harness.util.units import SECOND
@@ -362,6 +363,15 @@ def test_both_reads_are_shown_if_either_may_be_wrong(load):
         "2.010 s: conflicting response: n2 returned 2.",
         "3.010 s: conflicting response: n3 returned 1.",
     ]
+
+
+def test_table_marks_both_conflicting_responses(load):
+    writes = [(1.0, 1.2, "write", 1, 1, "n1"), (1.1, 1.3, "write", 2, 2, "n1")]
+    run = load([*writes, (2.0, 2.01, "read", None, 2, "n2"), (3.0, 3.01, "read", None, 1, "n3")])
+    folder = write_counterexample(run.folder)
+    markdown = (folder / "explain.md").read_text()
+    assert (markdown.count("**conflicting**"), markdown.count("**impossible**")) == (2, 0)
+    assert (folder / "window.html").read_text().count(">conflicting</strong>") == 2
 
 
 @pytest.mark.parametrize(
