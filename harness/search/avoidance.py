@@ -23,6 +23,7 @@ from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.diagnosis.conditions import KILL, NETWORK, RESTART, Condition, ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.evidence import Evidence, learn_failures
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
+from splitbrain.harness.faults.admin.version import VERSION
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, list_avoided_fault_types
 from splitbrain.harness.search.fault_conditions import can_give, is_plain_fault_for
 from splitbrain.harness.search.history import FaultKindStats, SearchHistory
@@ -138,7 +139,8 @@ def _can_avoid(plan: Plan, varied: VariedSettings, condition: Condition) -> bool
     if condition.kind == ConditionKind.SETTING:
         is_drawn = condition.name.partition("=")[0] in extract_option_names(plan.varied_options)
         return is_drawn and bool(_list_allowed_values(without, varied, condition.name))
-    is_named = any(can_give(name, condition) for name in plan.faults if name != CHAOS and not name.startswith("-"))
+    named = (*plan.faults, VERSION.name) if plan.other_build else plan.faults
+    is_named = any(can_give(name, condition) for name in named if name != CHAOS and not name.startswith("-"))
     is_possible = any(can_give(kind, condition) for kind in _list_allowed_faults(replace(plan, avoided=())))
     return is_possible and not is_named and bool(_list_allowed_faults(without))
 

@@ -93,6 +93,7 @@ def test_a_mark_steers_without_a_history_and_kills_take_the_place_of_power_cuts(
     "needs, fixed",
     [
         (POWER, {"faults": ("chaos", "power:unsynced-names")}),
+        (KILL, {"other_build": "next"}),
         (ConditionSet(settings=("cache=on",)), {"options": ("cache=on",)}),
         (ConditionSet(requests=("k3",)), {"vary_load": ("none",)}),
     ],
