@@ -108,7 +108,8 @@ def make_notes_about_disk_model(log: RunLog, violations: Sequence[Finding]) -> l
         headline = "a power cut was harsher than ext4 usually is, as POSIX allows; that may have caused the violation"
         notes.append("\n".join([headline, *lines]))
     # Many runtimes ask for io_uring and do without it, so a refusal alone does not explain an exit.
-    exits = [*log.crashes.items(), *log.failed_starts.items()]
+    exits = [(node, end) for node, ends in log.exits.items() for end in ends if end.excuse is None]
+    exits += log.failed_starts.items()
     if any(node in log.disks.io_uring_nodes and IO_URING_ERROR.search(str(end.fields)) for node, end in exits):
         notes.append(f"{_describe_io_uring_refusal(log)}; that may have caused the exit")
     return [Finding(Outcome.INCONCLUSIVE, Check.CONTROL, subject=POWER.name, evidence=note) for note in notes]

@@ -73,8 +73,6 @@ def record_node_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
         log.findings.append(replace(_permanent_exit_finding(log, event), at_ns=at_ns))
     elif not excuse:
         log.exits.setdefault(event.node, []).append(node_exit)
-        log.crashes.setdefault(event.node, node_exit)
-        log.crash_times.setdefault(event.node, []).append(at_ns)
     else:
         finding = (
             _failed_assertion_finding(event, assertion) if assertion else _exit_finding(event.node, node_exit, message)

@@ -133,8 +133,8 @@ class RunLog(msgspec.Struct):
     failover_seconds: float = 0.0
     # The nodes that refused to start because their disk was corrupted. Such a refusal is not a violation.
     refused_starts: list[str] = []
-    crashes: dict[str, NodeExit] = {}  # each node's first exit without an excuse
-    crash_times: dict[str, list[int]] = {}  # of all such exits
+    exits: dict[str, list[NodeExit]] = {}  # by node; without the excused ones that a fault or a removal deals with
+    abandoned_nodes: dict[str, int] = {}  # when each was abandoned; see `failed_starts.py`
     excused_crashes: list[ExcusedCrash] = []
     failed_starts: dict[str, NodeExit] = {}  # each member's last excused exit, which counts if the node stays down
     down_nodes: list[str] = []  # at the end of the run
@@ -149,6 +149,7 @@ class RunLog(msgspec.Struct):
     interrupted: bool = False
     stopped_at_violation: bool = False
     completed: bool = False  # Whether the main loop has gone through all of its phases.
+    load_end_ns: int | None = None  # None if the run broke off before
     extended_ns: int = 0  # How much longer than planned the clients ran, in order to meet the pass criteria.
     extended_for: list[str] = []  # `extended_for` holds the names of the pass criteria for which the run was extended.
     # The longest delay between a planned and an actual wake-up of the harness. An overloaded machine causes such
@@ -170,10 +171,6 @@ class RunLog(msgspec.Struct):
     # The lines of cluster.jsonl, which include measurements of memory and disk usage. Only the check for leaks needs
     # them.
     resource_samples: list[dict[str, Any]] = []
-
-    exits: dict[str, list[NodeExit]] = {}  # by node; without the excused ones that a fault or a removal deals with
-    abandoned_nodes: dict[str, int] = {}  # when each was abandoned; see `failed_starts.py`
-    load_end_ns: int | None = None  # None if the run broke off before
 
     @property
     def capabilities(self) -> ClusterCapabilities:
@@ -217,6 +214,12 @@ class RunLog(msgspec.Struct):
             for f in WORKLOADS[name].kinds
             if f not in WORKLOADS[name].optional_operations and not (f in disabled and WORKLOADS[name].can_skip(f))
         )
+
+    @property
+    def crash_times(self) -> Mapping[str, list[int]]:
+        """Returns the times of the exits without an excuse, for each node that has any."""
+        times = {node: [each.at_ns for each in exits if each.excuse is None] for node, exits in self.exits.items()}
+        return {node: times_ns for node, times_ns in times.items() if times_ns}
 
     @property
     def has_node_failure(self) -> bool:

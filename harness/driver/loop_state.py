@@ -145,7 +145,7 @@ class LoopState:
     def should_stop_load(self) -> bool:
         """Returns whether clients should stop early: a violation was found, or a node has failed or keeps crashing."""
         log = self.log
-        if log.crash_times:
+        if log.exits:
             window_start_ns = self.elapsed_ns() - round(CRASH_LOOP_WINDOW_NS * log.time_scale)
             if log.crash_looping_nodes(window_start_ns):
                 return True

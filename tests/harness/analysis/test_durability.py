@@ -123,7 +123,7 @@ def test_mere_probe_for_io_uring_does_not_excuse_an_exit() -> None:
     log.disks.io_uring_nodes.append("n1")
     assert not list_caveats(log, {})
     for line, note_count in (("panic during recovery", 0), ("io_uring_setup failed", 1)):
-        log.crashes["n1"] = NodeExit(0, {"stderr": line})
+        log.exits["n1"] = [NodeExit(0, {"stderr": line})]
         assert len(make_notes_about_disk_model(log, [])) == note_count
 
 

@@ -10,7 +10,7 @@ from splitbrain.checker import Verdict, check
 from splitbrain.harness.analysis import history_findings
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.consistency import check_workload_history
-from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.analysis.run_log import NodeExit, create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.failure import find_group_signature
@@ -260,8 +260,8 @@ def test_damage_is_noted_only_if_a_node_ran_with_it_before_the_violation(
 def test_signature_of_a_loss_says_whether_a_node_had_gone_down(kill_seconds: float, signature: str) -> None:
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.completed = make_history("w1@1 w2@1 R1@1 R1@2"), True
-    log.crash_times["n3"] = [round(kill_seconds * SECOND)]
-    assert compute_violation_signatures(analyze_run(log).findings) == (signature,)
+    log.exits["n3"] = [NodeExit(round(kill_seconds * SECOND), {})]
+    assert set(compute_violation_signatures(analyze_run(log).findings)) == {signature, "exit/status 0"}
 
 
 @pytest.mark.parametrize("workload", ["register", "ordered"])
@@ -277,8 +277,8 @@ def test_crash_between_the_old_value_and_the_lost_update_does_not_count(
         else:
             f, request, response = "get", {"key": "k"}, {"entries": [["k", event["value"], None]]}
         event.update(workload="ordered", f=f, value=request if event["type"] == "invoke" else response)
-    log.crash_times["n3"] = [round(kill_seconds * SECOND)]
-    assert compute_violation_signatures(analyze_run(log).findings) == (signature,)
+    log.exits["n3"] = [NodeExit(round(kill_seconds * SECOND), {})]
+    assert set(compute_violation_signatures(analyze_run(log).findings)) == {signature, "exit/status 0"}
 
 
 def analyze_with_crash(history: list[dict[str, Any]], crash_seconds: float) -> dict[str, float]:
@@ -286,8 +286,8 @@ def analyze_with_crash(history: list[dict[str, Any]], crash_seconds: float) -> d
     plan = Plan(workloads=(history[0]["workload"],), system="my_store.py", nodes=1, faults=())
     log = create_empty_run_log(plan, ())
     log.history, log.completed = history, True
-    log.crash_times["n1"] = [round(crash_seconds * SECOND)]
-    violations = [finding for finding in analyze_run(log).findings if finding.is_violation]
+    log.exits["n1"] = [NodeExit(round(crash_seconds * SECOND), {})]
+    violations = [finding for finding in analyze_run(log).findings if finding.is_violation and finding.check != "exit"]
     return {compute_violation_signatures([finding])[0]: finding.at_ns / SECOND for finding in violations}
 
 
