@@ -254,8 +254,8 @@ def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> l
     for row in comparison.rows:
         name = f"{row.name} ({row.unit})" if row.unit else row.name
         a, b = (Estimate(row.a.value), Estimate(row.b.value)) if brief else (row.a, row.b)
-        estimates = (_format_estimate(each, is_share=row.ratio is None) for each in (a, b, row.ratio))
-        table.append((name, *estimates, format_min_detectable_difference(row.ratio)))
+        text_a, text_b, ratio = (_format_estimate(each, is_share=row.ratio is None) for each in (a, b, row.ratio))
+        table.append((name, text_a, text_b, ratio, format_min_detectable_difference(row.ratio)))
     return table
 
 
