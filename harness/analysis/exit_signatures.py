@@ -11,11 +11,14 @@ from typing import Any
 from splitbrain.harness.diagnosis.error_signature import ErrorSignatures, compute_error_signatures, error_signature
 from splitbrain.harness.nodes.crash_kinds import find_exit_signal, get_exit_cause, get_last_line
 from splitbrain.harness.nodes.error_lines import CRASH_LINE
+from splitbrain.harness.nodes.exit_cause import SHORT_PANIC
 from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR
 
 
 def name_exit(fields: Mapping[str, Any]) -> str:
     cause, exit_signal = get_exit_cause(fields), find_exit_signal(fields.get("code"))
+    if cause and cause.frame and SHORT_PANIC.fullmatch(cause.message):
+        return f"{error_signature(cause.message)}/{error_signature('', cause.frame)}"
     if cause and CRASH_LINE.search(cause.message):
         return error_signature(cause.message, cause.frame)
     parts = [f"signal {exit_signal}"] if exit_signal else []

@@ -2,6 +2,7 @@
 
 A start has *failed* if the process exits before it has served for a moment. An abandoned node is a violation, but a
 correct node may exit until its peers are back or a lock has expired. So its message decides how much time it gets.
+An unrecognized message gets the whole wait, unless it has been a violation before.
 """
 
 from __future__ import annotations
@@ -13,9 +14,17 @@ from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
 from splitbrain.harness.analysis.excuses import EXCUSES_WITHOUT_FAULT
 from splitbrain.harness.analysis.run_log import NodeExit, RunLog
 from splitbrain.harness.cluster import FINAL_PHASES
+from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure, needs_conditions
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.nodes.crash_kinds import FAILED_ASSERTION, get_exit_cause
+from splitbrain.harness.nodes.crash_kinds import (
+    FAILED_ASSERTION,
+    CrashKind,
+    classify_exit,
+    get_exit_cause,
+    get_last_line,
+)
+from splitbrain.harness.nodes.exit_cause import Source
 from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR
 
 # More than `CRASH_LOOP_EXITS`, which end the load: a node that only requests bring down can then still be read.
@@ -24,7 +33,7 @@ MAX_FAILED_STARTS = 5
 PASSING_OBSTACLE = re.compile(
     r"(?<!b)lock|(?<![a-z])lease|session|expir|\bpid|peer|leader|primary|master|quorum|majority|\bjoin|connect|reach"
     r"|resolve|unavailable|busy|in use|\bheld|another|already|\bstill|\byet\b|ready|wait|retry|again|later|temporar"
-    rf"|in progress|(?<!be )repair(ed|ing)|{NETWORK_ERROR.pattern}",
+    rf"|in progress|(?<!be )repair(ed|ing)|no such host|unknown ?host|service not known|{NETWORK_ERROR.pattern}",
     re.IGNORECASE,
 )
 OWN_DATA = r"(snap|\b(wal|log|journal|segment|record|entry|index|database|db)\b)"
@@ -59,20 +68,41 @@ def is_start_hopeless(log: RunLog, node: str) -> bool:
     last = starts[-1]
     if any(other.excuse is None and other.name == last.name for other in log.exits[node]):
         return True  # It is a violation already.
-    if may_be_waiting(last) or _is_disturbed(log, node, since_ns=starts[-2].at_ns):
+    if may_be_waiting(log, node) or _is_disturbed(log, node, since_ns=starts[-2].at_ns):
         return False
     words = _get_words(last)
-    if LASTING_DAMAGE.search(words) or FAILED_ASSERTION.search(words):
+    if LASTING_DAMAGE.search(words) or FAILED_ASSERTION.search(words) or _is_panic(last) or _is_expected(log, node):
         return True
     if not log.recovery.declared_timeout_seconds:  # Missing the default timeout is no violation.
         return False
     return last.at_ns - max(starts[0].at_ns, log.last_heal_ns) >= log.recovery_timeout_ns
 
 
-def may_be_waiting(node_exit: NodeExit) -> bool:
-    """Returns whether the node has named an obstacle that can pass, or no reason at all."""
-    words = _get_words(node_exit)
-    return not words or PASSING_OBSTACLE.search(words) is not None
+def may_be_waiting(log: RunLog, node: str) -> bool:
+    """Returns whether the node's last exit names an obstacle that can pass, or nothing is known about it."""
+    last = log.exits[node][-1]
+    words = _get_words(last)
+    if PASSING_OBSTACLE.search(words or FOLDERS.sub("", get_last_line(last.fields))):
+        return True
+    return not (words or _is_panic(last) or _is_expected(log, node))
+
+
+def _is_panic(node_exit: NodeExit) -> bool:
+    """An abort and an uncaught exception count too."""
+    cause = get_exit_cause(node_exit.fields)
+    if cause and (cause.source is Source.CRASH_REPORT or re.search(r"\bPANIC\b", cause.message)):
+        return True
+    return classify_exit(node_exit.fields) is not CrashKind.DELIBERATE_EXIT
+
+
+def _is_expected(log: RunLog, node: str) -> bool:
+    """A signature without a message, such as `exit`, says nothing about the special cases that it covers."""
+    seen = next((Failure(crash.signature) for crash in reversed(log.excused_crashes) if crash.node == node), None)
+    return seen is not None and any(
+        match_failure(expected, seen) is Match.SAME
+        and (not needs_conditions(expected.signature) or match_failure(seen, expected) is Match.SAME)
+        for expected in map(Failure, log.expected_signatures)
+    )
 
 
 def _get_words(node_exit: NodeExit) -> str:

@@ -20,7 +20,7 @@ from splitbrain.harness.diagnosis.error_signature import compute_error_signature
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, find_rust_error_kind
 from splitbrain.harness.nodes.crash_kinds import classify_logged_error
-from splitbrain.harness.nodes.log_patterns import REDIS_REPORT
+from splitbrain.harness.nodes.log_patterns import JVM_CRASH_HEADING, REDIS_REPORT
 from splitbrain.harness.nodes.log_scanner import LogError, scan_log
 from splitbrain.harness.nodes.log_times import LogTimeIndex
 from splitbrain.harness.nodes.output import NodeOutput, OutputSpan
@@ -109,6 +109,8 @@ def _is_reported(error: LogError, exits: Collection[Finding]) -> bool:
     for finding in exits:
         name = re.sub(r"^signal \d+/?", "", finding.part)
         if not name and not error.frame and error.message in finding.evidence:
+            return True
+        if error.message.startswith(JVM_CRASH_HEADING) and name.startswith("SIG"):
             return True
         is_same_kind = error_kind == find_rust_error_kind(name, finding.evidence)
         if is_same_kind and signature in {name.replace("/", " "), *name.split("/")}:

@@ -120,7 +120,7 @@ def _find_nodes_that_stayed_down(log: RunLog) -> set[str]:
     down |= {node for _, node in log.unresponsive_nodes}
     if log.abandoned_nodes:  # The others have had less time, and may need those nodes.
         looping = {node for node in down if len(list_failed_starts(log, node)) >= CRASH_LOOP_EXITS}
-        down = {node for node in looping if not may_be_waiting(log.exits[node][-1])}
+        down = {node for node in looping if not may_be_waiting(log, node)}
     return down | log.abandoned_nodes.keys()
 
 
@@ -147,7 +147,8 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
     if exit_count >= CRASH_LOOP_EXITS:
         lines.append(f"it exited {exit_count} times in all")
     if stayed_down and node in log.abandoned_nodes:
-        lines.append(f"Splitbrain stopped restarting it at {log.abandoned_nodes[node] / SECOND:.1f} s")
+        seconds = log.abandoned_nodes[node] / SECOND
+        lines.append(f"Splitbrain stopped restarting it at {seconds:.1f} s, so liveness was not checked")
     if stayed_down and crash is not None and is_first_start_crash(crash):
         lines += [str(describe_crashes(node, crash.parameters)), *FIRST_START_FACTS]
     if node in find_corrupted_nodes(log, at_ns):

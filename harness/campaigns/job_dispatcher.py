@@ -22,6 +22,7 @@ from splitbrain.harness.campaigns.recovery import recover_runs_missing_from_jour
 from splitbrain.harness.campaigns.scheduler import Scheduler, make_job_to_rerun_failing_seed
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.diagnosis.observation import collect_signatures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util.errors import UsageError
@@ -205,8 +206,15 @@ class JobDispatcher:
             self._progress.print_message(
                 f"{prefix}: {format_campaign_configuration_label(job.plan)}, seed {job.plan.seed}"
             )
-        known = self._results.targets[job.cell].list_known_failures(self._marks)
-        self._pool.submit_job(replace(job, known=known))
+        targets = self._results.targets
+        known = targets[job.cell].list_known_failures(self._marks)
+        expected = collect_signatures(
+            record.observation
+            for target, records in zip(targets, self._results.records_by_cell, strict=True)
+            if target == targets[job.cell] and job.keeps_folder
+            for record in records
+        )
+        self._pool.submit_job(replace(job, known=known, expected=tuple(sorted(expected))))
 
     def _record_or_retry_job(self, result: JobResult) -> None:
         job = self._submitted_jobs[result.key]

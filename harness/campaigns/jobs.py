@@ -76,6 +76,7 @@ class Job(msgspec.Struct, frozen=True):
     memory: SearchHistory | None = None
     secrets: dict[str, str] = {}  # For a remote worker, the environment variables that the settings refer to.
     known: tuple[Failure, ...] = ()  # Chaos avoids their conditions in most runs.
+    expected: tuple[str, ...] = ()  # the signatures of the store's violations so far
 
     @property
     def key(self) -> JobKey:
@@ -134,14 +135,18 @@ PlanRunner = Callable[[Plan, ProgressReporter, list[str] | None], RunResult]
 
 
 def run_test_for_campaign(
-    plan: Plan, progress: ProgressReporter, argv: list[str] | None = None, known: Sequence[Failure] = ()
+    plan: Plan,
+    progress: ProgressReporter,
+    argv: list[str] | None = None,
+    known: Sequence[Failure] = (),
+    expected: Sequence[str] = (),
 ) -> RunResult:
     """Executes one run of a campaign.
 
     The run records a command with which the user can repeat it. That command writes to the default results folder, so
     that a manual repeat does not mix with the campaign's own runs.
     """
-    return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan), known=known)
+    return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan), known=known, expected=expected)
 
 
 def run_test_for_build_comparison(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
@@ -170,7 +175,9 @@ def run_job(job: Job, runner: PlanRunner | None = None) -> JobResult:
         return _simulate_seeds_in_memory(job)
     if job.scenario:
         runner = partial(run_scenario_file, job.scenario)
-    record = _run_plan_catching_errors(job.plan, runner or partial(run_test_for_campaign, known=job.known))
+    record = _run_plan_catching_errors(
+        job.plan, runner or partial(run_test_for_campaign, known=job.known, expected=job.expected)
+    )
     rows = [summarize_run_for_campaign(record)]
     variants = {}
     if job.plan.cluster == "sim" and not job.scenario and not job.is_rerun:

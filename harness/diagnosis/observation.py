@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import msgspec
 
 from splitbrain.harness.diagnosis.conditions import ConditionSet
@@ -25,3 +27,7 @@ class Observation(msgspec.Struct, frozen=True, omit_defaults=True):
     # The name of the failed run, if this run is a trial of the experiment on it. Trials repeat a few faults many times,
     # so they are compared only with each other.
     experiment: str = ""
+
+
+def collect_signatures(observations: Iterable[Observation | None]) -> set[str]:
+    return {sighting.failure.signature for each in observations if each for sighting in each.sightings}

@@ -69,6 +69,8 @@ def _abandon_if_hopeless(loop: LoopState, node: str, at_ns: int) -> None:
         _may_come_up(loop, peer) for peer in loop.list_down_nodes(log.plan.node_ids) if peer != node
     ):
         return
+    if not log.abandoned_nodes:
+        log.caveats.append(f"not checked: liveness, because Splitbrain stopped restarting {node}")
     log.abandoned_nodes[node] = at_ns
     loop.stop_restarting(node)
     count = len(list_failed_starts(log, node))
@@ -77,7 +79,7 @@ def _abandon_if_hopeless(loop: LoopState, node: str, at_ns: int) -> None:
 
 def _may_come_up(loop: LoopState, node: str) -> bool:
     starts = list_failed_starts(loop.log, node)
-    return node not in loop.log.abandoned_nodes and (not starts or may_be_waiting(starts[-1]))
+    return node not in loop.log.abandoned_nodes and (not starts or may_be_waiting(loop.log, node))
 
 
 def _update_longest_failover(loop: LoopState) -> None:

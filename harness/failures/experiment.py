@@ -256,6 +256,7 @@ class _Experimenter:
             self._subject.setups.build_scenario(setup),
             out=str(self._scratch_folder),
             name="r",
+            signature=self._subject.signature,
             stop_at_violation=self._stops_at_violation and not restarts_nodes,
         )
         result = run_scenario(scenario, _TrialProgress(self._series, self._progress, label), report=False)

@@ -52,6 +52,17 @@ TROUBLE = re.compile(
     re.IGNORECASE,
 )
 BARE_HEADING = re.compile(r"\b(panic|fatal( error)?|assertion failed)[\s!*=#-]*$", re.IGNORECASE)
+# So few words, such as "unexpected EOF", are usually a library's, and many functions may panic with them.
+SHORT_PANIC = re.compile(r"panic:( [A-Za-z]+){1,3}")
+GO_LOGGER_FRAME = re.compile(r"\b(\w?log|logrus|zerolog|zap|zapcore)\.|\.Panic\w*\(")
+# Errors at the end of the output whose reason is on another line: those of Rust's anyhow, and of Redis' modules.
+WRAPPED_ERRORS = (
+    re.compile(
+        r"(?m)^(?P<message>Error: .*)\n+Caused by:(?:\n +(?P<reason>\S.*))+(?:\n(?: .*|Stack backtrace:|Location:)?)*\Z"
+    ),
+    re.compile(r"(?m) # (?P<reason><\w+> .*)\n+.*Module not loaded\n(?P<message>.*: server aborting)\s*\Z"),
+)
+SHUTDOWN = re.compile(r"exit|shut|stop|abort|terminat|clos(e|ing)", re.IGNORECASE)
 VALUE = re.compile(r"\d\w*")
 
 
@@ -69,7 +80,7 @@ class ExitCause(msgspec.Struct, frozen=True, omit_defaults=True):
     source: Source
     message: str
     frame: str | None = None
-    sequel: str = ""  # the later line with the reason, if `message` is only a heading such as "PANIC"
+    sequel: str = ""  # the line with the reason, if `message` only wraps it or is a heading such as "PANIC"
 
     @property
     def quote(self) -> str:
@@ -101,6 +112,8 @@ def _find_runtime_report(lines: Sequence[str]) -> ExitCause | None:
     frame = find_error_frame(message, lines)
     if frame is None and message.endswith(("Exception", "Error")):
         frame = _find_frame(JAVA_FRAME, lines, index)
+    if SHORT_PANIC.fullmatch(message):
+        frame = _find_frame(GO_FRAME, [line for line in lines[index:] if not GO_LOGGER_FRAME.search(line)], 0)
     return ExitCause(Source.CRASH_REPORT, message, frame)
 
 
@@ -138,11 +151,15 @@ def _iter_last_words(lines: Sequence[str]) -> Iterator[ExitCause]:
         message = join_error_lines(lines, index)
         later = [lines[other] for other in notable if other > index] if BARE_HEADING.search(message) else []
         yield ExitCause(Source.FATAL_LINE, message, sequel=shorten_for_quoting(later[0]) if later else "")
+    for pattern in WRAPPED_ERRORS:
+        if error := pattern.search("\n".join(lines[-STACK_LINES:])):
+            message, reason = map(shorten_for_quoting, error.group("message", "reason"))
+            yield ExitCause(Source.FATAL_LINE, message, sequel=reason)
 
     messages = {index: join_error_lines(lines, index) for index in notable if shapes.count(shapes[index]) == 1}
     errors = [i for i, text in messages.items() if ERROR_LEVEL.search(text) and not NETWORK_ERROR.search(text)]
     for index in errors:
-        if _precedes_exception(lines, index):
+        if _precedes_exception(lines, index) and not (tail[-1] in errors and _has_lived_on(lines, index, tail[-1])):
             yield ExitCause(Source.EARLIER_ERROR, messages[index])
     last_line = messages.get(tail[-1], "") if tail else ""
     is_error = ERROR_LEVEL.search(last_line) or TROUBLE.search(last_line)
@@ -153,6 +170,17 @@ def _iter_last_words(lines: Sequence[str]) -> Iterator[ExitCause]:
             yield ExitCause(Source.EARLIER_ERROR, messages[index])
     if last_line:
         yield ExitCause(Source.LAST_LINE, last_line)
+    elif tail and tail[-1] in notable and shapes.index(shapes[tail[-1]]) in tail[-2:]:
+        # It was written twice, as by two loggers, and the process did not live on.
+        line = lines[tail[-1]]
+        if lines.count(line) > 1 or ERROR_LEVEL.search(line) or TROUBLE.search(line):
+            yield ExitCause(Source.LAST_LINE, shorten_for_quoting(line))
+
+
+def _has_lived_on(lines: Sequence[str], index: int, last_error: int) -> bool:
+    """Returns whether routine work, and not a shutdown, lies between an error and the last one."""
+    later = [line for line in lines[index + 2 : last_error + 1] if line[:1].strip()]
+    return any(map(_has_low_level, later)) and not any(map(SHUTDOWN.search, later))
 
 
 def _has_low_level(line: str) -> bool:

@@ -52,6 +52,7 @@ RUST_BUGS = (
 
 SANITIZER_FRAME = r"(?m)^ +#\d+ (?:0x\w+ in )?(?!_|0x)([\w:~]+)"
 
+JVM_CRASH_HEADING = "# A fatal error has been detected by the Java Runtime Environment"
 JAVA_FRAME = r"(?m)^\s+at (?!java\.|jdk\.|sun\.)(?:[\w.@-]*/)*(?:\w+\.)*([\w$]+\.[\w$<>]+)\("
 # These Java exceptions always indicate a bug, whatever the input or the injected fault. So they are reported even if
 # the program catches them and only logs them.
@@ -125,7 +126,7 @@ DEFAULT_PATTERNS = (
         rf"Exception in thread \".*\" (?P<error>java\.\w+\.(?:{JAVA_BUGS}|{JAVA_UNCAUGHT_BUGS})\b.*)\n\s+at ",
         JAVA_FRAME,
     ),
-    _bug_pattern("# A fatal error ", r"# A fatal error has been detected by the Java Runtime Environment"),
+    _bug_pattern("# A fatal error ", JVM_CRASH_HEADING),
     # The following patterns match the crash reports of Erlang programs.
     _bug_pattern("{assert", r".*(?:exception error: |\*\* \{+)\{assert\w*,\s*\[\{module,", r"\{module,(\w+)\}"),
     _abort_pattern("Kernel pid terminated ", r"Kernel pid terminated \("),

@@ -9,7 +9,7 @@ the cluster runs.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Literal
 
@@ -30,6 +30,7 @@ from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.diagnosis.conditions import ConditionKind
 from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.observation import collect_signatures
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, count_crashes_per_crash_point
 from splitbrain.harness.driver.recorder import load_history_into_run_log
 from splitbrain.harness.driver.scenario import Scenario, default_simulator_parameters, generate_scenario, unroll_rounds
@@ -74,6 +75,7 @@ def run_plan(
     use_search_memory: bool = True,
     earlier_results: Sequence[RunResult] = (),
     known: Sequence[Failure] = (),
+    expected: Collection[str] = (),
 ) -> RunResult:
     """Performs and analyzes one run, and stores everything in a new run folder.
 
@@ -81,7 +83,8 @@ def run_plan(
 
     If `use_search_memory` is true, `--faults chaos` on real nodes prefers the faults that earlier runs have tried
     least, mostly avoids the failures that are `known` or keep coming back, and records its own faults for later runs.
-    If it is false, the faults depend only on the seed. `earlier_results` are those of the same series.
+    If it is false, the faults depend only on the seed. `earlier_results` are those of the same series, and
+    `expected` has the signatures of the store's other earlier violations.
 
     Raises:
         UsageError: The plan is invalid, or its build does not exist.
@@ -119,7 +122,11 @@ def run_plan(
     scenario = generate_scenario(plan, search_history)
     for warning in iter_run_option_warnings(plan, scenario.faults):
         progress.print_message(warning)
-    return run_scenario(scenario, progress, argv, command, adapter, report=report, search_history=search_history)
+    signatures = collect_signatures(result.observation for result in earlier_results)
+    signatures.update(expected, (failure.signature for failure in known))
+    return run_scenario(
+        scenario, progress, argv, command, adapter, report=report, search_history=search_history, expected=signatures
+    )
 
 
 def _avoid_earlier_failures(
@@ -148,11 +155,11 @@ def run_scenario(
     *,
     report: ReportPolicy = True,
     search_history: SearchHistory | None = None,
+    expected: Collection[str] = (),
 ) -> RunResult:
     """Performs and analyzes one run like `run_plan`, but with a given scenario instead of a newly generated one.
 
-    `search_history` records which faults have been tried on the store. If it is given, this run's faults are added to
-    it.
+    If `search_history` is given, this run is added to it.
     """
     scenario = unroll_rounds(scenario)
     plan = scenario.plan
@@ -164,10 +171,7 @@ def run_scenario(
     # A stored run is replayed without the kinds that its adapter has gained since.
     disabled_requests += sorted(adapter.capabilities.request_kinds.keys() - set(plan.list_request_kinds()))
     adapter = adapter.with_settings(workloads=list(plan.workloads), disabled_requests=disabled_requests)
-    log = create_empty_run_log(plan, scenario.faults, scenario.periods)
-    log.recovery.declared_timeout_seconds = adapter.capabilities.recovery_timeout_seconds
-    log.survives_power_cuts = adapter.capabilities.survives_power_cuts
-    log.caveats += adapter.capabilities.notes
+    log = _create_run_log(scenario, adapter, search_history, expected)
     metadata = collect_run_metadata(scenario, adapter, argv, command or format_run_command(plan))
     metadata["trial"] = check_adapter(adapter, log, progress)
     folder = _create_run_folder(plan, progress)
@@ -202,6 +206,19 @@ def run_scenario(
     return write_results(
         scenario, folder, metadata, log, analysis, progress, observation, with_report=report, coverage=coverage
     )
+
+
+def _create_run_log(
+    scenario: Scenario, adapter: PreparedAdapter, search_history: SearchHistory | None, expected: Collection[str]
+) -> RunLog:
+    log = create_empty_run_log(scenario.plan, scenario.faults, scenario.periods)
+    log.recovery.declared_timeout_seconds = adapter.capabilities.recovery_timeout_seconds
+    log.survives_power_cuts = adapter.capabilities.survives_power_cuts
+    log.caveats += adapter.capabilities.notes
+    log.expected_signatures = {*expected, scenario.signature} - {""}
+    if search_history:
+        log.expected_signatures |= collect_signatures(search_history.observations)
+    return log
 
 
 def prepare_plan_adapter(

@@ -433,6 +433,7 @@ class _RealShrinker:
             scenario,
             out=str(self._scratch_folder),
             name=CANDIDATE_RUNS_FOLDER,
+            signature=self._failure.signature,
             stop_at_violation=self._stops_at_violation,
         )
         result = series.run_once(lambda: run_scenario(scenario, SilentProgress(), report=False))

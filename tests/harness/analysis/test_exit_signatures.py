@@ -5,7 +5,7 @@ import os
 import pytest
 
 from splitbrain.harness.util.units import SECOND
-from tests.support.harness.scripted_run import NIL, PANIC, ScriptedRun
+from tests.support.harness.scripted_run import NIL, PANIC, STACK, ScriptedRun
 
 BANNER = "7:M # <raft>\n\n!!!!!!!!\n\x1b[31mKV PANIC\x1b[0m\n!!!!!!!!\n\nthe log starts at 7\n\n"
 BUG_REPORT = (
@@ -16,6 +16,17 @@ BUG_REPORT = (
 GLOG_STACK = "    @     0x7f1 google::LogMessage::Fail()\n    @     0x7f2 (unknown)\n    @     0x7f3 kv::Log::Cut()\n"
 THREADS = "8 bio_aof\nredis-server *:1(bioProcessBackgroundJobs+0x1)[0x1]\n\n7 redis-server *"
 ROUTINE = "ERROR peer 2 is slow\nINFO critical section entered\nERROR peer 3 is slow\n"
+GO_EOF = f"panic: EOF{STACK}"
+RUST_CHAIN = "Error: cannot open\n\nCaused by:\n    0: reading\n    1: bad checksum\n"
+MODULE = (
+    "7:M # <kv> bad log\n7:M # Module /a/kv.so initialization failed. Module not loaded\n"
+    "7:M # Can't load module from /a/kv.so: server aborting\n"
+)
+JAVA_ERROR = "ERROR sync failed\njava.io.EOFException\n\tat a.b.C.d(C.java:1)\nINFO following\n"
+JVM_CRASH = (
+    "#\n# A fatal error has been detected by the Java Runtime Environment:\n#\n#  SIGSEGV (0xb) at pc=0x1, pid=1\n"
+    "# Problematic frame:\n# C  [libkv.so+0x1]  kv::Get()+0x1\n"
+)
 CRASHES = [
     (
         "kv: a.c:7: cut: Assertion `n > 0' failed.\n" + BUG_REPORT.format(6),
@@ -47,6 +58,16 @@ CRASHES = [
     ("WARN non-fatal: slow disk\nERROR the log has a gap\n", 1, "ERROR the log has a gap"),
     (BUG_REPORT.format(11).replace("Backtrace:", THREADS), -11, "signal 11/crashed by signal #/in applyEntry"),
     ("became leader\n", -11, "signal 11"),
+    (GO_EOF, 2, "panic EOF/in main.apply"),
+    (GO_EOF.replace("main.", "log.Panic(0x1)\n\t/log.go:1\nmain."), 2, "panic EOF/in main.apply"),
+    (RUST_CHAIN, 1, "Error cannot open/bad checksum"),
+    ("Error: cannot open\n\nCaused by:\n    a gap\n\nStack backtrace:\n   0: main\n", 1, "Error cannot open/a gap"),
+    (MODULE, 1, "M # Can't load module from # server aborting/<kv> bad log"),
+    (JAVA_ERROR + "ERROR the log has a gap\n", 1, "ERROR the log has a gap"),
+    (JAVA_ERROR + "ERROR Exiting Store.\n", 1, "ERROR sync failed EOFException"),
+    ("the log has a gap\n" * 2, 1, "the log has a gap"),
+    ("ERROR gap at 1\nERROR gap at 2\n", 1, "ERROR gap at #"),
+    (JVM_CRASH, -6, "signal 6/SIGSEGV/in kv Get"),
 ]
 
 
@@ -86,3 +107,11 @@ def test_each_distinct_crash_of_a_node_is_a_finding(run):
     findings = run.analyze_findings()
     assert [(finding.check, finding.at_ns // SECOND) for finding in findings] == [("exit", 0), ("exit", 1), ("exit", 3)]
     assert findings[2].lines[:2] == ["n1 could not start again", "its first error: KV PANIC: the log starts at 7"]
+
+
+@pytest.mark.parametrize("output", [GO_EOF, RUST_CHAIN, MODULE, "the log has a gap\n"])
+def test_crash_loop_has_one_name_that_the_released_one_covers(run, output):
+    for seconds in range(5):
+        run.exit_node("n1", seconds, output, crashed=True)
+    (finding,) = run.analyze_findings()
+    assert not finding.earlier_error

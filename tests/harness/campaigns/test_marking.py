@@ -237,7 +237,7 @@ def test_runs_get_the_known_failures_of_their_store(tmp_path, monkeypatch):
     )
     received = []
 
-    def run_plan(plan, progress, argv, _command, known):
+    def run_plan(plan, progress, argv, _command, known, expected):
         received.extend(known)
         return FakeRunner()(plan, progress, argv)
 
@@ -253,3 +253,16 @@ def test_new_mark_of_a_bare_signal_does_not_cover_a_crash_with_a_message():
     assert len(mark(known, specific)) == 2
     assert specific.judge([KnownFailure("exit/signal 6")]) == "known"
     assert specific.judge([replace(known[0], signature="exit")]) == "known"
+
+
+def test_runs_expect_the_earlier_violations_of_their_campaign(tmp_path, monkeypatch):
+    received = []
+
+    def run_plan(plan, progress, argv, _command, known, expected):
+        received.append(expected)
+        observation = Observation(str(plan.seed), ConditionSet(), (Sighting(Failure(LOST)),))
+        return replace(FakeRunner(lambda _: LOSS)(plan, progress, argv), observation=observation)
+
+    monkeypatch.setattr(jobs, "run_plan", run_plan)
+    run_fake_campaign(tmp_path, None, Campaign("x", (Matrix(seeds="1..3"),)))
+    assert (received[0], received[-1]) == ((), (LOST,))

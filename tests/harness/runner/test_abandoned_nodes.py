@@ -3,8 +3,18 @@
 import math
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.cluster import OperationAttempt
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.observation import Observation, Sighting
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.runner import real_cluster_session
+from splitbrain.harness.runner.run import run_plan, run_scenario
+from splitbrain.harness.search.history import SearchHistory
+from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
@@ -20,7 +30,7 @@ def make_cluster(message, *, is_needed=False, until_seconds=math.inf, loses_data
     """Returns a cluster whose n2 fails to start once a second, from 3 s on."""
     cluster = FakeCluster()
     cluster.node_exit_at_ns, cluster.node_exit_interval_ns = 3 * SECOND, SECOND
-    cluster.exit_fields = {"starts_again": True, "crashed": False, "at_start": True, "last_lines": [message]}
+    cluster.exit_fields = {"starts_again": True, "crashed": False, "at_start": True, "last_lines": message.split("\n")}
 
     def respond(request, state):
         if cluster.now() >= until_seconds * SECOND:
@@ -44,6 +54,8 @@ def test_run_goes_on_only_while_the_other_nodes_serve(make_run, message, is_need
     assert (violation.part, violation.lines[0]) == (message, "n2 could not start again")
     assert earliest <= cluster.now() / SECOND <= latest
     assert cluster.node_exit_at_ns is None
+    assert any(caveat.startswith("not checked: liveness") for caveat in result.caveats)
+    assert "liveness was not checked" in violation.evidence
 
 
 def test_unknown_reason_gets_only_a_declared_timeout(make_run, tmp_path):
@@ -80,3 +92,59 @@ def test_node_is_not_abandoned_while_a_peer_is_starting(make_run):
     cluster = make_cluster("cannot load the snapshot", until_seconds=11)
     cluster.list_down_nodes = lambda _responders: ["n1", "n2"] if cluster.now() < 11 * SECOND else []
     assert make_run(cluster, faults=(), rate=20.0).outcome != "violation"
+
+
+@pytest.fixture
+def plan(tmp_path):
+    return Plan(faults=(), seconds=12.0, rate=10.0, out=str(tmp_path))
+
+
+@pytest.fixture
+def is_abandoned(monkeypatch):
+    def run_with(message, run, subject, code=1, **options):
+        cluster = make_cluster(message, until_seconds=10)
+        cluster.exit_fields["code"] = code
+        monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: cluster)
+        return run(subject, SilentProgress(), report=False, **options).outcome == "violation"
+
+    return run_with
+
+
+@pytest.mark.parametrize(
+    "message, code, expected",
+    [
+        ("REDIS RAFT PANIC\n\nLog initial index (5) does not match snapshot last index (3), aborting.", 1, True),
+        ("KV PANIC\n\nout of paper", 1, True),
+        ("panic: out of paper", 2, True),
+        ('Traceback (most recent call last):\n  File "a.py", line 1, in load\nValueError: out of paper', 1, True),
+        ("", -6, True),
+        ("connection refused", -6, False),
+        ("panic: lookup n1: no such host", 2, False),
+        ("FATAL out of paper", 1, False),
+    ],
+)
+def test_start_that_crashes_is_abandoned_the_first_time(is_abandoned, plan, message, code, expected):
+    assert is_abandoned(message, run_plan, plan, code) == expected
+
+
+@pytest.mark.parametrize(
+    "message, mark, expected",
+    [
+        ("out of paper", "exit/out of paper", True),
+        ("", "exit/status 1", True),
+        ("out of paper", "exit", False),
+        ("out of paper", "exit/out of ink", False),
+        ("no peers", "exit/no peers", False),
+    ],
+)
+def test_known_failed_start_is_abandoned(is_abandoned, plan, message, mark, expected):
+    assert is_abandoned(message, run_plan, plan, known=[Failure(mark)]) == expected
+
+
+def test_failed_start_gets_the_whole_wait_only_once(is_abandoned, make_run, plan):
+    first = make_run(make_cluster("out of paper"), faults=(), rate=10.0)
+    assert is_abandoned("out of paper", run_plan, plan, earlier_results=[first])
+    scenario = generate_scenario(plan)
+    assert is_abandoned("out of paper", run_scenario, replace(scenario, signature="exit/out of paper"))
+    history = SearchHistory(observations=[Observation("a", ConditionSet(), (Sighting(Failure("exit/out of paper")),))])
+    assert is_abandoned("out of paper", run_scenario, scenario, search_history=history)
