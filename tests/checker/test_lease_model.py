@@ -78,3 +78,9 @@ def test_model_is_inferred() -> None:
 def test_malformed_history_is_refused(events: Events) -> None:
     with pytest.raises(HistoryError):
         check(make_history(LEASED + events), make_model("lease"))
+
+
+def test_example_keeps_its_released_json_key() -> None:
+    verdict = check(make_history(LEASED + call("read", 8)), make_model("lease"))
+    (window,) = verdict.as_dict()["anomalies"]["expired-early"]["example"]["loss_windows"]
+    assert window[1] == 8_010_000_000
