@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import islice
 from random import Random
 from typing import Any, NamedTuple
 
@@ -20,9 +21,18 @@ from splitbrain.harness.adapters.declarations.varied_settings import (
 )
 from splitbrain.harness.config.load_variation import list_optional_requests
 from splitbrain.harness.config.plan import CHAOS, Plan
-from splitbrain.harness.diagnosis.conditions import KILL, NETWORK, RESTART, Condition, ConditionKind, ConditionSet
-from splitbrain.harness.diagnosis.evidence import Evidence, learn_failures
+from splitbrain.harness.diagnosis.conditions import (
+    ANY_FAULT,
+    KILL,
+    NETWORK,
+    RESTART,
+    Condition,
+    ConditionKind,
+    ConditionSet,
+)
+from splitbrain.harness.diagnosis.evidence import Evidence, has_failure, learn_failures
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
+from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.faults.admin.version import VERSION
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, list_avoided_fault_types
 from splitbrain.harness.search.fault_conditions import can_give, is_plain_fault_for
@@ -86,7 +96,7 @@ def _list_targets(
     """A mark comes first: if a second bug refutes its conditions, the following nights must go on showing that."""
     marks = {mark: _select_narrowest(filter(can_avoid, mark.conditions)) for mark in known}
     learned_targets = []
-    recent = [observation.run for observation in history.observations if not observation.experiment][-RECENT_RUNS:]
+    recent = [each for each in history.observations if not each.experiment][-RECENT_RUNS:]
     for learned in learn_failures(history.observations):
         own_marks = [
             mark
@@ -94,14 +104,19 @@ def _list_targets(
             if all(match_failure(mark, seen) is Match.SAME for seen in learned.sightings.values())
         ]
         is_recurring = len(learned.sightings) > 1 or bool(own_marks)
-        if not is_recurring or learned.sightings.keys().isdisjoint(recent):
+        if not is_recurring or learned.sightings.keys().isdisjoint(each.run for each in recent):
             continue
         if marked := {mark: condition for mark in own_marks if (condition := marks[mark])}:
             marks.update({mark: _narrow(condition, learned.evidence, can_avoid) for mark, condition in marked.items()})
-        else:
+        elif learned.evidence.needed or _can_be_decided(learned.signature, recent):
             learned_targets += _choose_targets(learned.evidence, can_avoid, seed)
     yield from (_Target(condition) for condition in marks.values() if condition)
     yield from learned_targets
+
+
+def _can_be_decided(signature: str, recent: Sequence[Observation]) -> bool:
+    """There are no controls for a rare form of a failure that most runs have."""
+    return 2 * sum(has_failure([signature], each) is None for each in recent) <= len(recent)
 
 
 def _narrow(needed: Condition, evidence: Evidence, can_avoid: Callable[[Condition], bool]) -> Condition:
@@ -118,8 +133,13 @@ def _choose_targets(evidence: Evidence, can_avoid: Callable[[Condition], bool], 
         return []
     best = candidates[0]
     requests = [support.condition for support in candidates if support.condition.kind == ConditionKind.REQUEST]
-    if best.is_suspect or best.chance < 1 or not requests:
+    if best.is_suspect or best.chance < 1:
         return [_Target(best.condition, best.condition.name)]
+    if any(each.condition.name == ANY_FAULT and each.is_suspect for each in (*evidence.needed, *evidence.undecided)):
+        requests = []  # It follows faults of several types. Halving the requests would only thin out the search.
+    if not requests:
+        others = (each.condition for each in candidates if each.condition.kind != ConditionKind.REQUEST)
+        return [_Target(condition, condition.name) for condition in islice(others, 1)]
     # Nothing stands out, as when one request does damage that only others show. Halving finds it fastest.
     rng = Random(f"{seed}/avoidance/requests")  # noqa: S311 - not used for security
     narrowest = list(ConditionSet.of(requests))

@@ -128,3 +128,22 @@ def test_a_crash_with_its_own_message_is_one_failure_under_all_conditions():
     history = search([Failure(crash, POWER)], range(12))
     search([Failure(crash, KILL)], range(12, 15), history=history)
     assert len(list(learn_failures(history.observations))) == 1
+
+
+def list_avoided_after(sightings):
+    runs = [Observation(str(number), each.failure.conditions, (each,)) for number, each in enumerate(sightings)]
+    history = SearchHistory(observations=runs)
+    return [each for seed in range(3) for each in steer_plan(replace(PLAN, seed=seed), history, (), {}).avoided]
+
+
+def test_a_rare_form_of_a_frequent_failure_does_not_steer_the_search():
+    frequent, rare = Sighting(Failure("stale-read/follower")), Sighting(Failure("stale-or-lost", KILL), KILL)
+    assert list_avoided_after([rare] * 2)
+    assert not list_avoided_after([frequent] * 6 + [rare] * 2)
+
+
+def test_a_failure_that_follows_faults_of_several_types_costs_no_requests():
+    faults = [ConditionSet(faults=(name,)) for name in ("pause", "stall")]
+    assert not list_avoided_after(
+        [Sighting(Failure(LOSS, replace(each, requests=PLAN.adapter_requests)), each) for each in faults]
+    )

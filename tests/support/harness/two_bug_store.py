@@ -73,7 +73,7 @@ class Store:
         while True:
             wall, monotonic = time.time(), time.monotonic()
             time.sleep(0.05)
-            if "abort-on-stall" in BUGS and time.monotonic() - monotonic > 1:
+            if "abort-on-stall" in BUGS and time.monotonic() - monotonic > 0.5:
                 abort("timer.is_fresh")
             if "clock-expiry" in BUGS and abs(time.time() - wall - time.monotonic() + monotonic) > 5:
                 with self.lock:
