@@ -25,7 +25,7 @@ def test_simulated_modules_depend_on_the_seed_alone() -> None:
         for module in modules
         for finding in find_nondeterminism(module.tree, declared)
     ]
-    assert problems == []
+    assert problems == [], "\n".join(problems)
 
 
 def test_simulated_modules_include_the_node_the_workloads_and_the_simulator() -> None:

@@ -94,7 +94,7 @@ class ConditionSet(msgspec.Struct, frozen=True, omit_defaults=True):
         """Returns the narrowest conditions that are met wherever these or the others are."""
         shared_settings = _name_settings(self.settings) & _name_settings(other.settings)
         alternatives = ConditionSet(_select_settings((*self.settings, *other.settings), shared_settings))
-        return ConditionSet.of((*alternatives, *(self.expand() & other.expand())))
+        return ConditionSet.of((*alternatives, *sorted(self.expand() & other.expand())))
 
     def describe(self) -> str:
         """Returns a phrase such as "sync=no and a power cut"."""

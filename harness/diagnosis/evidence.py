@@ -76,7 +76,7 @@ class LearnedFailure(msgspec.Struct, frozen=True):
 
 class _Run(NamedTuple):
     name: str
-    conditions: frozenset[Condition]
+    present: frozenset[Condition]
     suspects: frozenset[Condition]
     has_failed: bool
     experiment: str
@@ -105,8 +105,8 @@ def learn_failures(observations: Sequence[Observation]) -> Iterator[LearnedFailu
         came_without: frozenset[Condition] = frozenset()
         while any(run.has_failed for run in runs):
             needed = _find_contradicted_conditions(runs) if needs_conditions(name) else frozenset()
-            own = [run for run in runs if not run.has_failed or needed <= run.conditions]
-            sightings = {run.name: Failure(name, ConditionSet.of(run.conditions)) for run in own if run.has_failed}
+            own = [run for run in runs if not run.has_failed or needed <= run.present]
+            sightings = {run.name: Failure(name, ConditionSet.of(run.present)) for run in own if run.has_failed}
             yield LearnedFailure(name, sightings, _learn(own), ConditionSet.of(came_without))
             runs = [run for run in runs if run.name not in sightings]
             came_without |= needed
@@ -114,17 +114,17 @@ def learn_failures(observations: Sequence[Observation]) -> Iterator[LearnedFailu
 
 def _find_contradicted_conditions(runs: Sequence[_Run]) -> frozenset[Condition]:
     """Returns the first conditions that the runs showed to be needed, and that a later sighting lacked."""
-    candidates = next(run.conditions for run in runs if run.has_failed)
+    candidates = next(run.present for run in runs if run.has_failed)
     for index, run in enumerate(runs):
-        if run.has_failed and not candidates <= run.conditions:
-            if lacking := frozenset(_learn(runs[:index]).conditions) - run.conditions:
+        if run.has_failed and not candidates <= run.present:
+            if lacking := frozenset(_learn(runs[:index]).conditions) - run.present:
                 return lacking
-            candidates &= run.conditions
+            candidates &= run.present
     return frozenset()
 
 
 def _learn(runs: Sequence[_Run]) -> Evidence:
-    sighted = [run.conditions for run in runs if run.has_failed]
+    sighted = [run.present for run in runs if run.has_failed]
     candidates = frozenset.intersection(*sighted) if sighted else frozenset()
     needed: list[Support] = []
     while True:
@@ -136,7 +136,7 @@ def _learn(runs: Sequence[_Run]) -> Evidence:
         implied = best.condition.list_implied()
         needed = [*(support for support in needed if support.condition not in implied), best]
         candidates = candidates.difference(implied)
-        runs = [run for run in runs if best.condition in run.conditions]
+        runs = [run for run in runs if best.condition in run.present]
 
 
 def _select_runs_with_verdict(signatures: Collection[str], observations: Iterable[Observation]) -> Iterator[_Run]:
@@ -167,7 +167,7 @@ def _select_runs_with_verdict(signatures: Collection[str], observations: Iterabl
 
 def _rank_candidates(candidates: Collection[Condition], runs: Sequence[_Run]) -> list[Support]:
     """Among equals, the narrowest comes first, since doing without it costs least."""
-    run_counts = Counter(condition for run in runs for condition in run.conditions)
+    run_counts = Counter(condition for run in runs for condition in sorted(run.present))
     varying = Counter(condition.kind for condition, count in run_counts.items() if count < len(runs))
     supports = [_weigh(each, runs, max(1, varying[each.kind])) for each in sorted(candidates)]
     return sorted(supports, key=lambda each: (each.chance, -each.suspected, -len(each.condition.list_implied())))
@@ -177,9 +177,9 @@ def _weigh(condition: Condition, runs: Sequence[_Run], candidate_count: int) -> 
     if condition.kind == ConditionKind.FAULT:
         runs = [run for run in runs if condition.name in FAULTS_THAT_TRIALS_DECIDE or not run.experiment]
     if wider := condition.wider:
-        runs = [run for run in runs if wider in run.conditions]
+        runs = [run for run in runs if wider in run.present]
     total = Counter(run.experiment for run in runs)
-    exposed = Counter(run.experiment for run in runs if condition in run.conditions)
+    exposed = Counter(run.experiment for run in runs if condition in run.present)
     failed = Counter(run.experiment for run in runs if run.has_failed)
     chance = math.prod(
         math.comb(exposed[name], count) / math.comb(total[name], count) for name, count in failed.items()
@@ -194,10 +194,10 @@ def _weigh(condition: Condition, runs: Sequence[_Run], candidate_count: int) -> 
 
 def _has_rival(best: Support, ranked: Sequence[Support], runs: Sequence[_Run]) -> bool:
     """Returns whether an equally suspect candidate was absent from all the same runs, and may be the needed one."""
-    controls = [run for run in runs if best.condition not in run.conditions]
+    controls = [run for run in runs if best.condition not in run.present]
     return any(
         other.suspected >= best.suspected
         and best.condition not in other.condition.list_implied()
-        and not any(other.condition in run.conditions for run in controls)
+        and not any(other.condition in run.present for run in controls)
         for other in ranked
     )

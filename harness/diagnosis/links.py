@@ -10,7 +10,7 @@ linked if the place of one overlaps the reach of the other.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -51,7 +51,7 @@ class Scope(NamedTuple):
 class RunFacts(msgspec.Struct, frozen=True, kw_only=True):
     """What the history alone does not tell about a run's violations."""
 
-    client_nodes: frozenset[str] = frozenset()
+    client_nodes: Collection[str] = ()
     crashes: Sequence[tuple[int, str]] = ()  # when which node went down, or started again
     elections_ns: Sequence[int] = ()
     responders: Mapping[int, str] = {}  # by the invocations in the proofs
@@ -68,7 +68,7 @@ class RunFacts(msgspec.Struct, frozen=True, kw_only=True):
 
     def spans_crash_of_all(self, finding: Finding) -> bool:
         crashed = {node for at_ns, node in self.crashes if _spans(finding, at_ns)}
-        return bool(crashed) and self.client_nodes <= crashed
+        return bool(crashed) and crashed.issuperset(self.client_nodes)
 
     def list_nodes(self, finding: Finding) -> list[str]:
         """Returns the nodes whose responses contradict each other."""

@@ -45,7 +45,7 @@ def _has_recovering_faults(loop: LoopState) -> bool:
     """Leaves out the faults that have been undone, and only wait for an abandoned node."""
     if not loop.log.abandoned_nodes:
         return bool(loop.unrecovered_faults)
-    heals = (loop.log.steps_by_phase(fault_id).get(FaultPhase.HEALED) for fault_id in loop.unrecovered_faults)
+    heals = (loop.log.steps_by_phase(fault_id).get(FaultPhase.HEALED) for fault_id in sorted(loop.unrecovered_faults))
     return any(not heal or loop.log.abandoned_nodes.keys().isdisjoint(heal.resolved.get("nodes", ())) for heal in heals)
 
 

@@ -78,5 +78,5 @@ def _format_one_way_links(links: set[tuple[str, str]]) -> str:
         sources_by_target.setdefault(target, []).append(source)
     source_groups = {" ".join(sources) for sources in sources_by_target.values()}
     if len(source_groups) == 1:
-        return f"{source_groups.pop()} {BLOCKED_ARROW} {' '.join(sources_by_target)}"
+        return f"{min(source_groups)} {BLOCKED_ARROW} {' '.join(sources_by_target)}"
     return "; ".join(f"{' '.join(sources)} {BLOCKED_ARROW} {target}" for target, sources in sources_by_target.items())

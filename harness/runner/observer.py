@@ -136,7 +136,7 @@ class _Observer:
         kinds = {other.part for other in self._violations if _get_time_ns(other) <= _get_time_ns(finding)}
         for index in (*finding.proof[-1:], finding.update_index):
             if index is not None and index in self._requests:
-                kinds |= self._requests[index].kinds
+                kinds.update(self._requests[index].kinds)
         return kinds & optional
 
     def _list_step_conditions(self, step: FaultStep) -> list[Condition]:

@@ -79,7 +79,7 @@ def is_plain_fault_for(fault_name: str, condition: Condition) -> bool:
 def list_fault_condition_names() -> list[str]:
     """Returns the names that a mark may have, apart from those of an adapter's custom faults."""
     types = FAULT_TYPES.keys() - {CRASH.name, COMPOUND.name}
-    names = tuple(CONDITIONS_BY_TYPE.get(name, (name,))[0] for name in types)
+    names = tuple(CONDITIONS_BY_TYPE.get(name, (name,))[0] for name in sorted(types))
     return sorted(condition.name for condition in ConditionSet(faults=names).expand())
 
 

@@ -18,7 +18,7 @@ Event = Mapping[str, Any]
 
 class SentRequest(NamedTuple):
     at_ns: int
-    kinds: set[str]
+    kinds: Collection[str]
 
 
 def list_sent_requests(history: Iterable[Event]) -> dict[int, SentRequest]:

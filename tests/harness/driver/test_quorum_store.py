@@ -56,8 +56,9 @@ def test_nodes_may_disagree_for_ever_on_an_unacknowledged_write() -> None:
     assert not list_violations(READ_AFTER_WRITE)
 
 
-def test_lost_write_is_the_only_finding() -> None:
-    assert list_violations(READ_AFTER_WRITE, loses_from_seconds=2) == {rules.LOST}
+def test_lost_write_is_the_only_decided_finding() -> None:
+    # Overwrites leave the earlier losses undecided, and no evidence links them to the last one.
+    assert list_violations(READ_AFTER_WRITE, loses_from_seconds=2) - {rules.STALE_OR_LOST} == {rules.LOST}
 
 
 def test_plan_leaves_out_what_needs_an_order_of_updates() -> None:
