@@ -114,24 +114,24 @@ def _describe_last_responses(run: RunFiles, fate: Fate) -> Iterator[str]:
     responses = {
         response.event.node: response
         for response in fate.last_responses
-        if response.is_final or (response.has_update is not None and (response.event.return_time or 0) > wrong_ns)
+        if response.is_final or (response.event.return_time or 0) >= wrong_ns
     }
     role = run.role_of(fate.first_wrong.node or "")
     nodes_by_state: dict[str, list[str]] = {}
     for node in sorted(run.nodes, key=lambda node: node not in responses or not responses[node].is_final):
         if node in responses or run.role_of(node) == role:
-            state = _describe_final_state(responses[node], fate) if node in responses else "was not observed"
+            state = _describe_final_state(responses[node], fate) if node in responses else "served no final read"
             nodes_by_state.setdefault(state, []).append(node)
     if nodes_by_state:
         yield f"At the end: {'; '.join(format_clause(nodes, state) for state, nodes in nodes_by_state.items())}."
 
 
 def _describe_final_state(response: LastResponse, fate: Fate) -> str:
+    if not response.is_final:
+        state = {True: "had it", False: "lacked it", None: f"showed {response.value}"}[response.has_update]
+        return f"served no final read, and {state} at {format_time(response.event.return_time or 0)}"
     if response.has_update is None:
         return f"returned {response.value}"
-    if not response.is_final:
-        verb = "had" if response.has_update else "lacked"
-        return f"served no final read, and {verb} it at {format_time(response.event.return_time or 0)}"
     if response.has_update:
         return "had the update"
     return "still lagged" if fate.anomaly is Anomaly.STALE else "lacked the update"

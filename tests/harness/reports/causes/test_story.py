@@ -160,15 +160,29 @@ def test_only_final_reads_say_what_a_node_has_at_the_end(load):
     for response in run.invalid_verdict["fate"]["last_responses"]:
         response["is_final"] = response["event"]["node"] == "n2"
     assert tell_story(run).lines[-1] == (
-        "At the end: n2 lacked the update; n1 served no final read, and lacked it at 9.110 s; n3 was not observed."
+        "At the end: n2 lacked the update; n1 served no final read, and lacked it at 9.110 s; n3 served no final read."
     )
+
+
+def test_last_response_is_told_even_if_it_cannot_show_the_update(load):
+    run = load(LOST_WRITE)
+    for response in run.invalid_verdict["fate"]["last_responses"]:
+        response.update(is_final=False, has_update=None, value="7")
+    assert "n1 served no final read, and showed 7 at 9.110 s" in tell_story(run).lines[-1]
+
+
+def test_wrong_response_can_be_the_last_one_of_its_node(load):
+    run = load(LOST_WRITE)
+    fate = run.invalid_verdict["fate"]
+    fate["last_responses"] = [{"event": fate["first_wrong"], "value": "1", "has_update": False, "is_final": False}]
+    assert "served no final read, and lacked it at" in tell_story(run).lines[-1]
 
 
 def test_nodes_are_not_called_unobserved_if_the_key_was_not_traced(load):
     operations = [(1.0, 1.01, "append", 1, 1, "n1"), (2.0, 2.01, "read", None, [1, 1], "n1")]
     story = tell_story(load(operations, model="append"))
     assert story.incident.fate.anomaly == "duplicated"
-    assert "not observed" not in " ".join(story.lines)
+    assert "no final read" not in " ".join(story.lines)
 
 
 def test_experiment_overrules_the_ranking(load):
