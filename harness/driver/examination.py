@@ -81,8 +81,7 @@ def examine_disagreements(loop: LoopState) -> None:
     if reads := [op for op in list_examinable_reads(loop) if _may_lag(loop, op)]:
         loop.progress.print_message("examining the cluster: waiting for the nodes to catch up")
         before = {read: set(results) for read, results in (loop.convergence_results or {}).items() if len(results) > 1}
-        _read_until_settled(loop, reads, loop.new_recovery_deadline())
-        after = loop.convergence_results or {}
+        after = _read_until_settled(loop, reads, loop.new_recovery_deadline())
         loop.has_lasting_disagreement = any(after.get(read) == results for read, results in before.items())
 
 
@@ -97,8 +96,14 @@ def list_examinable_reads(loop: LoopState) -> list[Op]:
     ]
 
 
-def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stable_for_ns: int = 0) -> None:
-    """Repeats the reads until the nodes agree, and their results have not changed for `stable_for_ns`."""
+def _read_until_settled(
+    loop: LoopState, reads: list[Op], deadline_ns: int, stable_for_ns: int = 0
+) -> dict[ReadId, set[str]]:
+    """Repeats the reads until the nodes agree, and their results have not changed for `stable_for_ns`.
+
+    Returns the results of the last complete round. One that the deadline cuts short may have reached only one node.
+    """
+    results: dict[ReadId, set[str]] = {}
     stable_since_ns = loop.cluster.now()
     silence_deadline_ns = stable_since_ns + round(SILENT_NODE_TIMEOUT_NS * loop.log.time_scale)
     pause_ns = RETRY_INTERVAL_NS
@@ -106,11 +111,14 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
         previous_results, loop.convergence_results = loop.convergence_results, {}
         frozen = [op for op in reads if loop.frozen_reads.is_frozen(op)]
         send_to_every_node(loop, reads, deadline_ns)
+        if not loop.can_wait_until(deadline_ns):
+            break
+        results = loop.convergence_results
         if not all(map(loop.frozen_reads.is_frozen, frozen)):
             # The nodes have begun to catch up, perhaps in the middle of this round.
             stable_for_ns = CONVERGED_AFTER_NS
         now_ns = loop.cluster.now()
-        if loop.convergence_results != previous_results:
+        if results != previous_results:
             stable_since_ns = now_ns
         awaits_silent_nodes = now_ns < silence_deadline_ns
         # A cluster whose nodes have all come back may need the whole recovery timeout to serve again.
@@ -120,9 +128,10 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
             reads = unsettled
         has_silent_node = awaits_silent_nodes and list_missing_reads(loop, reads, loop.served_final_reads)
         if not unsettled and not has_silent_node and now_ns - stable_since_ns >= stable_for_ns:
-            return
+            break
         wait_before_retry(loop, deadline_ns, pause_ns)
         pause_ns = min(3 * pause_ns, MAX_PAUSE_NS)
+    return results
 
 
 def _may_lag(loop: LoopState, op: Op) -> bool:

@@ -14,6 +14,7 @@ from splitbrain.harness.driver.overtime import wait_overtime
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND
+from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.load import NEVER
 
 # The pause between operations grows by this with each failure. A healthy store is then done at once, and a stuck one
@@ -48,7 +49,7 @@ def await_final_updates(loop: LoopState) -> None:
 
 def _send_until_updated(loop: LoopState, deadline_ns: int) -> bool:
     earlier_failures = len(loop.log.failed)
-    while list_workloads_without_final_update(loop.log):
+    while awaited := list_workloads_without_final_update(loop.log):
         if not loop.can_wait_until(deadline_ns) or loop.should_stop_load() or loop.log.abandoned_nodes:
             return False
         if invocation := loop.load.next_invocation(loop.elapsed_ns(), loop.idle_workers):
@@ -56,6 +57,8 @@ def _send_until_updated(loop: LoopState, deadline_ns: int) -> bool:
         elif _has_load_ended(loop):
             return False
         pause_ns = min((1 + len(loop.log.failed) - earlier_failures) * PAUSE_STEP_NS, RETRY_INTERVAL_NS)
+        if invocation and invocation.op.workload not in awaited and WORKLOADS[invocation.op.workload].timer_seconds:
+            pause_ns = PAUSE_STEP_NS  # Timers go first, and after a long pause the next one would always be due.
         wait_before_retry(loop, deadline_ns, pause_ns)
     return True
 

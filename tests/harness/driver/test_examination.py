@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -230,3 +231,14 @@ def test_single_wrong_final_read_of_the_only_node_is_no_loss(wrong_read: int) ->
 
     findings = analyze_run(run_store(respond, stops=False, plan=plan)).findings
     assert [finding.rule for finding in findings if finding.is_violation] == ["stale-read"]
+
+
+def test_round_that_the_deadline_cuts_short_does_not_restart_the_wait() -> None:
+    plan = replace(PLAN, recovery_seconds=6.0)
+    history = run_store(lag_at_n1(math.inf), stops=False, plan=plan).history
+    times = [event["t"] / SECOND for event in history if event.get("final")]
+    last_round = max(later for earlier, later in pairwise(times) if later - earlier > 0.5)
+    for milliseconds in range(0, 40, 2):  # The examination begins a little after the final reads.
+        plan = replace(plan, recovery_seconds=last_round - times[0] - milliseconds / 1000)
+        log = run_store(lag_at_n1(math.inf), stops=False, plan=plan, read_replica=lambda node: {"r0": node == "n1"})
+        assert log.findings[-1].evidence.endswith("did not change for 2 s")
