@@ -63,8 +63,13 @@ _IGNORED_CAS = tuple(f"{ordered.CONDITION_IGNORED}/{request}" for request in CAS
 _CONDITIONAL_PUTS = (*CAS_REQUESTS, "put:if-absent", "put:if-exists", "transaction:if-absent", "transaction:if-exists")
 
 _OF_ANY_WORKLOAD = (
-    AnomalyType(rules.LOST, "an update was lost", is_damage=True),
-    AnomalyType(f"{rules.LOST}/{AFTER_CRASH}", "an update was lost after a node had gone down", is_damage=True),
+    AnomalyType(rules.LOST, "an update was lost", is_damage=True, follows_from=(rules.DIVERGED,)),
+    AnomalyType(
+        f"{rules.LOST}/{AFTER_CRASH}",
+        "an update was lost after a node had gone down",
+        is_damage=True,
+        follows_from=(rules.DIVERGED,),
+    ),
     AnomalyType(rules.LOST_WRITE, signed_as=rules.LOST, is_damage=True),  # in transactions and logs
     AnomalyType("lost", signed_as=rules.LOST, is_damage=True),  # in sets and queues
     # The checker ranks a divergence low, because it reveals no cause.

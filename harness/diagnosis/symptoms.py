@@ -64,7 +64,15 @@ def _explain(violations: Sequence[Finding], facts: RunFacts) -> dict[Finding, Fi
 
 
 def _rank(finding: Finding) -> tuple[int, int, int, str]:
+    """Puts causes first. A loss and a divergence can each follow from the other, so time decides between them.
+
+    The divergence comes first only if it had shown before the lost update was sent.
+    """
     signature = compute_finding_signature(finding)
+    if _get_rule(signature) == rules.LOST:
+        return 0, 0, finding.window_ns[0] if finding.window_ns else 0, signature
+    if _get_rule(signature) == rules.DIVERGED:
+        return 0, 0, get_time_ns(finding), signature
     role_width = len(EXPLAINED_ROLES.get(finding.part, ())) if finding.part else len(EXPLAINED_ROLES)
     return _measure_depth(get_anomaly_type(signature).name), -role_width, get_time_ns(finding), signature
 
@@ -72,6 +80,8 @@ def _rank(finding: Finding) -> tuple[int, int, int, str]:
 @cache
 def _measure_depth(name: str) -> int:
     """Returns the length of the longest chain of anomalies from which this one can follow."""
+    if name == rules.LOST:
+        return 0
     return max((1 + _measure_depth(cause) for cause in get_anomaly_type(name).follows_from if cause != name), default=0)
 
 

@@ -63,6 +63,8 @@ def list_signatures(text: str, facts: RunFacts = FACTS) -> str:
         ("lost-update n1 a 2-8", "stale-or-lost n1 b 2-3", Link.GAP),
         ("updates-diverged n1 a 4-5", "stale-read/leader n1 b 20-21", Link.NODE),
         ("updates-diverged n1 a 4-5", "refused-update-happened/put:if-version n1 b 20-21", Link.NODE),
+        ("updates-diverged n1 a 4-5", "lost-write n1 b 6-7", Link.NODE),
+        ("lost n1 a 1-8", "updates-diverged n1 a 4-5", Link.KEY),
         ("updates-diverged n1 a 4-5", "G1a n1 b 20-21", Link.NODE),
         ("revision-reused n1 a 4-5", "value-from-nowhere/delete-event n2 b 20-21", Link.REVISIONS),
         ("stale-read/follower n1 a 4-5", "stale-read/restarted n2 b 60-61", Link.ROLE),
@@ -92,6 +94,8 @@ def test_symptom_records_its_cause_and_link(cause: str, effect: str, link: Link)
         "lost-update n1 a 4-5, keys-unsorted n1 a 4-5",
         "lost-update n1 a 4-5, broken-invariant n1 a 4-5",
         "lost-update n1 a 4-5, rule-of-a-custom-model n1 a 4-5",
+        "updates-diverged n1 a 4-5, lost-update n2 b 9-11",
+        "updates-diverged n1 a 2-7, lost-update n1 b 6-11",
         "updates-diverged n1 a 4-5, expired-early n1 b 6-7",
         "updates-diverged n1 a 4-5, watch-early-progress n1 b 6-7",
         "updates-diverged n1 a 4-5, refused-update-happened/transaction:old n1 a 4-5",
@@ -120,6 +124,10 @@ def test_failed_update_explains_only_the_revisions_of_the_node_that_refused_it(e
 def test_one_occurrence_without_a_link_is_reported() -> None:
     remaining, symptoms = separate("lost n1 a 9-11, key-omitted n1 b 9-11, key-omitted n1 c 20-21")
     assert ([each.key for each in remaining], [each.key for each in symptoms]) == (["a", "c"], ["b"])
+
+
+def test_later_loss_at_a_diverged_node_passes_on_the_divergence() -> None:
+    assert list_signatures("updates-diverged n1 a 4-5, lost n1 b 9-11, key-omitted n2 c 9-11") == "updates-diverged"
 
 
 def test_undecided_value_passes_on_a_loss_but_no_lag() -> None:
