@@ -141,8 +141,25 @@ def describe_list_difference(run: RunFiles, read: RecordedOperation) -> str:
     for other in reversed(list_counterexample_operations(run)):
         is_same_read = (other.invocation.f, other.invocation.key) == ("read", read.invocation.key)
         if is_same_read and isinstance(other_result := get_result(other), list) and other_result != result:
-            return _compare_lists(result, other_result)
+            own = _omit_later_elements(run, result, other)
+            return _compare_lists(own, _omit_later_elements(run, other_result, read))
     return ""
+
+
+def _omit_later_elements(run: RunFiles, elements: list[Any], read: RecordedOperation) -> list[Any]:
+    """Leaves out what `read` rightly lacks, because it was only added afterwards."""
+    expected = set(map(repr, get_result(read)))
+    later: set[str] = set()
+    for operation in run.operations:
+        request = operation.invocation
+        is_same_key = (request.workload, request.key) == (read.invocation.workload, read.invocation.key)
+        if is_same_key and request.f in {"add", "append"}:
+            if operation.start_ns > read.last_event_ns:
+                later.add(repr(request.value))
+            else:
+                expected.add(repr(request.value))
+    later -= expected
+    return [element for element in elements if repr(element) not in later]
 
 
 def _compare_lists(own: list[Any], other: list[Any]) -> str:

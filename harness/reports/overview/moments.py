@@ -5,13 +5,13 @@ A moment is one response, election or exit, or the start or end of a fault's ste
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Iterator, Sequence
 from enum import StrEnum
 from typing import Any
 
 import msgspec
 
-from splitbrain.checker.explain.text_formatting import shorten_with_ellipsis
 from splitbrain.harness.faults.step import Effect, FaultStep
 from splitbrain.harness.nodes.crash_kinds import quote_exit
 from splitbrain.harness.outcome import Check
@@ -159,7 +159,7 @@ def _iter_evidence_moments(run: RunFiles, incident: Incident) -> Iterator[Moment
 def _describe_evidence(run: RunFiles, operation: RecordedOperation, key: Any) -> Response:
     response = describe_response(operation, key, find_disputed_element(run))
     if ELLIPSIS in response.text and (difference := describe_list_difference(run, operation)):
-        return response._replace(text=shorten_with_ellipsis(difference, MAX_TEXT_LENGTH))
+        return response._replace(text=textwrap.shorten(difference, MAX_TEXT_LENGTH, placeholder=f" {ELLIPSIS}"))
     return response
 
 

@@ -10,6 +10,7 @@ from splitbrain.harness.reports.causes.experiment import Trial, conclude_experim
 from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.causes.suspects import list_suspect_steps
 from splitbrain.harness.reports.counterexample import build_counterexample_table_rows
+from splitbrain.harness.reports.overview.picture import draw_picture
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import write_counterexample
 from splitbrain.harness.reports.steps.reader import list_fault_steps
@@ -395,6 +396,31 @@ def test_long_lists_show_their_difference(load, head, difference):
     appends = [(1 + max(value, 2) / 50, 1.01 + max(value, 2) / 50, "append", value, value, "n1") for value in range(40)]
     reads = [(3.0, 3.01, "read", None, list(range(40)), "n1"), (4.0, 4.01, "read", None, [*head, *range(3, 40)], "n2")]
     assert f"n2 returned {difference}." in " ".join(tell_story(load([*appends, *reads], model="append")).lines)
+
+
+def load_forked_lists(load, extra):
+    """Only n2 has applied the appends of `extra`, whose outcome is unknown. 300 is appended between the two reads."""
+    shared = list(range(40))
+    operations = [(1 + value / 50, 1.01 + value / 50, "append", value, value, "n1") for value in shared]
+    operations += [(2.0, None, "append", value, None, "n2") for value in extra]
+    operations += [
+        (2.5, 2.51, "append", 200, 200, "n1"),
+        (3.0, 3.01, "read", None, [*shared, 200], "n1"),
+        (3.5, 3.51, "append", 300, 300, "n1"),
+        (4.0, 4.01, "read", None, [*shared, *extra, 200, 300], "n2"),
+    ]
+    return load(operations, model="append")
+
+
+def test_list_does_not_lack_what_was_appended_after_it_was_read(load):
+    text = " ".join(tell_story(load_forked_lists(load, [100])).lines)
+    assert "n1 returned a list that lacks 100." in text
+    assert "n2 returned a list that has 100." in text
+
+
+def test_picture_does_not_cut_an_element_in_two(load):
+    run = load_forked_lists(load, range(100, 105))
+    assert "lacks 100, 101, 102 and …" in [moment.text for moment in draw_picture(run, tell_story(run)).moments]
 
 
 def test_own_exit_is_neither_told_nor_drawn_as_a_kill(load):
