@@ -39,7 +39,7 @@ from splitbrain.harness.util.text_files import read_user_text
 KNOWN_FAILURES_HEADER = """\
 # Known failures, written by `splitbrain triage`. A campaign that finds only these does not fail.
 # With status = "fixed", a campaign fails if the failure comes back. Remove an entry to make its failure new again.
-# An entry covers only runs with its settings, requests and faults. Remove one of them to widen it.
+# An entry covers only runs with its settings, requests and faults. Remove one of these keys to widen it.
 """
 NO_EVIDENCE = "none yet for further conditions"
 STRING_OR_COMMENT = re.compile(

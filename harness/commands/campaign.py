@@ -20,6 +20,7 @@ from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
+from splitbrain.harness.campaigns.matrix import format_campaign_configuration_label
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.store_filter import restrict_campaign_to_systems
@@ -175,6 +176,13 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
     print_lines_with_label("excused", *(group.title for group in report.excused_crashes))
     for comparison in report.comparisons:
         print_lines_with_label("compared", comparison.summary_line)
+    unrun = [
+        cell for cell, tally in zip(report.metadata.cells, report.results.tallies, strict=True) if not tally.run_count
+    ]
+    print_lines_with_label(
+        "not run",
+        *(format_campaign_configuration_label(cell.plan) for cell in unrun if report.ended and not cell.against),
+    )
     coverage_maps = sum_fault_coverage_by_store(report.results)
     print_lines_with_label(
         "coverage",

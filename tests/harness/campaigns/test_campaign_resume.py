@@ -16,6 +16,7 @@ from splitbrain.harness.campaigns.known_failures import KnownFailure, write_know
 from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.campaigns.recovery import recover_runs_missing_from_journal
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.commands.campaign import _print_campaign_summary
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
@@ -64,6 +65,14 @@ def test_killed_campaign_resumes_with_the_remaining_runs_and_keeps_its_violation
     assert (report.ended, report.outcome) == (True, Outcome.VIOLATION)
     assert len([path for path in tmp_path.iterdir() if path.is_dir() and not path.is_symlink()]) == 1
     assert "4 of 4 runs done (1 violation, 3 pass)" in (report.folder / "summary.md").read_text()
+
+
+def test_configuration_without_a_run_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    report = run_fake_campaign(tmp_path, FakeRunner())
+    report.results.tallies[1].outcomes.clear()
+    _print_campaign_summary(report, [], report.outcome)
+    (line,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("not run")]
+    assert "bug:no-dedup" in line
 
 
 def test_incomplete_journal_line_is_ignored(tmp_path: Path) -> None:
