@@ -61,7 +61,7 @@ class SyncBlocker:
         self._script, self._trap = script, trap
         self._disks = get_real_node_controller(script).ctx.disks
         self._has_ever_blocked = False
-        step = script.controls.steps.begin(Effect.SLOWDOWN, [node], f"the disk of {node} was held")
+        step = script.controls.steps.begin_anew(Effect.SLOWDOWN, [node], f"the disk of {node} was held")
         self._disks.arm_trap(node, trap)
         injection = Injection(
             "held sync", partial(self._disks.disarm_trap, node), lambda: self._has_ever_blocked or None

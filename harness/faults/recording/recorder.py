@@ -51,6 +51,7 @@ class StepRecorder:
         self._report = report
         self._numbers = itertools.count(1)
         self._downtimes: dict[str, list[StepStart]] = {}
+        self._open_steps: list[StepStart] = []  # all others
 
     def begin(
         self,
@@ -82,11 +83,21 @@ class StepRecorder:
         if effect in {Effect.KILL, Effect.POWER_CUT}:
             for node in nodes:
                 self._downtimes.setdefault(node, []).append(start)
+        else:
+            self._open_steps.append(start)
         return start
+
+    def begin_anew(self, effect: Effect, nodes: Sequence[str], text: str) -> StepStart:
+        """Records a step that takes the place of an equal one."""
+        for earlier in [each for each in self._open_steps if each.text == text]:
+            self.end(earlier)
+        return self.begin(effect, nodes, text)
 
     def end(self, start: StepStart) -> None:
         """Records the undo of any step but a kill or a power cut."""
-        self._report_record(StepUndo(start.step, start.nodes, UNDO_ACTIONS.get(start.action, "")))
+        if start in self._open_steps:
+            self._open_steps.remove(start)
+            self._report_record(StepUndo(start.step, start.nodes, UNDO_ACTIONS.get(start.action, "")))
 
     def end_downtime(self, nodes: Collection[str]) -> None:
         """Records that the nodes were started, as far as this fault had taken them down."""

@@ -15,6 +15,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.process import clock
 from splitbrain.harness.faults.process.kill import kill_and_record_nodes, start_killed_nodes
 from splitbrain.harness.faults.recording.decoder import decode_steps
+from splitbrain.harness.faults.recording.recorder import StepRecorder
 from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.units import SECOND
@@ -89,3 +90,12 @@ def test_clock_fault_states_the_shift_of_both_clocks(fake_nodes, monkeypatch):
     shift = "wall clock 60 s ahead; monotonic clock stands still"
     assert dict(fake_nodes.progress)[FaultPhase.TOOK_EFFECT]["shift"] == shift
     assert shift in fake_nodes.steps[0].text
+
+
+def test_a_hold_ends_when_another_takes_its_place():
+    records = []
+    steps = StepRecorder(lambda: 0, records.append)
+    first, second = (steps.begin_anew(Effect.SLOWDOWN, ["n1"], "the disk of n1 was held") for _ in range(2))
+    steps.end(second)
+    steps.end(first)
+    assert [record.get("undoes") for record in records] == [None, first.step, None, second.step]
