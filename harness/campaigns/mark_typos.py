@@ -28,7 +28,7 @@ def find_typos_in_signatures(known: Sequence[KnownFailure]) -> Iterator[str]:
         else:
             name, valid_names = rule, {*ANOMALY_TYPES, *RULE_DESCRIPTIONS}
         if name not in valid_names and (matches := get_close_matches(name, valid_names, n=1, cutoff=0.8)):
-            yield f"the known failure {signature!r} can never match: did you mean {matches[0]}?"
+            yield f"the known signature {signature!r} can never match: did you mean {matches[0]}?"
 
 
 def find_typos_in_conditions(known: Sequence[KnownFailure], nights: Sequence[TargetObservations]) -> Iterator[str]:
