@@ -18,12 +18,13 @@ from splitbrain.harness.config.load_variation import list_optional_requests
 from splitbrain.harness.diagnosis.conditions import KILL, Condition, ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
+from splitbrain.harness.diagnosis.links import get_time_ns
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.faults.step import FaultStep
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.suspects import list_suspect_steps
-from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.runner.result_files import list_violation_timeline_lines
 from splitbrain.harness.search.fault_conditions import list_step_conditions
 from splitbrain.harness.search.request_coverage import list_sent_requests
@@ -52,17 +53,23 @@ def observe_run(
 
 class _Observer:
     def __init__(self, folder: Path, log: RunLog, analysis: RunAnalysis, settings: Mapping[str, Any]) -> None:
+        self._folder = folder
         self._log = log
         self._analysis = analysis
         self._settings = settings
         self._violations = [each for each in sort_root_causes_first(analysis.findings) if each.is_store_failure]
-        # The results include what is observed here, so they have not been written yet.
-        self._run = run = read_run(folder)
+        self._steps = list_logged_steps(log)
+        self._requests = list_sent_requests(log.history)
+
+    @cached_property
+    def _run(self) -> RunFiles:
+        """Only a violation needs the files. The results include what is observed here, so they are not written yet."""
+        log, analysis = self._log, self._analysis
+        run = read_run(self._folder)
         run.metadata.update(outcome=analysis.outcome, findings=msgspec.to_builtins(self._violations))
         run.checks = [{"workload": workload, **verdict.as_dict()} for workload, verdict in analysis.verdicts.items()]
         run.cluster_events += list_violation_timeline_lines(log, analysis)
-        self._steps = list_logged_steps(log)
-        self._requests = list_sent_requests(log.history)
+        return run
 
     def observe(self) -> Observation:
         log, analysis = self._log, self._analysis
@@ -75,14 +82,14 @@ class _Observer:
                 findings.setdefault(signature, []).append(finding)
         sightings = []
         for signature, own_findings in findings.items():
-            first = min(own_findings, key=_get_time_ns)
+            first = min(own_findings, key=get_time_ns)
             failure = Failure(signature, self._select_conditions(first))
             suspects = ConditionSet.of(self._list_suspects(first) if signature in reported else ())
             sightings.append(Sighting(failure, suspects, is_symptom=signature not in reported))
         has_ended_early = log.interrupted or log.stopped_at_violation or log.abandoned_nodes or not log.completed
         is_checked = all(verdict.verdict != "unknown" for verdict in analysis.verdicts.values())
         is_complete = analysis.outcome in {Outcome.PASS, Outcome.VIOLATION} and is_checked and not has_ended_early
-        return Observation(self._run.folder.name, self._select_conditions(), tuple(sightings), is_complete)
+        return Observation(self._folder.name, self._select_conditions(), tuple(sightings), is_complete)
 
     def find_suspect_fault(self) -> SuspectFault | None:
         """Returns the fault that the report names first. An error in a log counts only without other violations."""
@@ -91,11 +98,11 @@ class _Observer:
             return None
         fault = self._log.fault_by_id(suspects[0].fault_id)
         crashes = [step for step in self._steps if step.fault_id == fault.id and step.crash_point is not None]
-        return SuspectFault(fault, sum(step.start_ns <= _get_time_ns(violation) for step in crashes))
+        return SuspectFault(fault, sum(step.start_ns <= get_time_ns(violation) for step in crashes))
 
     def _select_conditions(self, finding: Finding | None = None) -> ConditionSet:
         """Returns those before the finding, or else all. A crash in the first start cannot take a client's update."""
-        end_ns = _get_time_ns(finding) if finding else NEVER_NS
+        end_ns = get_time_ns(finding) if finding else NEVER_NS
         conditions = [condition for condition, at_ns in self._first_times_ns.items() if at_ns < end_ns]
         if finding is None or finding.check != Check.HISTORY:
             conditions += [
@@ -133,7 +140,7 @@ class _Observer:
         optional = set(list_optional_requests(self._log.plan))
         if finding.part in optional:
             return {finding.part}
-        kinds = {other.part for other in self._violations if _get_time_ns(other) <= _get_time_ns(finding)}
+        kinds = {other.part for other in self._violations if get_time_ns(other) <= get_time_ns(finding)}
         for index in (*finding.proof[-1:], finding.update_index):
             if index is not None and index in self._requests:
                 kinds.update(self._requests[index].kinds)
@@ -142,7 +149,3 @@ class _Observer:
     def _list_step_conditions(self, step: FaultStep) -> list[Condition]:
         fault = self._log.fault_by_id(step.fault_id)
         return list_step_conditions(step, fault.family, fault.kind)
-
-
-def _get_time_ns(finding: Finding) -> int:
-    return NEVER_NS if finding.at_ns is None else finding.at_ns

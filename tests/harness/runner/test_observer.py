@@ -53,7 +53,7 @@ def test_only_a_fault_between_the_update_and_the_wrong_response_is_blamed(tmp_pa
 
 def test_error_while_choosing_the_suspect_does_not_end_the_run(tmp_path, monkeypatch):
     monkeypatch.setattr("splitbrain.harness.runner.observer.read_run", Mock(side_effect=ValueError))
-    analysis = RunAnalysis(Outcome.VIOLATION, [], {}, [], Mock())
+    analysis = RunAnalysis(Outcome.VIOLATION, [Finding(Outcome.VIOLATION, Check.LOG, "oops")], {}, [], Mock())
     assert observe_run(tmp_path, create_empty_run_log(Plan(), ()), analysis, {}) == (None, None)
 
 
