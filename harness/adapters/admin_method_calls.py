@@ -49,6 +49,8 @@ class OperatorCalls:
             maintenance_actions=capabilities.maintenance,
             has_local_state=capabilities.has_local_state,
             removal_is_final=capabilities.removal_is_final,
+            joins_by_itself=capabilities.joins_by_itself,
+            can_remove_leader=capabilities.can_remove_leader,
             custom_faults=capabilities.custom_faults,
             call_adapter_or_raise=self.call_or_raise,
         )

@@ -248,6 +248,10 @@ class System:
     """Whether a node may exit when it cannot continue safely, and expects a restart. If not, an exit is a violation."""
     removal_is_final: bool = False
     """Whether a removed member cannot return with its data. It is wiped, and started with `join` once it is added."""
+    joins_by_itself: bool = False
+    """Whether a new node asks the cluster to add it. With `removal_is_final`, it then starts before it is listed."""
+    can_remove_leader: bool = True
+    """Whether `change_members` can remove the leader. If not, faults remove a follower in its place."""
     events: bool = False
     """Whether nodes log Raft events, such as votes and commits, to standard output in the format of docs/node.md."""
     deduplicates_retries: bool = False

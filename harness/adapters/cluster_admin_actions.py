@@ -70,6 +70,8 @@ class ClusterOperator:
         maintenance_actions: Sequence[str] = (),
         has_local_state: bool = False,
         removal_is_final: bool = False,
+        joins_by_itself: bool = False,
+        can_remove_leader: bool = True,
         custom_faults: Mapping[str, CustomFaultDeclaration] | None = None,
         call_adapter_or_raise: CallAdapter | None = None,
     ) -> None:
@@ -83,6 +85,8 @@ class ClusterOperator:
         self.maintenance_actions = tuple(maintenance_actions)
         self.has_local_state = has_local_state
         self.removal_is_final = removal_is_final
+        self.joins_by_itself = joins_by_itself
+        self.can_remove_leader = can_remove_leader
         self.custom_faults = custom_faults or {}
         self.recent_errors = recent_errors
         # A membership fault holds this lock until it has restored the original members, so such faults never overlap.
@@ -124,15 +128,15 @@ class ClusterOperator:
             leader, members["index"], members["settled"], frozenset(members["voters"]), frozenset(members["learners"])
         )
 
-    def request_membership_change(
-        self, current: Membership, voters: Collection[str], learners: Collection[str]
-    ) -> None:
+    def request_membership_change(self, leader: str, voters: Collection[str], learners: Collection[str]) -> None:
         """Asks the leader to switch to these voters and learners, and waits briefly. The leader may refuse."""
         arguments = (sorted(voters), sorted(learners))
-        self._call_adapter(current.leader, "change_members", arguments, CHANGE_TIMEOUT_SECONDS)
+        self._call_adapter(leader, "change_members", arguments, CHANGE_TIMEOUT_SECONDS)
 
     def transfer_leadership(self, leader: str, transferee: str) -> str:
         """Asks `leader` to hand over to `transferee`. Returns the new leader, or "" if the response names none."""
+        if "transfer_leadership" not in self._methods:
+            return ""
         return str(self._call_adapter(leader, "transfer_leadership", (transferee,), CHANGE_TIMEOUT_SECONDS) or "")
 
     def take_snapshot(self, node: str) -> bool:

@@ -183,6 +183,8 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     recovery_timeout_seconds: float | None = None
     client_is_tested: bool = False
     removal_is_final: bool = False
+    joins_by_itself: bool = False
+    can_remove_leader: bool = True
     roles: tuple[RoleLayout, ...] = ()
     """The declared roles, with the nodes that they have in this run. It is empty if the adapter declares none."""
     default_faults: str | None = None

@@ -169,7 +169,7 @@ def _validate_aimed_fault(plan: Plan, name: str) -> None:
 def _validate_chaos_faults(plan: Plan) -> None:
     """Checks the fault names that follow `chaos`, as in `--faults chaos,-kill`.
 
-    Each name must exclude a fault type, enable a fault that is off by default, or target specific nodes.
+    Each name must exclude a fault type or kind, enable a fault that is off by default, or target specific nodes.
     """
     if plan.cluster == EXTERNAL_CLUSTER:
         raise UsageError(f"--faults {CHAOS} needs nodes that Splitbrain starts; name faults that your adapter can do")
@@ -192,6 +192,9 @@ def _validate_chaos_faults(plan: Plan) -> None:
             continue
         is_exclusion = name.startswith("-") and name[1:] in drawn_types
         fault_type, _, rest = name.partition(":")
+        if rest and name.startswith("-") and fault_type[1:] in drawn_types:
+            _validate_excluded_kind(plan, fault_type[1:], rest)
+            continue
         may_be_aimed = (
             plan.cluster != "sim"
             and fault_type in drawn_types
@@ -210,6 +213,14 @@ def _validate_chaos_faults(plan: Plan) -> None:
     if plan.strategy:
         require_known_name("strategy", plan.strategy, STRATEGIES)
     _require_value_in_range("block", plan.block, 1, 1_000_000)
+
+
+def _validate_excluded_kind(plan: Plan, fault_type: str, kind: str) -> None:
+    if plan.cluster == "sim":
+        raise UsageError(f"in simulated time, {CHAOS} leaves out only whole fault types, as in {CHAOS},-{fault_type}")
+    require_known_name(f"kind of {fault_type} fault", kind, list_all_fault_variants(fault_type))
+    if f"{fault_type}:{kind}" in plan.faults:
+        raise UsageError(f"{fault_type}:{kind} faults were both asked for and left out")
 
 
 def _validate_cluster_size(plan: Plan) -> None:

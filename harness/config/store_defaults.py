@@ -284,7 +284,7 @@ def _exclude_power_cuts_from_chaos(
     # The user can turn on random power cuts by adding `power` to --faults. Names with a target do not count: `power:n2`
     # cuts the power of n2 only, and must not turn on power cuts for the other nodes.
     unaimed_names = [name for name in faults if not does_fault_name_specify_target(name, topology)]
-    named_types = {parse_fault_type_from_name(name.removeprefix("-")) for name in unaimed_names}
+    named_types = {name[1:] if name.startswith("-") else parse_fault_type_from_name(name) for name in unaimed_names}
     excluded_types = [fault_type for fault_type in descriptions if fault_type not in named_types]
     if excluded_types:
         left_out = " and ".join(descriptions[fault_type] for fault_type in excluded_types)

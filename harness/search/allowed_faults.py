@@ -98,6 +98,10 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
             fault_type: _spread_kinds_over_roles(fault_type, kinds, plan.topology)
             for fault_type, kinds in kinds_by_type.items()
         }
+    kinds_by_type = {
+        fault_type: [kind for kind in kinds if f"-{fault_type}:{kind.rpartition(':')[2]}" not in plan.faults]
+        for fault_type, kinds in kinds_by_type.items()
+    }
     if plan.may_hide_retries:
         backends = tuple(f"{REQUEST.name}:{role.name}:" for role in plan.roles if not role.serves_clients)
         kinds_by_type[REQUEST.name] = [

@@ -36,7 +36,7 @@ def should_spare_clocks(plan: Plan) -> bool:
     if plan.seed % SEEDS_PER_CLOCK_RUN == 0 or not any(WORKLOADS[name].timer_seconds for name in plan.workloads):
         return False
     clock_faults = {CLOCK.name, *(name for name, move in COMPOUND_FAULTS.items() if CLOCK.name in move.fault_types)}
-    return all(clock_faults.isdisjoint(name.split(":")) for name in plan.faults)
+    return all(clock_faults.isdisjoint(name.split(":")) for name in plan.faults if not name.startswith("-"))
 
 
 class TimerFaults:

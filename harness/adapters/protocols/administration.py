@@ -35,7 +35,7 @@ class SupportsJoin(Protocol):
     def join(self, node: Node, nodes: AllNodes, /) -> MaybeAwaitable[Sequence[object]]:
         """Returns the command line for an empty node that waits to be added.
 
-        With `removal_is_final`, the node has been added already.
+        With `removal_is_final`, the node has been added already, unless the adapter sets `joins_by_itself`.
         """
 
 

@@ -22,7 +22,6 @@ from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.diagnosis.anomalies import REMOVED_TWICE
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.admin.members import MEMBERS
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.descriptions import format_nodes
 from splitbrain.harness.faults.network.partition import PARTITION, SYMMETRIC_PARTITION_KINDS
@@ -356,7 +355,7 @@ def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[st
     Yields nothing for runs in which the cluster's membership may change, including all runs with `--faults chaos`. It
     is then unknown which nodes form a majority.
     """
-    if not log.baseline_end_ns or any(fault.family == MEMBERS.name for fault in log.schedule):
+    if not log.baseline_end_ns or any(FAULT_TYPES[fault.family].changes_membership for fault in log.schedule):
         return
     # On a real cluster, a partition takes time to install. So count it only from the moment at which connectivity
     # checks confirmed it.

@@ -14,8 +14,6 @@ from functools import partial
 from random import Random
 from typing import Any
 
-import msgspec
-
 from splitbrain.harness.adapters.cluster_admin_actions import (
     OPERATOR_POLL_SECONDS,
     OPERATOR_TIMEOUT_SECONDS,
@@ -90,15 +88,20 @@ def _run_real_membership_change(lifecycle: FaultLifecycle, ctx: FaultContext, ta
     The fault counts as having taken effect once the cluster has committed the new configuration.
     """
     admin, fault = ctx.admin, lifecycle.fault
-    voters = tuple(fault.parameters.get("voters", [node for node in admin.nodes if node not in targets.nodes]))
     learners = tuple(fault.parameters.get("learners", ()))
+
+    def select_voters() -> Sequence[str]:
+        return fault.parameters.get("voters") or reconfiguration.select_voters()
+
+    def remove_first_targets(count: int) -> Evidence | None:
+        return reconfiguration.advance(reconfiguration.select_voters(count))
 
     def change_one_node_at_a_time(removed_counts: Iterable[int]) -> None:
         for removed_count in removed_counts:
-            remaining = [node for node in admin.nodes if node not in targets.nodes[:removed_count]]
-            lifecycle.poll_for_result(partial(reconfiguration.advance, remaining), 0)
+            lifecycle.poll_for_result(partial(remove_first_targets, removed_count), 0)
 
     with lock_membership_and_restore_on_exit(lifecycle, ctx) as reconfiguration:
+        voters = select_voters()
         if would_wipe_second_node(ctx, set(admin.nodes).difference(voters)):
             lifecycle.report_phase(FaultPhase.NO_EFFECT, reason=ONLY_ONE_DAMAGED_NODE)
             return
@@ -115,7 +118,7 @@ def _run_real_membership_change(lifecycle: FaultLifecycle, ctx: FaultContext, ta
         if fault.kind == SHRINK:
             change_one_node_at_a_time(range(1, len(targets.nodes)))
         lifecycle.await_effect_and_heal_request(
-            partial(reconfiguration.advance, voters, learners, old_index),
+            lambda: reconfiguration.advance(select_voters(), learners, old_index),
             OPERATOR_TIMEOUT_SECONDS,
             reason=MEMBERSHIP_CONTRACT,
         )
@@ -135,13 +138,12 @@ def _request_overlapping_changes(
     if membership is None:
         return
     new_leader = admin.transfer_leadership(membership.leader, "") or membership.leader
-    membership = msgspec.structs.replace(membership, leader=new_leader)
     fewer_voters = [node for node in voters if node != next(voter for voter in voters if voter != new_leader)]
 
     def request_change_after_delay(delay_and_voters: tuple[int, Sequence[str]]) -> None:
         delay_ns, new_voters = delay_and_voters
         FaultLifecycle.sleep_ns(delay_ns)
-        admin.request_membership_change(membership, new_voters, ())
+        admin.request_membership_change(new_leader, new_voters, ())
 
     reconfiguration.announce_voters(fewer_voters)
     # Repeated, the first request could add a node that the second has just removed, and that still has its data.

@@ -51,18 +51,19 @@ def _run_real_replacement(lifecycle: FaultLifecycle, ctx: FaultContext, targets:
     admin = ctx.admin
     with lock_membership_and_restore_on_exit(lifecycle, ctx) as reconfiguration:
         node = select_node_to_lose_data(lifecycle, ctx, targets.nodes[0])
-        if node is None:
+        if node is None or (node.was_damaged and not admin.can_remove_leader):
             lifecycle.report_phase(FaultPhase.NO_EFFECT, reason=ONLY_ONE_DAMAGED_NODE)
             return
-        other_nodes = [name for name in admin.nodes if name != node.name]
+        lifecycle.resolved["nodes"] = [node.name]
         mechanism = "the node is removed from the configuration, and restarts with an empty data folder"
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism)
         removal_evidence = lifecycle.poll_for_result(
-            lambda: reconfiguration.advance(other_nodes), OPERATOR_TIMEOUT_SECONDS
+            lambda: reconfiguration.advance(reconfiguration.select_voters()), OPERATOR_TIMEOUT_SECONDS
         )
         if removal_evidence is None:
             lifecycle.report_phase(FaultPhase.NO_EFFECT, reason=MEMBERSHIP_CONTRACT)
         else:
+            node = ctx.nodes[lifecycle.resolved["nodes"][0]]
             deleted_file_count = reconfiguration.deleted_file_count
             if not node.is_retired:
                 with lifecycle.steps.record_restart(node.name):

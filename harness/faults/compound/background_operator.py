@@ -38,6 +38,14 @@ class BackgroundOperator:
         undo = partial(self._begin_change, self._admin.nodes)
         return Injection("removal", undo, lambda: (removal.done() and removal.result()) or None)
 
+    def request_voters(self, node: str, voters: Sequence[str]) -> Injection:
+        self.reconfiguration.announce_voters(voters)
+        # The request has its own thread, because the one before it may block until its timeout.
+        executor = ThreadPoolExecutor(1, "operator")
+        request = executor.submit(self._admin.request_membership_change, node, voters, ())
+        executor.shutdown(wait=False)
+        return Injection("request for voters", request.result, lambda: None)
+
     def has_voters(self, voters: Sequence[str]) -> bool:
         return set(voters) == set(self._wanted_voters or ()) and self._changes[-1].done()
 

@@ -38,6 +38,7 @@ class ClusterControls(Protocol):
     # The controls record kills, power cuts and pauses, since they know which nodes ran. The script records the rest.
     steps: StepRecorder
     has_leader: bool
+    can_remove_leader: bool
     time_scale: float
     # This list holds the duration of each failover that compound faults have observed in this run.
     failover_seconds: list[float]
@@ -103,6 +104,10 @@ class ClusterControls(Protocol):
 
     def remove_member(self, node: str) -> Injection:
         """Begins to remove the node. Undoing that begins to add it again."""
+        ...
+
+    def request_voters(self, node: str, voters: Sequence[str]) -> Injection:
+        """Asks this very node once for a change of members, with an unknown outcome. The undo awaits the request."""
         ...
 
     def has_voters(self, voters: Sequence[str]) -> bool:

@@ -12,6 +12,7 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import SLOW_LINK_
 CHANGE_ROUND_TRIPS = 3
 JOIN_ROUND_TRIPS = 20
 STRIKE_FAILOVERS = 1.5
+REQUEST_GAP_FAILOVERS = 0.06  # An isolated leader may step down after a third of a failover.
 STRIKE_TYPES = frozenset({"delay", "partition", "pause", "kill"})
 
 
@@ -28,7 +29,7 @@ async def interrupt_transfer(script: Script) -> None:
 async def interrupt_removal(script: Script) -> None:
     """Finds configurations that are lost in a restart, or that stay in force after their entry was overwritten."""
     leader = await script.wait_for_stable_leader()
-    node = script.nodes[0]
+    node = script.nodes[0] if script.controls.can_remove_leader else script.other_nodes(leader)[0]
     slow_links = script.slow_down_links()
     script.remove_member(node)
     await _strike_within(script, CHANGE_ROUND_TRIPS, (leader, script.other_nodes(leader, node)[0]), slow_links)
@@ -52,6 +53,28 @@ async def interrupt_join(script: Script) -> None:
         await _strike_within(script, JOIN_ROUND_TRIPS, (leader, node), slow_links)
     await script.wait_for_voters(script.nodes)
     await script.promote(node)
+    await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
+
+
+async def remove_peers_in_isolation(script: Script) -> None:
+    """Finds leaders that shrink their quorum without a commit, or that keep a configuration which was overwritten."""
+    leader = await script.wait_for_stable_leader()
+    isolation = script.isolate(leader)
+    # An adapter may remove only the first surplus member, and still list those whose removal is pending. In this order,
+    # each request has another first one.
+    peers = sorted(script.other_nodes(leader), reverse=True)
+    requests = []
+    for count in range(1, len(peers) + 1):
+        if script.current_leader([leader]) is None:
+            break  # A follower could keep the request, and pass it on at any later time.
+        requests.append(script.request_removal(leader, peers[:count]))
+        await script.sleep(REQUEST_GAP_FAILOVERS * script.failover_seconds)
+    await script.wait_for_leader(peers)
+    await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
+    await script.sleep(script.failover_seconds)
+    script.undo(*requests, isolation)
+    await script.wait_for_stable_leader()
+    await script.promote(leader)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
 
 
@@ -91,5 +114,11 @@ MOVES = (
         summary="nodes fail while a member is being added, which is then made the leader",
         run=interrupt_join,
         fault_types=STRIKE_TYPES | {"members"},
+    ),
+    CompoundFault(
+        name="isolated-removal",
+        summary="the leader is cut off, and asked to remove all other members",
+        run=remove_peers_in_isolation,
+        fault_types=frozenset({"partition", "members"}),
     ),
 )

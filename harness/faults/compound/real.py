@@ -57,6 +57,8 @@ class RealControls:
         self.operator = BackgroundOperator(lifecycle, ctx)
         self.request_transfer = self.operator.request_transfer
         self.remove_member = self.operator.remove_member
+        self.can_remove_leader = ctx.admin.can_remove_leader
+        self.request_voters = self.operator.request_voters
         self.has_voters = self.operator.has_voters
         self.has_killed_nodes = False
         self._prepared_for_power_cut: set[str] = set()

@@ -418,6 +418,12 @@ class Script:
         injection = injection.after_undo(partial(self._record_request, node, "join the cluster again"))
         return self.track_injection(step, injection, f"began to remove {node}", f"began to add {node}")
 
+    def request_removal(self, leader: str, nodes: Sequence[str]) -> ActiveInjection:
+        request = f"remove {join_with_and(sorted(nodes))}"
+        self._record_request(leader, request)
+        injection = self.controls.request_voters(leader, self.other_nodes(*nodes))
+        return self._track(injection, f"asked {leader} to {request}", f"stopped waiting for {leader} to {request}")
+
     def _record_request(self, node: str, request: str) -> None:
         steps = self.controls.steps
         steps.end(steps.begin(Effect.ADMIN, [node], f"{node} was asked to {request}"))

@@ -26,7 +26,7 @@ from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.recording.recorder import make_simulated_recorder
 from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.faults.storage.power import POWER
-from splitbrain.harness.simenv.admin_requests import is_leader
+from splitbrain.harness.simenv.admin_requests import is_leader, request_membership_change, schedule_membership_restore
 from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.util.units import SECOND
 
@@ -38,6 +38,7 @@ class SimulatedControls:
     """Lets multi-step faults observe simulated nodes and inject faults into them."""
 
     has_leader = True
+    can_remove_leader = True
     time_scale = 1.0
 
     def __init__(self, ctx: SimulatedFaultContext, fault: Fault) -> None:
@@ -108,6 +109,11 @@ class SimulatedControls:
 
     def remove_member(self, node: str) -> Injection:
         return self._inject_simple_fault(MEMBERS, [node])
+
+    def request_voters(self, node: str, voters: Sequence[str]) -> Injection:
+        self._ctx.membership_change_count += 1
+        request_membership_change(self._ctx, self._ctx.hosts[node], voters)
+        return Injection("request for voters", partial(schedule_membership_restore, self._ctx), lambda: None)
 
     def has_voters(self, voters: Sequence[str]) -> bool:
         cores = [host.core for host in self._ctx.hosts.values() if is_leader(host)]

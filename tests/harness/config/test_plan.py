@@ -210,6 +210,24 @@ def test_chaos_omits_power_cuts_for_a_store_that_does_not_survive_them() -> None
     assert any("leaves out power cuts" in message for message in messages)
 
 
+def test_chaos_leaves_out_single_kinds() -> None:
+    plan = validate_plan(Plan(faults=("chaos", "-members:leader", "-compound:isolated-removal")))
+    kinds, all_kinds = map(allowed_variants_by_fault_type, (plan, Plan(faults=("chaos",))))
+    missing = {f"-{kind}" for name in all_kinds for kind in all_kinds[name] if kind not in kinds[name]}
+    assert missing == set(plan.faults[1:])
+
+
+@pytest.mark.parametrize("cluster, kind, message", [("local", "leeder", "leader"), ("sim", "leader", "whole fault")])
+def test_kind_that_cannot_be_left_out_is_rejected(cluster: str, kind: str, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        validate_plan(Plan(cluster=cluster, faults=("chaos", f"-members:{kind}")))
+
+
+def test_leaving_out_one_kind_of_power_cut_does_not_enable_the_others() -> None:
+    plan = Plan(system="store.py", faults=("chaos", "-power:leader"))
+    assert "-power" in fit_plan_to_adapter(plan, make_capabilities(survives_power_cuts=False)).faults
+
+
 @pytest.mark.parametrize("faults", [("power",), ("chaos", "power:unsynced-names")])
 def test_named_power_cuts_are_kept_for_a_store_that_does_not_survive_them(faults: tuple[str, ...]) -> None:
     plan = fit_plan_to_adapter(Plan(system="store.py", faults=faults), make_capabilities(survives_power_cuts=False))

@@ -1,4 +1,4 @@
-"""A node whose removal is final is wiped only after the commit, and starts only after it has been added."""
+"""A node whose removal is final is wiped only after the commit, and starts only when it can join."""
 
 from unittest.mock import Mock
 
@@ -20,7 +20,7 @@ from splitbrain.harness.faults.admin.reconfiguration import (
 
 class Cluster:
     def __init__(self, fake_nodes):
-        self.admin = Mock(nodes=("n1", "n2"), removal_is_final=True)
+        self.admin = Mock(nodes=("n1", "n2"), removal_is_final=True, joins_by_itself=False, can_remove_leader=True)
         self.ctx = msgspec.structs.replace(fake_nodes.context, admin=self.admin, get_program=Mock())
         self.lifecycle = Mock(resolved={}, time_scale=1, now_seconds=Mock(side_effect=[0, 60]))
         self.reconfiguration = Reconfiguration(self.lifecycle, self.ctx)
@@ -79,6 +79,54 @@ def test_no_healthy_node_is_wiped_beside_a_damaged_one(cluster):
     cluster.node.was_damaged = True
     assert would_wipe_second_node(cluster.ctx, ["n1"])
     assert not would_wipe_second_node(cluster.ctx, ["n2"])
+    cluster.admin.can_remove_leader = False
+    assert would_wipe_second_node(cluster.ctx, ["n2"])
+
+
+def start_applicant(cluster):
+    cluster.admin.joins_by_itself = True
+    for _ in range(2):
+        assert cluster.advance(ONE, ONE)
+        assert cluster.node.is_down
+    assert cluster.advance(BOTH, ONE) is None
+    assert not cluster.node.is_down
+    cluster.node.mark_listening(cluster.node.pid)
+    cluster.advance(BOTH, ONE)
+    assert cluster.node.wipe_data.call_count == 1
+
+
+def test_node_that_joins_by_itself_starts_before_it_is_listed(cluster):
+    start_applicant(cluster)
+    assert "joined_again" not in cluster.advance(BOTH, BOTH)
+
+
+def test_applicant_that_is_never_listed_starts_anew(cluster):
+    start_applicant(cluster)
+    cluster.advance(BOTH, ONE)
+    assert cluster.node.wipe_data.call_count == 2
+    assert cluster.advance(BOTH, BOTH)["joined_again"] == ["n2"]
+
+
+@pytest.mark.parametrize(
+    "second_read", [None, Membership("n1", 6, False, ONE, set()), Membership("n1", 6, True, BOTH, set())]
+)
+def test_node_that_may_have_joined_before_its_kill_keeps_its_data(cluster, second_read):
+    cluster.admin.joins_by_itself = True
+    first_read = Membership("n1", 5, True, ONE, set())
+    cluster.admin.fetch_membership.side_effect = lambda: second_read if cluster.node.is_down else first_read
+    assert cluster.reconfiguration.advance(ONE) is None
+    assert not cluster.node.wipe_data.called
+    assert not cluster.node.is_down
+
+
+@pytest.mark.parametrize("can_remove_leader, removed, kept", [(True, "n1", "n2"), (False, "n2", "n1")])
+def test_follower_stands_in_for_a_leader_that_cannot_be_removed(cluster, can_remove_leader, removed, kept):
+    cluster.admin.can_remove_leader = can_remove_leader
+    cluster.admin.find_leader.side_effect = [("n1", 2), None]
+    cluster.lifecycle.fault.targets = ("leader",)
+    cluster.lifecycle.resolved["nodes"] = ["n1"]
+    assert [cluster.reconfiguration.select_voters() for _ in range(2)] == [[kept]] * 2
+    assert cluster.lifecycle.resolved["nodes"] == [removed]
 
 
 def test_no_failover_is_awaited_while_members_are_missing(monkeypatch):

@@ -115,8 +115,9 @@ def test_acknowledged_write_is_a_violation_only_in_a_certain_minority(
     history = make_history((node, "register", "write", 1, start, end, "ok"))
     assert evaluate_partitioned_run(history, partition_kind)[MINORITY_WRITE_RULE] is holds
     # After a membership change, two nodes may be a majority.
-    membership_change = Fault("members-1", "members", "remove", ("one",), {"order": NODES}, 0, 1)
-    assert evaluate_partitioned_run(history, partition_kind, (membership_change,))[MINORITY_WRITE_RULE] is None
+    for fault_type in ("members", "replace"):
+        change = Fault("change-1", fault_type, "remove", ("one",), {"order": NODES}, 0, 1)
+        assert evaluate_partitioned_run(history, partition_kind, (change,))[MINORITY_WRITE_RULE] is None
     # A store with a fixed primary may accept writes without a majority.
     assert evaluate_partitioned_run(history, partition_kind, requires_majority=False)[MINORITY_WRITE_RULE] is None
 

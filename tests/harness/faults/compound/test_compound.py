@@ -92,6 +92,16 @@ def test_promoted_node_is_the_last_leader(kind, nodes):
     assert leaders[-1] == (killed[0] if killed else leaders[0])
 
 
+def test_isolated_leader_is_asked_to_remove_one_more_peer_each_time():
+    steps = read_script_steps(simulate_compound_fault("isolated-removal", rate=20.0))
+    leader = next(step for step in steps if step.startswith("isolated ")).split()[1]
+    first, second = sorted({"n1", "n2", "n3"} - {leader})
+    start = steps.index(f"isolated {leader}") + 1
+    assert steps[start : start + 2] == [
+        f"asked {leader} to remove {each}" for each in (second, f"{first} and {second}")
+    ]
+
+
 def test_wait_for_successor_ignores_claim_of_returning_leader():
     """Covers an isolated leader that still claims its old term for a moment after it is reconnected."""
     terms = {"n1": 2, "n2": 0, "n3": 0}
