@@ -12,6 +12,7 @@ import logging
 import os
 import re
 import sys
+import time
 from typing import Annotated, Any, NamedTuple, NoReturn
 
 import typer
@@ -223,6 +224,8 @@ def build_app(arguments: list[str]) -> typer.Typer:
         if name == requested:
             with pause_cycle_collector():
                 module = importlib.import_module(f"splitbrain.harness.commands.{command.module_name}")
+                if not gc.get_freeze_count():
+                    gc.freeze()  # Otherwise each full collection searches all modules, and stalls a run's clients.
             help_text, function = _reflow_help_text(module.HELP), getattr(module, command.function_name)
             settings = getattr(module, "CONTEXT_SETTINGS", None)
         register = app.command(
@@ -265,7 +268,8 @@ def _handle_global_options(
 
 
 def _invoke_typer_app(arguments: list[str]) -> int:
-    status: object = build_app(arguments)(arguments, prog_name=PROGRAM, standalone_mode=False)
+    start_seconds = time.monotonic()  # Commands get this as `context.obj`, so that a budget includes their imports.
+    status: object = build_app(arguments)(arguments, prog_name=PROGRAM, standalone_mode=False, obj=start_seconds)
     if status == TYPER_INTERRUPTED_STATUS:
         raise KeyboardInterrupt
     return status if isinstance(status, int) else 0

@@ -49,11 +49,10 @@ UV_VARIABLE_BY_PIP_SETTING = {
 }
 # uv expects a comma-separated list in these environment variables, and a space-separated list in all others.
 COMMA_SEPARATED_UV_VARIABLES = {"UV_FIND_LINKS"}
-# Every run imports these modules, so the setup compiles them to bytecode in advance. They form two groups, which two
-# processes compile in parallel.
-PRECOMPILED_IMPORTS = (
-    "pandas, pyarrow.parquet",
-    "altair, splitbrain.harness.__main__, splitbrain.harness.commands.run",
+# These commands of Python import what every run does. Libraries import some of their modules only when they are used.
+PRECOMPILING_ARGUMENTS = (
+    ("-c", "import pandas; pandas.DataFrame({'a': ['b']}).to_parquet(); pandas.DataFrame().to_csv()"),
+    ("-m", "splitbrain", "run", "--budget", "0"),  # a usage error, once all options are parsed
 )
 PIP_WRAPPER_SCRIPT = '#!/bin/sh\nexec "$(dirname "$(realpath "$0")")/python" -m pip "$@"\n'
 
@@ -310,7 +309,7 @@ def _precompile_run_imports(venv: Path) -> None:
 
     Errors are ignored, because Python will compile any remaining modules when they are first imported.
     """
-    commands = [[str(_venv_python(venv)), "-P", "-c", f"import {modules}"] for modules in PRECOMPILED_IMPORTS]
+    commands = [[str(_venv_python(venv)), "-P", *arguments] for arguments in PRECOMPILING_ARGUMENTS]
     with _print_timed_step("compiling the modules that a run imports"), ThreadPoolExecutor() as executor:
         executor.map(_run_tool, commands)
 

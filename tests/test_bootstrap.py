@@ -256,7 +256,6 @@ class TestEnvironmentSetup:
     @pytest.mark.usefixtures("ready_clone")  # The fixture skips the test if there is no package index.
     def test_imports_of_a_run_are_compiled_even_with_pythondontwritebytecode(self, tmp_path: Path) -> None:
         folder = make_small_clone(tmp_path / "clone")
-        (folder / "packaging" / "altair.py").write_text("import idna")
         result = run_launcher(folder, environment={"PYTHONDONTWRITEBYTECODE": "1"})
         assert result.returncode == 0, result.stderr
         compiled = {path.name.partition(".")[0] for path in folder.glob(".venv/lib/*/*/idna/__pycache__/*")}

@@ -2,6 +2,8 @@
 
 A report embeds the Vega bundle from vl-convert-python, so that it opens without a network. page/run_report.js supplies
 the theme's colours and fonts, because only the browser knows whether the page is light or dark.
+
+The specifications are plain data, because Altair would take longer than the rest of a report. A test validates them.
 """
 
 from __future__ import annotations
@@ -11,9 +13,7 @@ from importlib.metadata import version
 from random import Random
 from typing import Any, NamedTuple
 
-import altair as alt
 import vl_convert
-from altair.utils.schemapi import debug_mode
 
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
@@ -29,19 +29,20 @@ COMPLETION_COLOURS = ("#6DB6FE", "#FFAA26", "#FF8AC2")
 VIOLATION_COLOUR = "#B8152E"
 CHART_HEIGHT_PX = 170
 # Both charts reserve the same width for their y-axis labels, so that their time axes line up.
-Y_AXIS_WIDTH_PX = 44
+Y_AXIS_WIDTH_PX = {"minExtent": 44, "maxExtent": 44}
 LATENCY_TICKS_MS = (0.1, 1, 10, 100, 1_000, 10_000, 100_000)
 MAX_LATENCY_POINTS = 2_500
 MIN_RATE_BUCKET_SECONDS = 0.25
 MAX_RATE_BUCKETS = 240
 
+Specification = dict[str, Any]
 ChartRows = list[dict[str, Any]]
 
 
 class _Layer(NamedTuple):
-    """A chart and the named data set that it draws. Given the rows, Altair would copy each of them several times."""
+    """A chart and the named data set that it draws."""
 
-    chart: alt.Chart
+    chart: Specification
     name: str
     rows: ChartRows
 
@@ -60,13 +61,8 @@ def load_vega_bundle() -> str:
     return bundle
 
 
-@debug_mode(False)
 def build_charts(run: RunFiles) -> dict[str, Any]:
-    """Returns the Vega-Lite specifications of the rate and latency charts, or {} if no operation completed.
-
-    Altair's schema validation is turned off, because it would take longer than the rest of the report. A test validates
-    the specifications instead.
-    """
+    """Returns the Vega-Lite specifications of the rate and latency charts, or {} if no operation completed."""
     completed = [operation for operation in run.operations if operation.end_ns is not None]
     if not completed:
         return {}
@@ -80,22 +76,25 @@ def build_charts(run: RunFiles) -> dict[str, Any]:
     }
 
 
-def _combine_layers(*layers: _Layer) -> dict[str, Any]:
-    autosize = alt.AutoSizeParams(type="fit-x", contains="padding")
-    charts = [layer.chart for layer in layers]
-    chart = alt.layer(*charts).properties(width="container", height=CHART_HEIGHT_PX, autosize=autosize)
-    specification: dict[str, Any] = chart.resolve_scale(color="independent").to_dict(validate=False)
-    specification["datasets"] = {layer.name: layer.rows for layer in layers}
-    return specification
+def _combine_layers(*layers: _Layer) -> Specification:
+    return {
+        "$schema": "https://vega.github.io/schema/vega-lite/v6.json",
+        "layer": [layer.chart for layer in layers],
+        "datasets": {layer.name: layer.rows for layer in layers},
+        "resolve": {"scale": {"color": "independent"}},
+        "autosize": {"type": "fit-x", "contains": "padding"},
+        "width": "container",
+        "height": CHART_HEIGHT_PX,
+    }
 
 
 def _build_time_series_layer(
-    name: str, mark: alt.MarkDef, rows: ChartRows, run_seconds: float, **encoding: Any
+    name: str, mark: Specification, rows: ChartRows, run_seconds: float, **encoding: Any
 ) -> _Layer:
     """Returns a layer whose x-axis is the field `t` in seconds."""
-    x = alt.X("t:Q").title("seconds from the start").scale(domain=[0, run_seconds], nice=False).axis(grid=False)
-    chart: alt.Chart = alt.Chart(alt.NamedData(name=name), mark=mark).encode(x=x, **encoding)
-    return _Layer(chart, name, rows)
+    scale = {"domain": [0, run_seconds], "nice": False}
+    x = _encode_number("t", title="seconds from the start", scale=scale, axis={"grid": False})
+    return _Layer({"data": {"name": name}, "mark": mark, "encoding": {"x": x, **encoding}}, name, rows)
 
 
 def _build_fault_layer(run: RunFiles, run_seconds: float) -> _Layer:
@@ -113,29 +112,36 @@ def _build_fault_layer(run: RunFiles, run_seconds: float) -> _Layer:
     families = [family for family in FAULT_COLOURS if family in used_families]
     families += sorted(used_families - FAULT_COLOURS.keys())
     colours = [fault_type_colour(family) for family in families]
-    colour = alt.Color("family:N").scale(domain=families, range=colours).legend(title="faults", orient="top")
-    tooltip = [alt.Tooltip("fault:N"), alt.Tooltip("t:Q", format=".2f"), alt.Tooltip("until:Q", format=".2f")]
-    mark = alt.MarkDef("rect", opacity=0.3)
+    colour = _encode_colour("family", "faults", families, colours)
+    tooltip = [_encode_name("fault"), _encode_number("t", format=".2f"), _encode_number("until", format=".2f")]
+    mark = {"type": "rect", "opacity": 0.3}
     return _build_time_series_layer(
-        "faults", mark, rows, run_seconds, x2=alt.X2("until:Q"), color=colour, tooltip=tooltip
+        "faults", mark, rows, run_seconds, x2={"field": "until"}, color=colour, tooltip=tooltip
     )
 
 
 def _build_violation_layer(impossible: RecordedOperation, run_seconds: float) -> _Layer:
     """Draws a vertical line at the start of the first operation that the checker could not linearize."""
     rows = [{"t": round(impossible.start_ns / SECOND, 3), "what": "the first impossible operation"}]
-    mark = alt.MarkDef("rule", color=VIOLATION_COLOUR, strokeWidth=2)
-    return _build_time_series_layer("violation", mark, rows, run_seconds, tooltip=_encode_tooltip("what:N", "t:Q"))
+    mark = {"type": "rule", "color": VIOLATION_COLOUR, "strokeWidth": 2}
+    tooltip = [_encode_name("what"), _encode_number("t")]
+    return _build_time_series_layer("violation", mark, rows, run_seconds, tooltip=tooltip)
 
 
-def _encode_tooltip(*fields: str) -> list[alt.Tooltip]:
-    """Altair also accepts plain strings, but searches its whole schema for each of them."""
-    return [alt.Tooltip(field) for field in fields]
+def _encode_number(field: str, **properties: Any) -> Specification:
+    return {"field": field, "type": "quantitative", **properties}
 
 
-def _encode_completion_colour() -> alt.Color:
-    colour = alt.Color("type:N").scale(domain=list(COMPLETION_LABELS.values()), range=COMPLETION_COLOURS)
-    return colour.legend(title="operations", orient="top")
+def _encode_name(field: str, **properties: Any) -> Specification:
+    return {"field": field, "type": "nominal", **properties}
+
+
+def _encode_colour(field: str, title: str, names: list[str], colours: list[str]) -> Specification:
+    return _encode_name(field, scale={"domain": names, "range": colours}, legend={"title": title, "orient": "top"})
+
+
+def _encode_completion_colour() -> Specification:
+    return _encode_colour("type", "operations", list(COMPLETION_LABELS.values()), list(COMPLETION_COLOURS))
 
 
 def _build_rate_layer(completed: list[RecordedOperation], run_seconds: float) -> _Layer:
@@ -157,9 +163,9 @@ def _build_rate_layer(completed: list[RecordedOperation], run_seconds: float) ->
         if completion_type == "ok" or any(counts)
         for bucket, count in enumerate(counts)
     ]
-    mark = alt.MarkDef("line", interpolate="step", strokeWidth=2)
-    y = alt.Y("rate:Q").title("operations per second").axis(minExtent=Y_AXIS_WIDTH_PX, maxExtent=Y_AXIS_WIDTH_PX)
-    tooltip = _encode_tooltip("type:N", "t:Q", "rate:Q")
+    mark = {"type": "line", "interpolate": "step", "strokeWidth": 2}
+    y = _encode_number("rate", title="operations per second", axis=Y_AXIS_WIDTH_PX)
+    tooltip = [_encode_name("type"), _encode_number("t"), _encode_number("rate")]
     return _build_time_series_layer(
         "rate", mark, rows, run_seconds, y=y, color=_encode_completion_colour(), tooltip=tooltip
     )
@@ -176,10 +182,10 @@ def _build_latency_layer(completed: list[RecordedOperation], run_seconds: float)
         }
         for operation in _sample_latency_points(completed)
     ]
-    mark = alt.MarkDef("circle", size=14, opacity=0.7)
-    y = alt.Y("ms:Q").title("latency, ms").scale(type="log")
-    y = y.axis(minExtent=Y_AXIS_WIDTH_PX, maxExtent=Y_AXIS_WIDTH_PX, values=LATENCY_TICKS_MS, format="~g")
-    tooltip = _encode_tooltip("f:N", "type:N", "t:Q", "ms:Q")
+    mark = {"type": "circle", "size": 14, "opacity": 0.7}
+    axis = {**Y_AXIS_WIDTH_PX, "values": list(LATENCY_TICKS_MS), "format": "~g"}
+    y = _encode_number("ms", title="latency, ms", scale={"type": "log"}, axis=axis)
+    tooltip = [_encode_name("f"), _encode_name("type"), _encode_number("t"), _encode_number("ms")]
     return _build_time_series_layer(
         "latency", mark, rows, run_seconds, y=y, color=_encode_completion_colour(), tooltip=tooltip
     )

@@ -26,6 +26,7 @@ from splitbrain.harness.reports.animation.chapters import Walkthrough, build_ste
 from splitbrain.harness.reports.causes.incident import list_conflicting_responses
 from splitbrain.harness.reports.causes.log_excerpts import read_log_tail
 from splitbrain.harness.reports.causes.story import Story
+from splitbrain.harness.reports.charts import build_charts, load_vega_bundle
 from splitbrain.harness.reports.counterexample import (
     build_counterexample_table_rows,
     is_counterexample_sufficient,
@@ -231,9 +232,6 @@ def _build_diagram_variables(run: RunFiles, walkthrough: Walkthrough, story: Sto
 
 
 def _build_chart_variables(run: RunFiles) -> TemplateVariables:
-    # Altair takes a third of a command's start, and many commands that import this module draw no chart.
-    from splitbrain.harness.reports.charts import build_charts
-
     charts = build_charts(run)
     if not charts:
         return {"charts": None}
@@ -263,8 +261,6 @@ def _build_check_variables(run: RunFiles, outcome: Outcome) -> TemplateVariables
 
 @functools.cache
 def _compress_vega_bundle() -> Markup:
-    from splitbrain.harness.reports.charts import load_vega_bundle
-
     return compress_for_embedding_in_html(load_vega_bundle().encode())
 
 

@@ -6,9 +6,11 @@ An HTML page embeds its styles, scripts and data, so that it is a single file wh
 from __future__ import annotations
 
 import base64
+import contextlib
 import functools
 import gzip
 import re
+import zlib
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -17,6 +19,8 @@ import jinja2
 import msgspec
 from markupsafe import Markup
 
+from splitbrain.harness.cache_directory import cache_folder
+from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.summary import (
     format_duration,
@@ -72,7 +76,7 @@ def compress_for_embedding_in_html(content: bytes) -> Markup:
 
     The gzip header has no timestamp, so the same content always gives the same page.
     """
-    encoded = base64.b64encode(gzip.compress(content, mtime=0)).decode()
+    encoded = base64.b64encode(gzip.compress(content, compresslevel=6, mtime=0)).decode()
     return Markup(encoded)  # noqa: S704 - Base64 contains no characters that are special in HTML.
 
 
@@ -86,11 +90,34 @@ def _concatenate_assets(file_names: Sequence[str]) -> Markup:
     return Markup(re.sub(r"(?m)^ +", "", text))  # noqa: S704 - These files are part of Splitbrain, so they are trusted.
 
 
+class _TemplateCache(jinja2.FileSystemBytecodeCache):
+    """Keeps the compiled templates. An entry that is torn or cannot be written only costs time."""
+
+    def load_bytecode(self, bucket: jinja2.bccache.Bucket) -> None:
+        with contextlib.suppress(Exception):
+            super().load_bytecode(bucket)
+
+    def dump_bytecode(self, bucket: jinja2.bccache.Bucket) -> None:
+        with contextlib.suppress(OSError):
+            Path(self.directory).mkdir(parents=True, exist_ok=True)
+            super().dump_bytecode(bucket)
+
+
+def _open_template_cache() -> _TemplateCache | None:
+    """Jinja notices a changed template, but not a change of its own version or of the options in this file."""
+    version = f"{jinja2.__version__}-{zlib.crc32(Path(__file__).read_bytes()):x}"
+    try:
+        return _TemplateCache(str(cache_folder() / "templates" / version))
+    except ClusterError:
+        return None
+
+
 @functools.cache
 def _html_environment() -> jinja2.Environment:
     """Returns the Jinja environment for HTML, which escapes every value that is not marked as `Markup`."""
     environment = jinja2.Environment(
         loader=jinja2.FileSystemLoader(TEMPLATE_FOLDER),
+        bytecode_cache=_open_template_cache(),
         autoescape=True,
         undefined=jinja2.StrictUndefined,
         trim_blocks=True,
@@ -116,7 +143,9 @@ def _html_environment() -> jinja2.Environment:
 
 @functools.cache
 def _markdown_environment() -> jinja2.Environment:
-    return _html_environment().overlay(autoescape=False, finalize=_escape_unless_markup, keep_trailing_newline=True)
+    return _html_environment().overlay(
+        bytecode_cache=None, autoescape=False, finalize=_escape_unless_markup, keep_trailing_newline=True
+    )
 
 
 def _escape_unless_markup(value: Any) -> str:

@@ -1,8 +1,9 @@
-"""Validates the charts against the Vega-Lite schema, which reports skip for speed, and tests the Vega cache."""
+"""Validates the charts against the Vega-Lite schema, which reports skip for speed, and tests the caches."""
 
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import patch
 
 import altair as alt
 import pytest
@@ -11,6 +12,7 @@ from jsonschema import ValidationError
 
 from splitbrain.harness.reports.charts import build_charts, load_vega_bundle
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.templates import _html_environment
 from tests.support.source_tree import ROOT
 
 
@@ -23,6 +25,23 @@ def test_charts_conform_to_the_vega_lite_schema() -> None:
         alt.LayerChart.from_dict(specification)
         with pytest.raises(ValidationError):
             alt.LayerChart.from_dict({**specification, "layer": [{"mark": "no such mark"}]})
+
+
+def test_templates_load_from_a_whole_cache_and_without_a_torn_or_unwritable_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_compiled(cache: Path) -> bool:
+        monkeypatch.setenv("XDG_CACHE_HOME", str(cache))
+        environment = _html_environment.__wrapped__()
+        with patch.object(environment, "compile", wraps=environment.compile) as compile_template:
+            environment.get_template("counterexample.html")
+        return compile_template.called
+
+    assert [is_compiled(tmp_path), is_compiled(tmp_path)] == [True, False]
+    (entry,) = tmp_path.rglob("*.cache")
+    entry.write_bytes(entry.read_bytes()[:30])
+    assert is_compiled(tmp_path)
+    assert is_compiled(entry)
 
 
 @pytest.mark.parametrize("cache_path, expected_builds", [("cache", 1), ("a-file/cache", 2)])
