@@ -64,6 +64,7 @@ Examples:
 
 
 def replay_saved_run(
+    context: typer.Context,
     run: Annotated[
         str,
         typer.Argument(
@@ -113,7 +114,9 @@ def replay_saved_run(
         cluster = cluster or plan.cluster
         if cluster == "sim":
             raise UsageError("--budget is for real nodes: a simulated replay is exact. Omit it, or add --cluster local")
-        recurrence = replay_until_failure_recurs(source, cluster, budget_seconds, folder, build, progress, sys.argv[1:])
+        recurrence = replay_until_failure_recurs(
+            source, cluster, budget_seconds, folder, build, progress, sys.argv[1:], context.obj
+        )
         _print_attempts_and_exit(recurrence, json=json)
     if not cluster:
         # The built-in store is normally replayed in the simulator. But the simulator cannot reproduce some faults

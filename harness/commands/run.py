@@ -189,7 +189,7 @@ def run_store_test(
     if plan.cluster == "sim":
         _search_seeds_and_exit(plan, seed_range, budget_seconds, json=json, list_probes=situations)
     _run_series_and_exit(
-        plan, seed_range, budget_seconds, json=json, keep_going=keep_going, with_experiments=not skip_experiments
+        plan, seed_range, budget_seconds, context.obj, json=json, keep_going=keep_going, experiment=not skip_experiments
     )
 
 
@@ -252,13 +252,26 @@ def _run_bank_demo_and_exit(given_options: Collection[str], workload: str, *, js
 
 
 def _run_series_and_exit(
-    plan: Plan, seeds: range, budget_seconds: float | None, *, json: bool, keep_going: bool, with_experiments: bool
+    plan: Plan,
+    seeds: range,
+    budget_seconds: float | None,
+    start_seconds: float | None,
+    *,
+    json: bool,
+    keep_going: bool,
+    experiment: bool,
 ) -> NoReturn:
     """Runs one seed after the other on real nodes."""
     with_passes = budget_seconds is None and not keep_going
     after_run = None if json else partial(print_latest_run, with_passes=with_passes)
     records = run_seeds_sequentially(
-        plan, seeds, budget_seconds, keep_going=keep_going, with_experiments=with_experiments, after_run=after_run
+        plan,
+        seeds,
+        budget_seconds,
+        keep_going=keep_going,
+        with_experiments=experiment,
+        after_run=after_run,
+        start_seconds=start_seconds,
     )
     outcome = worst_outcome(record.outcome for record in records)
     if json:

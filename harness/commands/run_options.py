@@ -98,7 +98,11 @@ VaryLoadOption = Annotated[
     ),
 ]
 TimeOption = Annotated[
-    float, typer.Option("--time", help=f"Length of one run in seconds, at least {MIN_RUN_SECONDS:g}.")
+    float,
+    typer.Option(
+        "--time",
+        help=f"Length of one run in seconds, at least {MIN_RUN_SECONDS:g}. A long search may raise the default.",
+    ),
 ]
 SeedOption = Annotated[
     int | None,

@@ -7,11 +7,12 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
+from statistics import fmean
 
 from msgspec.structs import replace
 
 from splitbrain.harness.commands.run_groups import is_mainly_about, summarize_groups
-from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan import EXTERNAL_CLUSTER, Plan
 from splitbrain.harness.failures.experiment import EXPERIMENT_BUDGET_SHARE, can_experiment_with, run_experiment
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import read_experiment
@@ -20,10 +21,15 @@ from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.series import RunSeries, open_series
 from splitbrain.harness.util.progress import make_progress_reporter
 
-# With a time budget, Splitbrain must predict whether the next run is the last one that fits, because the last run has
-# to write an HTML report. To be safe, it assumes that a run takes this many times as long as the average so far.
-RUN_DURATION_MARGIN = 1.2
-EXPERIMENT_SHARE_OF_CHAOS = 1 / 6  # Its own runs vary the conditions too.
+# The overhead of a run is the time that it takes beyond its planned length. Chaos lengthens runs to make up for that.
+LOAD_PER_OVERHEAD = 5
+MAX_RUN_SECONDS = 120.0
+MIN_RUNS_PER_BUDGET = 15  # Only new runs vary the settings, and show what a failure needs.
+RUN_DURATION_MARGIN = 1.2  # for predicting whether a run is the last one
+# The runs of chaos vary the conditions too, and the more so the longer it searches.
+EXPERIMENT_SHARE_OF_CHAOS = 1 / 6
+EXPERIMENT_SHARE_OF_LONG_CHAOS = 1 / 10
+LONG_CHAOS_SECONDS = 720
 
 
 def run_seeds_sequentially(
@@ -34,6 +40,7 @@ def run_seeds_sequentially(
     keep_going: bool = False,
     with_experiments: bool = True,
     after_run: Callable[[Sequence[RunResult]], None] | None = None,
+    start_seconds: float | None = None,
 ) -> list[RunResult]:
     """Runs one seed after another, and returns the results. `after_run` gets the results so far.
 
@@ -41,21 +48,22 @@ def run_seeds_sequentially(
     The runs of experiments are not among the results.
     """
     experiment_seconds = 0.0
-    with open_series(budget_seconds, keep_interrupted=True) as series:
-        for result in series.run_each(seeds, partial(_run_seed, series, plan, seeds)):
+    overheads_seconds: list[float] = []
+    with open_series(budget_seconds, keep_interrupted=True, start_seconds=start_seconds) as series:
+        for result in series.run_each(seeds, partial(_run_seed, series, plan, seeds, overheads_seconds)):
             if after_run:
                 after_run(series.results)
             if series.is_store_full:
                 break
             if with_experiments and can_experiment_with(plan) and _needs_experiment(series.results):
-                start_seconds = series.elapsed_seconds
+                before_seconds = series.elapsed_seconds
                 is_over = not keep_going or result.seed == seeds[-1]
                 _find_cause(
                     plan,
                     series.results,
                     _compute_spare_seconds(series, plan, seeds, experiment_seconds, is_over=is_over),
                 )
-                experiment_seconds += series.elapsed_seconds - start_seconds
+                experiment_seconds += series.elapsed_seconds - before_seconds
             if result.outcome == Outcome.VIOLATION and not keep_going:
                 break
             if budget_seconds is None or result.is_interrupted:
@@ -90,8 +98,13 @@ def _compute_spare_seconds(
     remaining_seconds = total_seconds - series.elapsed_seconds
     if is_over:
         return remaining_seconds
-    share = EXPERIMENT_SHARE_OF_CHAOS if plan.varies_settings else EXPERIMENT_BUDGET_SHARE
-    return min(remaining_seconds, share * total_seconds - experiment_seconds)
+    allowed_seconds = EXPERIMENT_BUDGET_SHARE * total_seconds
+    if plan.varies_settings:
+        allowed_seconds = max(
+            EXPERIMENT_SHARE_OF_CHAOS * min(total_seconds, LONG_CHAOS_SECONDS),
+            EXPERIMENT_SHARE_OF_LONG_CHAOS * total_seconds,
+        )
+    return min(remaining_seconds, allowed_seconds - experiment_seconds)
 
 
 def _find_cause(plan: Plan, results: Sequence[RunResult], budget_seconds: float) -> None:
@@ -103,12 +116,24 @@ def _find_cause(plan: Plan, results: Sequence[RunResult], budget_seconds: float)
         progress.print_message("\n".join(experiment.lines))
 
 
-def _run_seed(series: RunSeries, plan: Plan, seeds: range, seed: int) -> RunResult:
+def _run_seed(series: RunSeries, plan: Plan, seeds: range, overheads_seconds: list[float], seed: int) -> RunResult:
+    overhead_seconds = fmean(overheads_seconds or [0])
+    plan = replace(plan, seed=seed, seconds=_choose_run_seconds(series, plan, overhead_seconds))
     # To save time, most passing runs of a budget get no HTML report. The last run needs one, because its report shows
     # which faults all the runs together have tried.
-    expected_seconds = series.elapsed_seconds / len(series.results) if series.results else plan.seconds
-    may_be_last = seed == seeds[-1] or not series.has_time_for(RUN_DURATION_MARGIN * expected_seconds)
+    may_be_last = seed == seeds[-1] or not series.has_time_for(RUN_DURATION_MARGIN * (plan.seconds + overhead_seconds))
     report: ReportPolicy = True if may_be_last or math.isinf(series.budget_seconds) else "unless-pass"
-    return run_plan(
-        replace(plan, seed=seed), make_progress_reporter(), sys.argv[1:], report=report, earlier_results=series.results
-    )
+    start_seconds = series.elapsed_seconds
+    result = run_plan(plan, make_progress_reporter(), sys.argv[1:], report=report, earlier_results=series.results)
+    overheads_seconds.append(series.elapsed_seconds - start_seconds - plan.seconds)
+    return result
+
+
+def _choose_run_seconds(series: RunSeries, plan: Plan, overhead_seconds: float) -> float:
+    """An external store would get more data than its first run has announced."""
+    is_fixed = "seconds" in plan.explicit_fields or not plan.varies_settings or plan.cluster == EXTERNAL_CLUSTER
+    if is_fixed or math.isinf(series.budget_seconds):
+        return plan.seconds
+    remaining_seconds = series.budget_seconds - series.elapsed_seconds
+    limit_seconds = min(MAX_RUN_SECONDS, series.budget_seconds / MIN_RUNS_PER_BUDGET, remaining_seconds)
+    return max(plan.seconds, round(min(LOAD_PER_OVERHEAD * overhead_seconds, limit_seconds), 0))

@@ -151,6 +151,7 @@ def replay_until_failure_recurs(
     build: str,
     progress: ProgressReporter,
     argv: list[str],
+    start_seconds: float | None = None,
 ) -> Recurrence:
     """Makes attempts until one shows the same failure. The first one starts even if it cannot fit the budget.
 
@@ -178,7 +179,7 @@ def replay_until_failure_recurs(
         attempts.append(Attempt(faults, rounds, same=match is not Match.DIFFERENT, possible=match is Match.POSSIBLE))
         return result
 
-    with open_series(budget_seconds, keep_interrupted=True) as series:
+    with open_series(budget_seconds, keep_interrupted=True, start_seconds=start_seconds) as series:
         for _ in series.run_each(fit_to_budget(scenarios, series), run_attempt):
             last_outcomes = [earlier.outcome for earlier in series.results[-MAX_ERRORS_IN_A_ROW:]]
             if attempts[-1].same or last_outcomes.count(Outcome.INFRASTRUCTURE) == MAX_ERRORS_IN_A_ROW:

@@ -24,11 +24,11 @@ Item = TypeVar("Item")
 class RunSeries:
     """The runs of a series so far, and its budget. `open_series` creates it."""
 
-    def __init__(self, budget_seconds: float, *, keep_interrupted: bool) -> None:
+    def __init__(self, budget_seconds: float, *, keep_interrupted: bool, start_seconds: float | None = None) -> None:
         self.budget_seconds = budget_seconds
         self.results: list[RunResult] = []
         self._keep_interrupted = keep_interrupted
-        self._start_seconds = time.monotonic()
+        self._start_seconds = time.monotonic() if start_seconds is None else start_seconds
 
     @property
     def elapsed_seconds(self) -> float:
@@ -63,13 +63,19 @@ class RunSeries:
 
 
 @contextmanager
-def open_series(budget_seconds: float | None = None, *, keep_interrupted: bool = False) -> Iterator[RunSeries]:
+def open_series(
+    budget_seconds: float | None = None, *, keep_interrupted: bool = False, start_seconds: float | None = None
+) -> Iterator[RunSeries]:
     """Starts a series, and keeps the fork server alive between its runs.
 
     An interrupted run raises `KeyboardInterrupt`. With `keep_interrupted` it becomes the last result instead, for a
-    caller that reports the results after the block.
+    caller that reports the results after the block. The budget counts from `start_seconds` on the monotonic clock.
     """
-    series = RunSeries(math.inf if budget_seconds is None else budget_seconds, keep_interrupted=keep_interrupted)
+    series = RunSeries(
+        math.inf if budget_seconds is None else budget_seconds,
+        keep_interrupted=keep_interrupted,
+        start_seconds=start_seconds,
+    )
     try:
         with FORK_SERVER.keep_alive():
             yield series

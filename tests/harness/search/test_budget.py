@@ -64,10 +64,34 @@ def test_store_that_does_not_start_ends_the_search(monkeypatch):
     assert len(spend_budget(monkeypatch, Outcome.INFRASTRUCTURE, 500)) == 4
 
 
-def invoke_run(*arguments):
+def invoke_run(*arguments, start_seconds=None):
     app = typer.Typer()
     app.command()(run_command.run_store_test)
-    return CliRunner().invoke(app, arguments)
+    return CliRunner().invoke(app, arguments, obj=start_seconds)
+
+
+@pytest.mark.parametrize(
+    "options, overhead_seconds, lengths",
+    [
+        ("--faults chaos --budget 20m", 10, [30, *[50] * 19]),
+        ("--faults chaos --budget 20m", 40, [30, *[80] * 9, 30]),
+        ("--faults chaos --budget 20m", 2, [30] * 37),
+        ("--faults chaos --budget 20m --time 30", 10, [30] * 30),
+        ("--faults chaos --budget 5m", 10, [30] * 7),
+        ("--faults kill --budget 20m", 10, [30] * 30),
+    ],
+)
+def test_long_search_lengthens_costly_runs_and_counts_its_start(monkeypatch, options, overhead_seconds, lengths):
+    planned = []
+
+    def fake_run(plan, *_, **__):
+        planned.append(plan.seconds)
+        return make_run_result(plan, Outcome.PASS, [])
+
+    monkeypatch.setattr(seed_series, "run_plan", fake_run)
+    monkeypatch.setattr("time.monotonic", lambda: 20 + sum(planned) + overhead_seconds * len(planned))
+    invoke_run("--json", *options.split(), start_seconds=0)
+    assert planned == lengths
 
 
 @pytest.fixture
@@ -139,6 +163,7 @@ def experiments(monkeypatch, tmp_path):
     "options, budgets",
     [
         ("--seed 1 --budget 300 --keep-going", [(1, 100), (3, 30)]),
+        ("--seed 1 --budget 1200 --keep-going --faults chaos", [(1, 120), (3, 50)]),
         ("--seed 1 --budget 300", [(1, 270)]),
         ("--seeds 1..8 --keep-going", [(1, 120), (3, 50)]),
         ("--seed 1 --budget 300 --skip-experiments", []),
