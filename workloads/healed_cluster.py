@@ -26,6 +26,9 @@ class HealedCluster(Protocol):
     def has_node_failure(self) -> bool:
         """Returns whether a node has failed in a way that ends the run."""
 
+    def has_lasting_disagreement(self) -> bool:
+        """Returns whether final reads still differed between the nodes when their time to catch up was over."""
+
     def has_had_clock_fault(self) -> bool: ...
 
     def count_disruptions(self) -> int:

@@ -89,7 +89,8 @@ class WatcherCatchUp(FinalPhase):
             self._newest_revisions[workload.name] = max(op.value, self._newest_revisions.get(workload.name, op.value))
 
     def after_final_reads(self, cluster: HealedCluster) -> None:
-        if not self._newest_revisions:
+        # A node that has diverged may never reach the revisions of the others.
+        if not self._newest_revisions or cluster.has_lasting_disagreement():
             return
         cluster.print_message("waiting until all watchers have received the last change")
         # Corrupted nodes come last: their watchers are likely to be stuck, and the first stuck watcher ends the phase.

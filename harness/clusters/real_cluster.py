@@ -127,7 +127,8 @@ class RealCluster:
         self._sent_at_by_worker: dict[int, float] = {}
         self._acknowledged_updates = 0
         self._newest_update_sent_at = 0.0
-        self._last_request_ns = 0
+        self._idle_after_ns = round(LOAD_IDLE_AFTER_NS * max(1.0, adapter.capabilities.client_timeout_seconds))
+        self._load_until_ns = self._idle_after_ns
         self._supervisor: NodeSupervisor | None = None
         self._closed = threading.Event()
         self._node_starting = threading.Event()
@@ -280,7 +281,6 @@ class RealCluster:
             node_addresses = {name: node.address for name, node in self.nodes.items()}
             ports = {name: self.topology.port_of(name) for name in self.nodes}
             partitions = PartitionTracker(node_addresses, self.client_addresses, ports, backend.network)
-        idle_after_ns = LOAD_IDLE_AFTER_NS * max(1.0, capabilities.client_timeout_seconds)
         return FaultContext(
             nodes=self.nodes,
             topology=self.topology,
@@ -296,7 +296,7 @@ class RealCluster:
             get_program=self.build_program,
             acknowledged_updates=lambda: self._acknowledged_updates,
             newest_update_sent_at=lambda: self._newest_update_sent_at,
-            is_under_load=lambda: self.now() - self._last_request_ns < idle_after_ns,
+            is_under_load=lambda: self.now() < self._load_until_ns,
             is_ready=self._startup.is_node_ready,
             crash_coverage=first_start.crash_coverage,
         )
@@ -421,8 +421,13 @@ class RealCluster:
     def submit(self, request: OperationRequest) -> None:
         self._request_by_worker[request.worker] = request
         self._sent_at_by_worker[request.worker] = time.monotonic()
-        self._last_request_ns = self.now()
+        self._load_until_ns = self.now() + self._idle_after_ns
         self.client_processes.submit(request)
+
+    def end_load(self) -> None:
+        """Tells the faults that wait for updates that no more will come."""
+        self._load_until_ns = 0
+        self.context.waiters.notify()
 
     def inject(self, fault: Fault) -> None:
         self.nemesis.inject(

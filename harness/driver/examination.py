@@ -2,10 +2,14 @@
 
 The examination consists of final reads, repeated while a node may still be catching up. It only adds to the history:
 a node that does not respond has not been observed, and is not accused of anything.
+
+Nodes that disagree get the whole recovery timeout. Once earlier runs have shown that the store diverges, they get only
+a share of it without any change.
 """
 
 from __future__ import annotations
 
+from splitbrain.checker import rules
 from splitbrain.harness.driver.final_reads import (
     CONVERGED_AFTER_NS,
     list_missing_reads,
@@ -23,6 +27,7 @@ from splitbrain.workloads.workload import FinalPhase
 RECENT_READS = 6  # for each workload
 SILENT_NODE_TIMEOUT_NS = 3 * SECOND
 MAX_PAUSE_NS = SECOND
+KNOWN_DIVERGENCE_SHARE = 0.1
 MIN_OLDER_READS_NS = SECOND  # The older keys get this time even if the recent ones never settle.
 
 
@@ -80,9 +85,9 @@ def examine_disagreements(loop: LoopState) -> None:
         send_to_every_node(loop, list_examinable_reads(loop), loop.new_recovery_deadline())
     if reads := [op for op in list_examinable_reads(loop) if _may_lag(loop, op)]:
         loop.progress.print_message("examining the cluster: waiting for the nodes to catch up")
-        before = {read: set(results) for read, results in (loop.convergence_results or {}).items() if len(results) > 1}
-        after = _read_until_settled(loop, reads, loop.new_recovery_deadline())
-        loop.has_lasting_disagreement = any(after.get(read) == results for read, results in before.items())
+        _read_until_settled(loop, reads, loop.new_recovery_deadline())
+        if loop.has_lasting_disagreement:
+            loop.log.caveats.append("final reads kept differing between the nodes, so later waits were cut short")
 
 
 def list_examinable_reads(loop: LoopState) -> list[Op]:
@@ -96,17 +101,18 @@ def list_examinable_reads(loop: LoopState) -> list[Op]:
     ]
 
 
-def _read_until_settled(
-    loop: LoopState, reads: list[Op], deadline_ns: int, stable_for_ns: int = 0
-) -> dict[ReadId, set[str]]:
+def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stable_for_ns: int = 0) -> None:
     """Repeats the reads until the nodes agree, and their results have not changed for `stable_for_ns`.
 
-    Returns the results of the last complete round. One that the deadline cuts short may have reached only one node.
+    Sets `has_lasting_disagreement` by the last complete round. One that is cut short may have reached only one node.
     """
     results: dict[ReadId, set[str]] = {}
     stable_since_ns = loop.cluster.now()
     silence_deadline_ns = stable_since_ns + round(SILENT_NODE_TIMEOUT_NS * loop.log.time_scale)
     pause_ns = RETRY_INTERVAL_NS
+    is_known = rules.DIVERGED in loop.log.expected_signatures
+    # Results that include the store's revision go on changing while the last leases expire.
+    lasting_ns = loop.log.recovery_timeout_ns * (KNOWN_DIVERGENCE_SHARE if is_known else 1 / 2)
     while reads and loop.can_wait_until(deadline_ns):
         previous_results, loop.convergence_results = loop.convergence_results, {}
         frozen = [op for op in reads if loop.frozen_reads.is_frozen(op)]
@@ -120,6 +126,10 @@ def _read_until_settled(
         now_ns = loop.cluster.now()
         if results != previous_results:
             stable_since_ns = now_ns
+        has_disagreement = any(len(values) > 1 for values in results.values())
+        loop.has_lasting_disagreement = has_disagreement and now_ns - stable_since_ns >= lasting_ns
+        if loop.has_lasting_disagreement and is_known and all(_count_results(loop, op) > 1 for op in frozen):
+            break
         awaits_silent_nodes = now_ns < silence_deadline_ns
         # A cluster whose nodes have all come back may need the whole recovery timeout to serve again.
         awaits_unread_keys = awaits_silent_nodes or not (loop.served_final_reads or loop.has_unhealed_faults())
@@ -131,7 +141,6 @@ def _read_until_settled(
             break
         wait_before_retry(loop, deadline_ns, pause_ns)
         pause_ns = min(3 * pause_ns, MAX_PAUSE_NS)
-    return results
 
 
 def _may_lag(loop: LoopState, op: Op) -> bool:

@@ -52,6 +52,9 @@ class LoopCluster:
     def has_node_failure(self) -> bool:
         return self._loop.is_cluster_lost()
 
+    def has_lasting_disagreement(self) -> bool:
+        return self._loop.has_lasting_disagreement
+
     def has_had_clock_fault(self) -> bool:
         return measure_seconds_since_clock_fault(self._loop.log, (), self._loop.elapsed_ns()) is not None
 

@@ -78,6 +78,7 @@ class LoopState:
     read_replica: ReadReplica | None = None
     list_down_nodes: Callable[[Collection[str]], list[str]] = lambda _responders: []
     stop_restarting: Callable[[str], None] = lambda _node: None
+    end_load: Callable[[], None] = lambda: None
 
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
     binders: dict[str, Binder] = field(default_factory=dict)  # by workload
@@ -93,7 +94,7 @@ class LoopState:
     # For each request, such as "read key x", this holds the distinct values that were returned in the current round. It
     # is None during the rest of the run.
     convergence_results: dict[ReadId, set[str]] | None = None
-    has_lasting_disagreement: bool = False  # Final reads still differed in the same way after the recovery timeout.
+    has_lasting_disagreement: bool = False  # Final reads kept differing in the same way during the examination.
     # The reads that succeeded while the harness waited for the replicas to converge, each with the node that served it.
     served_convergence_reads: set[tuple[ReadId, str]] = field(default_factory=set)
 

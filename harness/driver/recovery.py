@@ -31,6 +31,8 @@ from splitbrain.workloads.load import Invocation
 def heal_all_faults(loop: LoopState) -> None:
     """Ends all faults, and then waits, with a timeout, until they are healed and no operation is in flight."""
     end_or_cancel_remaining_faults(loop)
+    if loop.log.stopped_at_violation:  # Otherwise a fault may still need the requests in flight to take effect.
+        loop.end_load()
     deadline_ns = loop.new_recovery_deadline()
     started_ns = loop.cluster.now()
     while (_has_recovering_faults(loop) or loop.has_operations_in_flight()) and loop.cluster.now() < deadline_ns:

@@ -26,7 +26,7 @@ from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.evidence import has_failure
 from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.diagnosis.findings import find_primary_violation
-from splitbrain.harness.diagnosis.observation import Observation
+from splitbrain.harness.diagnosis.observation import Observation, collect_signatures
 from splitbrain.harness.driver.scenario import default_simulator_parameters
 from splitbrain.harness.failures.other_violations import keep_other_violations
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
@@ -259,7 +259,9 @@ class _Experimenter:
             signature=self._subject.signature,
             stop_at_violation=self._stops_at_violation and not restarts_nodes,
         )
-        result = run_scenario(scenario, _TrialProgress(self._series, self._progress, label), report=False)
+        progress = _TrialProgress(self._series, self._progress, label)
+        expected = collect_signatures([self._subject.observation, *self._planner.list_observations()])
+        result = run_scenario(scenario, progress, report=False, expected=expected)
         if result.is_interrupted and result.outcome != Outcome.VIOLATION:
             return result
         observation = result.observation or Observation(Path(result.run).name, ConditionSet(), is_complete=False)

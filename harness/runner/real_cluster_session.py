@@ -67,6 +67,7 @@ class RealClusterSession:
         self.cluster.enable_automatic_restarts()
         loop.list_down_nodes = self.cluster.list_down_nodes
         loop.stop_restarting = self.cluster.stop_restarting
+        loop.end_load = self.cluster.end_load
         admin = self.cluster.context.admin
         if admin.has_local_state:
             loop.read_replica = admin.fetch_local_state

@@ -52,11 +52,15 @@ class FakeFeed:
         return OperationAttempt(node, STATUS_OK, body={"value": result})
 
 
-def run_and_analyze(respond: Callable[..., OperationAttempt], *faults: Fault) -> list[Finding]:
+def run_and_analyze(
+    respond: Callable[..., OperationAttempt], *faults: Fault, has_diverged: bool = False
+) -> list[Finding]:
     cluster, recording = FakeCluster(PLAN.node_ids), MemoryRecording()
     cluster.respond = respond
     log = RunLog(PLAN, faults, fault_types=(), baseline_end_ns=PLAN.baseline_ns, faults_end_ns=PLAN.faults_end_ns)
-    run_all_test_phases(create_run_loop_state(PLAN, cluster, recording, log, SilentProgress()))
+    loop = create_run_loop_state(PLAN, cluster, recording, log, SilentProgress())
+    loop.has_lasting_disagreement = has_diverged
+    run_all_test_phases(loop)
     log.history = recording.events
     return analyze_run(log).findings
 
@@ -77,6 +81,11 @@ def test_healthy_node_is_blamed_for_its_watches(rule: str, faults: tuple[Fault, 
 def test_damaged_node_may_stop_serving_watches(*, fails: bool) -> None:
     finding = run_and_analyze(FakeFeed({FIRST_LEADER}, fails=fails).respond, DAMAGE)[0]
     assert (finding.outcome, finding.check, finding.node) == (Outcome.INCONCLUSIVE, Check.UNRESPONSIVE_NODE, "n2")
+
+
+def test_watchers_of_a_diverged_store_are_not_awaited() -> None:
+    findings = run_and_analyze(FakeFeed({"n3"}, fails=False).respond, has_diverged=True)
+    assert "watch-stalled" not in {finding.rule for finding in findings}
 
 
 def test_store_is_not_blamed_if_the_adapter_has_never_been_able_to_watch() -> None:
