@@ -1,8 +1,8 @@
 """Decides when to abandon a node that keeps failing to start: to stop restarting it, and to stop waiting for it.
 
 A start has *failed* if the process exits before it has served for a moment. An abandoned node is a violation, but a
-correct node may exit until its peers are back or a lock has expired. So its message decides how much time it gets.
-An unrecognized message gets the whole wait, unless it has been a violation before.
+correct node may exit, even by a panic, until its peers are back or a lock has expired. So only evidence condemns it: it
+has used up its time with no fault in force, or the same exit has been a violation before. Its words can only help it.
 """
 
 from __future__ import annotations
@@ -17,14 +17,7 @@ from splitbrain.harness.cluster import FINAL_PHASES
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure, needs_conditions
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.nodes.crash_kinds import (
-    FAILED_ASSERTION,
-    CrashKind,
-    classify_exit,
-    get_exit_cause,
-    get_last_line,
-)
-from splitbrain.harness.nodes.exit_cause import Source
+from splitbrain.harness.nodes.crash_kinds import get_exit_cause, get_last_line
 from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR
 
 # More than `CRASH_LOOP_EXITS`, which end the load: a node that only requests bring down can then still be read.
@@ -34,16 +27,6 @@ PASSING_OBSTACLE = re.compile(
     r"(?<!b)lock|(?<![a-z])lease|session|expir|\bpid|peer|leader|primary|master|quorum|majority|\bjoin|connect|reach"
     r"|resolve|unavailable|busy|in use|\bheld|another|already|\bstill|\byet\b|ready|wait|retry|again|later|temporar"
     rf"|in progress|(?<!be )repair(ed|ing)|no such host|unknown ?host|service not known|{NETWORK_ERROR.pattern}",
-    re.IGNORECASE,
-)
-OWN_DATA = r"(snap|\b(wal|log|journal|segment|record|entry|index|database|db)\b)"
-UNUSABLE = (
-    r"inconsisten|mismatch|not match|missing|decod|unmarshal|deserializ"
-    r"|(failed to|unable to|cannot|can't|could not) (load|read|parse|recover|replay|restore)"
-)
-LASTING_DAMAGE = re.compile(
-    r"corrupt|damaged|checksum|\bcrc|\btorn\b|truncated|malformed|\bgap\b|out of (range|bounds)|\bmagic\b"
-    rf"|(bad|invalid|incomplete) (record|entry|header|file)|^(?=.*{OWN_DATA}).*({UNUSABLE})",
     re.IGNORECASE,
 )
 FOLDERS = re.compile(r"/\S*/")
@@ -68,31 +51,18 @@ def is_start_hopeless(log: RunLog, node: str) -> bool:
     last = starts[-1]
     if any(other.excuse is None and other.name == last.name for other in log.exits[node]):
         return True  # It is a violation already.
-    if may_be_waiting(log, node) or _is_disturbed(log, node, since_ns=starts[-2].at_ns):
+    if _is_disturbed(log, node, since_ns=starts[-2].at_ns):
         return False
-    words = _get_words(last)
-    if LASTING_DAMAGE.search(words) or FAILED_ASSERTION.search(words) or _is_panic(last) or _is_expected(log, node):
-        return True
-    if not log.recovery.declared_timeout_seconds:  # Missing the default timeout is no violation.
-        return False
-    return last.at_ns - max(starts[0].at_ns, log.last_heal_ns) >= log.recovery_timeout_ns
+    # Missing the default timeout is no violation.
+    allowed_ns = log.recovery_timeout_ns if log.recovery.declared_timeout_seconds else log.longest_wait_ns
+    return last.at_ns - max(starts[0].at_ns, log.last_heal_ns) >= allowed_ns or not may_be_waiting(log, node)
 
 
 def may_be_waiting(log: RunLog, node: str) -> bool:
-    """Returns whether the node's last exit names an obstacle that can pass, or nothing is known about it."""
-    last = log.exits[node][-1]
-    words = _get_words(last)
-    if PASSING_OBSTACLE.search(words or FOLDERS.sub("", get_last_line(last.fields))):
-        return True
-    return not (words or _is_panic(last) or _is_expected(log, node))
-
-
-def _is_panic(node_exit: NodeExit) -> bool:
-    """An abort and an uncaught exception count too."""
-    cause = get_exit_cause(node_exit.fields)
-    if cause and (cause.source is Source.CRASH_REPORT or re.search(r"\bPANIC\b", cause.message)):
-        return True
-    return classify_exit(node_exit.fields) is not CrashKind.DELIBERATE_EXIT
+    """Returns whether the node's last exit has never been a violation, or names an obstacle that may pass this time."""
+    fields = log.exits[node][-1].fields
+    words = cause.quote if (cause := get_exit_cause(fields)) else get_last_line(fields)
+    return not _is_expected(log, node) or bool(PASSING_OBSTACLE.search(FOLDERS.sub("", words)))
 
 
 def _is_expected(log: RunLog, node: str) -> bool:
@@ -103,11 +73,6 @@ def _is_expected(log: RunLog, node: str) -> bool:
         and (not needs_conditions(expected.signature) or match_failure(seen, expected) is Match.SAME)
         for expected in map(Failure, log.expected_signatures)
     )
-
-
-def _get_words(node_exit: NodeExit) -> str:
-    cause = get_exit_cause(node_exit.fields)
-    return FOLDERS.sub("", cause.quote) if cause else ""
 
 
 def _is_disturbed(log: RunLog, node: str, since_ns: int) -> bool:

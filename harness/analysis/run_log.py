@@ -43,6 +43,8 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
 CRASH_LOOP_EXITS = 3
+OVERTIME_FACTOR = 6  # times the recovery timeout, or the adapter's if that is shorter
+MAX_OVERTIME_NS = 120 * SECOND
 MIN_BASELINE_NS = 1500 * MILLISECOND
 # How many recent operations to search when looking for the last successful one. The limit keeps the search fast.
 RECENT_COMPLETIONS = 10_000
@@ -200,6 +202,12 @@ class RunLog(msgspec.Struct):
     def max_outage_ns(self) -> int:
         """Returns for how long reads or updates may still fail at the end of a run that passes."""
         return round((self.recovery.declared_timeout_seconds or 0) * SECOND) or self.recovery_timeout_ns
+
+    @property
+    def longest_wait_ns(self) -> int:
+        """Returns the recovery timeout plus the overtime, which tells slow recovery from none."""
+        timeout_ns = self.recovery_timeout_ns
+        return timeout_ns + min(OVERTIME_FACTOR * min(timeout_ns, self.max_outage_ns), MAX_OVERTIME_NS)
 
     @property
     def last_heal_ns(self) -> int:

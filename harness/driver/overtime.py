@@ -10,9 +10,6 @@ from collections.abc import Callable
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.util.units import SECOND
 
-OVERTIME_FACTOR = 6  # times the recovery timeout, or the adapter's if that is shorter
-MAX_OVERTIME_NS = 120 * SECOND
-
 
 def wait_overtime(loop: LoopState, awaited: str, wait_until: Callable[[int], bool]) -> bool:
     """Continues a wait that has timed out, and returns whether it succeeded after all.
@@ -20,8 +17,7 @@ def wait_overtime(loop: LoopState, awaited: str, wait_until: Callable[[int], boo
     `wait_until` gets a deadline on the cluster's clock. `awaited` names the operations, such as "reads".
     """
     log, timeout_ns = loop.log, loop.log.recovery_timeout_ns
-    limit_ns = timeout_ns + min(OVERTIME_FACTOR * min(timeout_ns, log.max_outage_ns), MAX_OVERTIME_NS)
-    deadline_ns = loop.start_ns + log.recovery.start_ns + limit_ns
+    deadline_ns = loop.start_ns + log.recovery.start_ns + log.longest_wait_ns
     # With a fault that has not healed, the run can neither pass nor blame the store, however long it waits.
     if log.capabilities.is_deterministic or loop.has_unhealed_faults() or not loop.can_wait_until(deadline_ns):
         return False

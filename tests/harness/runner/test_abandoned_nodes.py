@@ -43,15 +43,22 @@ def make_cluster(message, *, is_needed=False, until_seconds=math.inf, loses_data
     return cluster
 
 
-@pytest.mark.parametrize(
-    "message, is_needed, earliest, latest",
-    [("bad checksum", False, 30, 31), ("bad checksum", True, 8, 15), ("cannot load the snapshot", True, 8, 15)],
-)
-def test_run_goes_on_only_while_the_other_nodes_serve(make_run, message, is_needed, earliest, latest):
-    cluster = make_cluster(message, is_needed=is_needed)
-    result = make_run(cluster, faults=(), seconds=30.0, rate=20.0)
+@pytest.fixture
+def run_with_known_exit(monkeypatch, plan):
+    def run(cluster, seconds=12.0):
+        monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: cluster)
+        own_plan = replace(plan, seconds=seconds, rate=20.0)
+        return run_plan(own_plan, SilentProgress(), report=False, expected=["exit/bad checksum"])
+
+    return run
+
+
+@pytest.mark.parametrize("is_needed, earliest, latest", [(False, 30, 31), (True, 8, 15)])
+def test_run_goes_on_only_while_the_other_nodes_serve(run_with_known_exit, is_needed, earliest, latest):
+    cluster = make_cluster("bad checksum", is_needed=is_needed)
+    result = run_with_known_exit(cluster, seconds=30.0)
     (violation,) = (finding for finding in result.findings if finding.is_violation)
-    assert (violation.part, violation.lines[0]) == (message, "n2 could not start again")
+    assert (violation.part, violation.lines[0]) == ("bad checksum", "n2 could not start again")
     assert earliest <= cluster.now() / SECOND <= latest
     assert cluster.node_exit_at_ns is None
     assert any(caveat.startswith("not checked: liveness") for caveat in result.caveats)
@@ -66,32 +73,27 @@ def test_unknown_reason_gets_only_a_declared_timeout(make_run, tmp_path):
     assert 23 <= cluster.now() / SECOND <= 30
 
 
-def test_surviving_nodes_are_still_read(make_run):
-    result = make_run(make_cluster("bad checksum", loses_data=True), faults=(), rate=20.0)
+def test_long_run_ends_after_the_whole_wait(make_run):
+    cluster = make_cluster("out of paper", is_needed=True)
+    assert make_run(cluster, faults=(), seconds=300.0, rate=2.0).outcome == "violation"
+    assert 143 <= cluster.now() / SECOND <= 155
+
+
+def test_surviving_nodes_are_still_read(run_with_known_exit):
+    result = run_with_known_exit(make_cluster("bad checksum", loses_data=True))
     assert {finding.check for finding in result.findings if finding.is_violation} == {"exit", "history"}
 
 
-@pytest.mark.parametrize(
-    "message",
-    [
-        "the snapshot is locked",
-        "panic: no peers",
-        "",
-        "out of paper",
-        "no snapshot to copy",
-        "epoch mismatch",
-        "repaired torn segment 7",
-    ],
-)
+@pytest.mark.parametrize("message", ["", "out of paper", "panic: out of paper", "cannot load the snapshot"])
 def test_node_that_waits_by_exiting_is_not_accused(make_run, message):
     result = make_run(make_cluster(message, until_seconds=50), faults=(), rate=20.0)
     assert result.outcome != "violation"
 
 
-def test_node_is_not_abandoned_while_a_peer_is_starting(make_run):
-    cluster = make_cluster("cannot load the snapshot", until_seconds=11)
+def test_node_is_not_abandoned_while_a_peer_is_starting(run_with_known_exit):
+    cluster = make_cluster("bad checksum", until_seconds=11)
     cluster.list_down_nodes = lambda _responders: ["n1", "n2"] if cluster.now() < 11 * SECOND else []
-    assert make_run(cluster, faults=(), rate=20.0).outcome != "violation"
+    assert run_with_known_exit(cluster).outcome != "violation"
 
 
 @pytest.fixture
@@ -101,30 +103,13 @@ def plan(tmp_path):
 
 @pytest.fixture
 def is_abandoned(monkeypatch):
-    def run_with(message, run, subject, code=1, **options):
+    def run_with(message, run, subject, **options):
         cluster = make_cluster(message, until_seconds=10)
-        cluster.exit_fields["code"] = code
+        cluster.exit_fields["code"] = 1
         monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: cluster)
         return run(subject, SilentProgress(), report=False, **options).outcome == "violation"
 
     return run_with
-
-
-@pytest.mark.parametrize(
-    "message, code, expected",
-    [
-        ("REDIS RAFT PANIC\n\nLog initial index (5) does not match snapshot last index (3), aborting.", 1, True),
-        ("KV PANIC\n\nout of paper", 1, True),
-        ("panic: out of paper", 2, True),
-        ('Traceback (most recent call last):\n  File "a.py", line 1, in load\nValueError: out of paper', 1, True),
-        ("", -6, True),
-        ("connection refused", -6, False),
-        ("panic: lookup n1: no such host", 2, False),
-        ("FATAL out of paper", 1, False),
-    ],
-)
-def test_start_that_crashes_is_abandoned_the_first_time(is_abandoned, plan, message, code, expected):
-    assert is_abandoned(message, run_plan, plan, code) == expected
 
 
 @pytest.mark.parametrize(
