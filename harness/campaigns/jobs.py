@@ -149,13 +149,16 @@ def run_test_for_campaign(
     return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan), known=known, expected=expected)
 
 
-def run_test_for_build_comparison(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
+def run_test_for_build_comparison(
+    plan: Plan, progress: ProgressReporter, argv: list[str] | None = None, expected: Sequence[str] = ()
+) -> RunResult:
     """Runs the test on one of the two builds that are being compared.
 
     Fault selection normally prefers faults that earlier runs have not tried. That is turned off here, so that both
     builds get the same faults.
     """
-    return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan), use_search_memory=False)
+    command = format_rerun_command_outside_campaign(plan)
+    return run_plan(plan, progress, argv, command, use_search_memory=False, expected=expected)
 
 
 def run_scenario_file(file: str, plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:

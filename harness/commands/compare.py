@@ -65,10 +65,10 @@ HELP = """Compare two builds or settings of a store under the same load and faul
 Both builds run at the same time, with the same seeds and faults. Before the faults start, their clients take turns. The
 verdict says which build is better, and how small a difference the runs could have detected. A table lists outcomes,
 latencies, throughput, CPU time and more, each with a confidence interval. In 19 of 20 comparisons, all intervals
-contain the true value. If both builds fail, a violation that only B has counts once chance is ruled out.
+contain the true value. If both builds fail, a violation that B has more often counts once chance is ruled out.
 
-Exit status: 0 B is within every limit and has no new violation, 1 B has a violation that A does not have or is worse
-than --limit allows, 3 undecided or interrupted.
+Exit status: 0 B is within every limit and has no new violation, 1 B has a violation that A has never or far less
+often, or is worse than --limit allows, 3 undecided or interrupted.
 
 Examples:
   splitbrain compare current bug:read-without-quorum

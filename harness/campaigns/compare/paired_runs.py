@@ -4,7 +4,7 @@ Before the faults start, the two builds take turns to receive load, so that nois
 (see `workloads/alternating_load.py`).
 
 One pair of runs is not enough, because two clusters also differ by chance, for example in which node leads. So the runs
-are repeated until the measurements are as precise as the user requested, and while a failure that only B has shown may
+are repeated until the measurements are as precise as the user requested, and while an excess of failures in B may
 be chance. `verdict.py` decides the outcome.
 """
 
@@ -41,7 +41,7 @@ from splitbrain.harness.campaigns.compare.metrics import RunMetrics, compute_run
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
 from splitbrain.harness.campaigns.compare.violations import Excess
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
-from splitbrain.harness.campaigns.jobs import Job, PlanRunner, run_job, run_test_for_build_comparison
+from splitbrain.harness.campaigns.jobs import Job, JobResult, PlanRunner, run_job, run_test_for_build_comparison
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import (
@@ -89,7 +89,7 @@ class ComparisonSpec(msgspec.Struct, frozen=True):
     target_difference: float = DEFAULT_TARGET_DIFFERENCE
     # Whether to stop before the last seed, once there are enough runs for a clear result.
     stop_early: bool = True
-    spare_seeds: Sequence[int] = ()  # These are used only to decide a failure that only B has shown.
+    spare_seeds: Sequence[int] = ()  # These are used only to decide whether B has more failures.
     are_settings: bool = False  # `a` and `b` are NAME=VALUE, and not builds.
 
     def make_plans(self, plan: Plan) -> list[Plan]:
@@ -150,7 +150,7 @@ def parse_performance_limits(text: str) -> dict[str, float]:
 def compare_builds(
     spec: ComparisonSpec,
     progress: ProgressReporter,
-    runner: PlanRunner = run_test_for_build_comparison,
+    runner: PlanRunner | None = None,
     find_new_signatures: NewSignatureFinder | None = None,
 ) -> Comparison:
     """Runs the plan on both builds, seed by seed, and writes compare.html, compare.md and compare.json.
@@ -165,7 +165,8 @@ def compare_builds(
     runs: list[tuple[str, RunMetrics]] = []
     pairs = PairedRuns(spec.a, spec.b, runs, find_new_signatures)
     for seed in choose_seeds(spec, pairs, progress):
-        records = _run_both_builds(replace(plan, seed=seed, turn_ms=choose_load_time_slice_ms(pairs)), spec, runner)
+        pair_plan = replace(plan, seed=seed, turn_ms=choose_load_time_slice_ms(pairs))
+        records = _run_both_builds(pair_plan, spec, pairs, runner)
         for side, record in zip(COMPARISON_SIDES, records, strict=True):
             progress.print_message(f"  {side.upper()} = {record.build}: {record.outcome}, {record.reasons[0]}")
             runs.append((side, compute_run_performance_metrics(record, _make_plan_for_side(plan, side))))
@@ -182,10 +183,10 @@ def choose_seeds(spec: ComparisonSpec, pairs: PairedRuns, progress: ProgressRepo
     total = len(spec.seeds) + len(spec.spare_seeds)
     for done, seed in enumerate(chain(spec.seeds, spec.spare_seeds)):
         a, b = pairs.split_by_build()
-        excess = Excess(b.failures, a.failures)
+        question = Excess(b.failures, a.failures).find_open_question(total - done)
         # In a campaign, the marks decide whether a failure is new.
-        if not pairs.find_new_signatures and not excess.significant and excess.can_be_decided(total - done):
-            doubt = f"so far only B had {excess.failures[0].describe()}, which may be chance"
+        if question and not pairs.find_new_signatures:
+            doubt = f"so far B had {question} more often, which may be chance"
             progress.print_message(f"compare: pair {done + 1} of at most {total}, seed {seed}; {doubt}")
         elif done >= len(spec.seeds):
             return
@@ -199,6 +200,7 @@ def choose_seeds(spec: ComparisonSpec, pairs: PairedRuns, progress: ProgressRepo
 
 def _write_comparison_files(comparison: Comparison, folder: Path) -> None:
     try:
+        folder.mkdir(parents=True, exist_ok=True)  # No run may have got that far.
         as_json = msgspec.json.format(msgspec.json.encode(comparison), indent=1).decode()
         write_atomically(folder / "compare.json", f"{as_json}\n")
         write_atomically(folder / "compare.md", render_comparison_markdown(comparison))
@@ -260,14 +262,20 @@ def _make_plan_for_side(plan: Plan, side: str) -> Plan:
     return replace(plan, side=side) if should_alternate_load_between_builds(plan) else plan
 
 
-def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> list[RunResult]:
+def _run_side(job: Job, runner: PlanRunner | None) -> JobResult:
+    return run_job(job, runner or partial(run_test_for_build_comparison, expected=job.expected))
+
+
+def _run_both_builds(plan: Plan, spec: ComparisonSpec, pairs: PairedRuns, runner: PlanRunner | None) -> list[RunResult]:
     """Runs the plan on both builds at the same time. Ctrl-C interrupts both runs."""
-    pool = LocalProcessPool(job_runner=partial(run_job, runner=runner))
+    pool = LocalProcessPool(job_runner=partial(_run_side, runner=runner))
     for index, (side, own_plan) in enumerate(zip(COMPARISON_SIDES, spec.make_plans(plan), strict=True)):
         side_plan = _make_plan_for_side(own_plan, side)
+        # Only its own: the other build may recover from the same exit.
+        expected = tuple(pairs.split_by_build()[index].failures.signatures)
         # A job normally simulates a failing seed several more times, to help group similar failures. A comparison of
         # two builds does not need that. Reruns skip that step, so mark the job as a rerun to save time.
-        pool.submit_job(Job(index, 0, side_plan, (plan.seed,), is_rerun=True))
+        pool.submit_job(Job(index, 0, side_plan, (plan.seed,), is_rerun=True, expected=expected))
     records: dict[int, RunResult] = {}
     while pool.count_active_jobs():
         try:

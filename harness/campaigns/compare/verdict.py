@@ -1,7 +1,8 @@
 """Decides whether a tested build (B) passes its comparison with a baseline build (A), and explains why.
 
 B fails if it has an exclusive failure (see `violations.py`), and either A has no failure or chance is ruled out. B also
-fails if it exceeds a limit that the user has set, such as "at most 20 % slower". Without one, a slower build passes.
+fails if it has a failure far more often than A, or exceeds a limit that the user has set, such as "at most 20 %
+slower". Without one, a slower build passes.
 """
 
 from __future__ import annotations
@@ -29,7 +30,12 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
 )
 from splitbrain.harness.campaigns.compare.confidence_intervals import ALPHA, Ratio, estimate_geometric_mean
 from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
-from splitbrain.harness.campaigns.compare.violations import BLAME_LEVEL, Excess, count_failures, list_more_frequent
+from splitbrain.harness.campaigns.compare.violations import (
+    BLAME_LEVEL,
+    Excess,
+    count_failures,
+    list_more_frequent_forms,
+)
 from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value, wilson_interval
@@ -119,18 +125,20 @@ def _judge_failures(pairs: PairedRuns) -> tuple[Outcome, str | None, list[str]]:
         return Outcome.PASS, headline, [f"those of {b.name} are known"]
     if excess.significant:
         return Outcome.VIOLATION, headline, []
-    frequent = [each for each in list_more_frequent(b.failures, a.failures) if each not in a.failures.reported]
-    if new := [each for each in frequent if not a.failures.has_reported_form(each)]:
-        return Outcome.VIOLATION, f"{b.name} had {new[0]} far more often", [f"{a.name} had it only as a symptom"]
-    if frequent:
-        headline = f"undecided whether {frequent[0]} is a new failure of {b.name}"
-        return Outcome.INCONCLUSIVE, headline, [f"it may be another form of a failure of {a.name}"]
-    if not excess.failures:
-        return Outcome.PASS, None, []
-    doubt = f"these runs are too few to rule out that {a.name} has it too: try more --seeds, or other --faults"
-    if not a.violation_count:
+    advice = "try more --seeds, or other --faults"
+    doubt = f"these runs are too few to rule out that {a.name} has it too: {advice}"
+    if excess.failures and not a.violation_count:
         return Outcome.VIOLATION, headline, [doubt]
-    return Outcome.INCONCLUSIVE, f"undecided whether only {b.name} has {first}", [doubt]
+    if excess.more_frequent:
+        return Outcome.VIOLATION, f"{b.name} had {excess.more_frequent[0]} far more often", []
+    if forms := list_more_frequent_forms(b.failures, a.failures):
+        headline = f"undecided whether {forms[0]} is a new failure of {b.name}"
+        return Outcome.INCONCLUSIVE, headline, [f"it may be another form of a failure of {a.name}"]
+    if excess.failures:
+        return Outcome.INCONCLUSIVE, f"undecided whether only {b.name} has {first}", [doubt]
+    if names := excess.maybe_more_frequent:
+        return Outcome.INCONCLUSIVE, f"undecided whether {b.name} has {names[0]} more often", [advice]
+    return Outcome.PASS, None, []
 
 
 def _explain_too_few_conclusive_pairs(pairs: PairedRuns) -> tuple[Outcome, list[str]] | None:
@@ -186,7 +194,7 @@ def _describe_which_build_is_better(pairs: PairedRuns, alpha: float) -> str:
 def _has_significantly_more_bad_runs(build: BuildRuns, other: BuildRuns) -> bool:
     """Returns whether `build` had some failure, or was unavailable, in significantly more runs than the `other`."""
     hits, tries = (other.violation_count, build.violation_count), (other.conclusive_count, build.conclusive_count)
-    if fisher_exact_p_value(hits, tries) < BLAME_LEVEL or list_more_frequent(build.failures, other.failures):
+    if fisher_exact_p_value(hits, tries) < BLAME_LEVEL or list_more_frequent_forms(build.failures, other.failures):
         return True
     run_counts = other.run_count, build.run_count
     return fisher_exact_p_value((other.unavailable_count, build.unavailable_count), run_counts) < SIGNIFICANCE_LEVEL
@@ -231,8 +239,10 @@ def _describe_metric_differences(
         yield f"the table has {format_count(len(omitted), 'more difference')}"
     elif differing:
         yield "nothing else differs"
-    else:
+    elif ratios[PRIMARY_METRIC].pairs >= MIN_PAIRS:
         yield "no figure differs"
+    else:
+        yield "too few runs to tell whether a figure differs"
 
 
 def _describe_limit_statuses(statuses: Mapping[str, LimitStatus], limits: Mapping[str, float]) -> Iterator[str]:

@@ -1,8 +1,11 @@
-"""Compares the failures of two builds, and decides whether one that only B has shown can be chance.
+"""Compares the failures of two builds, and decides whether their difference can be chance.
 
 A failure is *exclusive* to a build if no failure of the other build covers it, under the conditions that the other
 build's runs support. One bug takes several forms, so a rare form is often exclusive by chance. Symptoms count like any
 other violation: that another one explains them is a guess.
+
+A second bug may spread over several signatures, so exclusive failures also count together. Unless they are related, the
+first run with each is left out: that run made it exclusive, and many rare forms would add up to a false accusation.
 """
 
 from __future__ import annotations
@@ -30,8 +33,11 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import fisher_exact_p_value
 
-# Far below the usual 5 %, because each failure is tested after each pair. 7 of 7 runs against 0 of 7 reach it.
+# Far below the usual 5 %, because each failure is tested after each pair. Together, these levels blame about one in a
+# hundred builds that fail in ten independent ways, if each is compared with itself.
 BLAME_LEVEL = 0.001
+EXCLUSIVE_BLAME_LEVEL = 0.002  # Chance has fewer tries here: a failure's first run in the other build ends them.
+DOUBT_LEVEL = 0.05
 # Further runs are made if they would decide a failure that is this many times as frequent as it has been so far.
 HOPED_RATE_FACTOR = 2
 
@@ -61,7 +67,6 @@ class BuildFailures:
     def __init__(self, results: Sequence[RunResult]) -> None:
         self.by_run = [_list_failures(each) for each in results if each.outcome in {Outcome.PASS, Outcome.VIOLATION}]
         self.signatures = list(dict.fromkeys(failure.signature for run in self.by_run for failure in run))
-        self.reported = {name for result in results for name in compute_violation_signatures(result.findings)}
         observations = [result.observation for result in results if result.observation]
         self._expected: list[Failure] = []
         for signature in self.signatures:
@@ -73,10 +78,15 @@ class BuildFailures:
     def count_runs(self, signature: str) -> int:
         return sum(any(failure.signature == signature for failure in run) for run in self.by_run)
 
-    def has_reported_form(self, signature: str) -> bool:
-        """Returns whether a violation other than a symptom covers the signature."""
-        forms = (form for own in self.reported for form in (own, *list_other_forms(own)))
-        return any(match_failure(Failure(form), Failure(signature)) is Match.SAME for form in forms)
+    def count_covering_runs(self, signature: str) -> int:
+        """Also counts the runs with a wider signature, or with one of which this is another form."""
+        covering = {
+            own
+            for own in self.signatures
+            for form in (own, *list_other_forms(own))
+            if match_failure(Failure(form), Failure(signature)) is Match.SAME
+        }
+        return sum(any(failure.signature in covering for failure in run) for run in self.by_run)
 
     def list_uncovered(self, failures: Sequence[Failure]) -> dict[str, ConditionSet]:
         """Returns the signatures that this build's failures do not cover, each with the conditions that it lacked."""
@@ -90,7 +100,7 @@ class BuildFailures:
 
 
 class Excess:
-    """The failures that are exclusive to a build. Decided anomalies come first, and then frequent ones."""
+    """The failures that are exclusive to a build, decided and frequent ones first, and those it has more often."""
 
     def __init__(self, own: BuildFailures, other: BuildFailures) -> None:
         self._run_counts = len(other.by_run), len(own.by_run)
@@ -107,19 +117,38 @@ class Excess:
             for signature, unmet in dict(entry for run in own_runs for entry in run.items()).items()
         ]
         self.failures.sort(key=lambda each: (get_anomaly_type(each.signature).is_undecided, -each.runs))
-        self.significant = [each for each in self.failures if self._is_significant(each)]
+        self._repeats = _count_repeats(other_runs), _count_repeats(own_runs)
+        self.significant = self._list_significant()
 
-    def can_be_decided(self, further_pairs: int) -> bool:
-        return any(self._is_significant(each, further_pairs) for each in self.failures)
+        hits = {name: (other.count_covering_runs(name), own.count_runs(name)) for name in own.signatures}
+        hits["violations"] = sum(map(bool, other.by_run)), sum(map(bool, own.by_run))
+        self.more_frequent = [name for name in hits if self._compute_chance(*hits[name]) < BLAME_LEVEL]
+        self.maybe_more_frequent = [name for name in hits if self._compute_chance(*hits[name]) < DOUBT_LEVEL]
 
-    def _is_significant(self, failure: ExclusiveFailure, further_pairs: int = 0) -> bool:
+    def find_open_question(self, further_pairs: int) -> str | None:
+        """Returns a failure for which further runs may yet blame the build, unless it is to blame already."""
+        if self.significant or self.more_frequent:
+            return None
+        names = [*(each.describe() for each in self._list_significant(further_pairs)), *self.maybe_more_frequent]
+        return next(iter(names), None)
+
+    def _list_significant(self, further_pairs: int = 0) -> list[ExclusiveFailure]:
+        significant = [
+            each
+            for each in self.failures
+            if self._compute_chance(0, each.runs, further_pairs) < EXCLUSIVE_BLAME_LEVEL
+            or self._compute_chance(each.related_runs_of_other, each.related_runs, further_pairs) < BLAME_LEVEL
+        ]
+        if not significant and self._compute_chance(*self._repeats, further_pairs) < EXCLUSIVE_BLAME_LEVEL:
+            return [each for each in self.failures if each.runs > 1]
+        return significant
+
+    def _compute_chance(self, other_hits: int, hits: int, further_pairs: int = 0) -> float:
         other_runs, own_runs = self._run_counts
-        tries = other_runs + further_pairs, own_runs + further_pairs
-        for other_hits, hits in ((0, failure.runs), (failure.related_runs_of_other, failure.related_runs)):
-            further_hits = math.floor(further_pairs * min(1, HOPED_RATE_FACTOR * hits / own_runs))
-            if other_runs and fisher_exact_p_value((other_hits, hits + further_hits), tries) < BLAME_LEVEL:
-                return True
-        return False
+        if not (other_runs and own_runs):
+            return 1.0
+        hits += math.floor(further_pairs * min(1, HOPED_RATE_FACTOR * hits / own_runs))
+        return fisher_exact_p_value((other_hits, hits), (other_runs + further_pairs, own_runs + further_pairs))
 
 
 def count_failures(a: BuildFailures, b: BuildFailures) -> list[FailureCount]:
@@ -127,8 +156,8 @@ def count_failures(a: BuildFailures, b: BuildFailures) -> list[FailureCount]:
     return [FailureCount(signature, a.count_runs(signature), b.count_runs(signature)) for signature in signatures]
 
 
-def list_more_frequent(own: BuildFailures, other: BuildFailures) -> list[str]:
-    """Returns the signatures that a build has in significantly more runs than the other."""
+def list_more_frequent_forms(own: BuildFailures, other: BuildFailures) -> list[str]:
+    """Returns the signatures that a build has in significantly more runs, even if the other's cover them."""
     tries = len(other.by_run), len(own.by_run)
     counts = count_failures(other, own)
     return [count.signature for count in counts if fisher_exact_p_value((count.a, count.b), tries) < BLAME_LEVEL]
@@ -140,6 +169,10 @@ def _list_failures(result: RunResult) -> list[Failure]:
     if result.observation and result.observation.sightings:
         return [sighting.failure for sighting in result.observation.sightings]
     return [*map(Failure, compute_violation_signatures(result.findings)), *map(identify, result.symptoms)]
+
+
+def _count_repeats(runs: Sequence[dict[str, ConditionSet]]) -> int:
+    return sum(any(run.keys() & earlier.keys() for earlier in runs[:index]) for index, run in enumerate(runs))
 
 
 def _count_related(signature: str, runs: Sequence[dict[str, ConditionSet]]) -> int:

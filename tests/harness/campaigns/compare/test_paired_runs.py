@@ -14,6 +14,8 @@ import msgspec
 import pytest
 
 from splitbrain.harness.adapters.catalog import PreparedAdapter
+from splitbrain.harness.campaigns import jobs
+from splitbrain.harness.campaigns.compare import paired_runs
 from splitbrain.harness.campaigns.compare.paired_runs import (
     ComparisonSpec,
     choose_load_time_slice_ms,
@@ -33,7 +35,9 @@ from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.units import MILLISECOND
 from tests.support.harness import fake_cluster
 from tests.support.harness.comparison_samples import BUGGY_BUILD, make_measured_run, pair_up_runs
+from tests.support.harness.fake_campaign import STALE_FOLLOWER_READ, make_result_with_findings
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
+from tests.support.harness.inline_pool import InlinePool
 
 SLOW_STORE_ADAPTER = """
 from splitbrain.systems import System
@@ -96,7 +100,7 @@ def test_buggy_build_fails_the_comparison_and_the_results_are_written(plan: Plan
 def test_build_compared_with_itself_shows_no_difference(plan: Plan) -> None:
     comparison = compare_builds(ComparisonSpec(plan, "current", "current", (1,)), SilentProgress(), run_plan)
     assert comparison.outcome == Outcome.PASS
-    assert comparison.message.startswith("no difference shown: neither A nor B had a violation; no figure differs; ")
+    assert comparison.message.startswith("no difference shown: neither A nor B had a violation; too few runs ")
 
 
 @pytest.mark.slow
@@ -184,3 +188,16 @@ def test_compared_setting_is_validated(tmp_path: Path) -> None:
 def test_compared_secrets_are_hidden(tmp_path: Path) -> None:
     with mock.patch.dict(os.environ):
         assert "swordfish" not in repr(recognize(tmp_path, "password=swordfish1", "password=swordfish2"))
+
+
+def test_each_build_expects_its_own_earlier_violations(plan: Plan, monkeypatch: pytest.MonkeyPatch) -> None:
+    received = {}
+
+    def run(own, *_arguments, expected=(), **_options):
+        received[own.build] = expected
+        return make_result_with_findings(own, *([STALE_FOLLOWER_READ] if own.build == BUGGY_BUILD else []))
+
+    monkeypatch.setattr(jobs, "run_plan", run)
+    monkeypatch.setattr(paired_runs, "LocalProcessPool", lambda **options: InlinePool(options["job_runner"]))
+    compare_builds(ComparisonSpec(plan, BUGGY_BUILD, "current", (1, 2)), SilentProgress())
+    assert received == {BUGGY_BUILD: ("stale-read/follower",), "current": ()}

@@ -107,8 +107,8 @@ class TestSafety:
     def test_shared_violation_that_b_has_more_often_is_reported_with_its_p_value(self) -> None:
         runs_a, runs_b = make_runs_failing_at(STALE, {0}, 20), make_runs_failing_at(STALE, range(12), 20)
         comparison = compare_measured_runs(runs_a, runs_b)
-        assert comparison.outcome == Outcome.PASS
-        assert "is worse" in comparison.message
+        assert comparison.outcome == Outcome.VIOLATION
+        assert comparison.lines[0] == "bug:no-dedup had stale-read/follower far more often"
         assert (
             "current in 1 of 20 runs, bug:no-dedup in 12 of 20 runs, a difference that chance alone makes in 0.022 %"
             in comparison.message
@@ -116,6 +116,9 @@ class TestSafety:
 
 
 class TestMetrics:
+    def test_one_pair_does_not_show_that_no_figure_differs(self) -> None:
+        assert "no figure differs" not in compare_measured_runs(*make_runs_with_slowdown(3.0, pairs=1)).lines
+
     def test_slower_build_is_reported_but_passes(self) -> None:
         comparison = compare_measured_runs(*make_runs_with_slowdown(1.2))
         assert comparison.outcome == Outcome.PASS

@@ -17,7 +17,12 @@ from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.progress import SilentProgress
-from tests.support.harness.comparison_samples import compare_measured_runs, make_measured_run, make_runs_with_slowdown
+from tests.support.harness.comparison_samples import (
+    compare_measured_runs,
+    make_measured_run,
+    make_runs_with_slowdown,
+    pair_up_runs,
+)
 from tests.support.harness.fake_campaign import INCONCLUSIVE_CHECK
 from tests.support.sampling import seeds
 
@@ -113,3 +118,17 @@ def test_violation_of_a_faster_build_is_the_headline() -> None:
     runs_a, runs_b = make_runs_with_slowdown(0.2)
     runs_b[0] = make_measured_run(make_finding(LOST), seed=0, latency_ms=0.4)
     assert compare_measured_runs(runs_a, runs_b).lines[0] == "only bug:no-dedup had lost-update"
+
+
+def test_failure_that_a_had_once_and_b_always_gets_more_runs_and_then_fails() -> None:
+    runs_a, runs_b = [*make_runs(1, STALE, LOST), *make_runs(8, STALE)[1:]], make_runs(8, STALE, LOST)
+    assert compare_measured_runs(runs_a[:5], runs_b[:5]).outcome == Outcome.INCONCLUSIVE
+    spec = ComparisonSpec(Plan(), "A", "B", seeds=(), spare_seeds=(6,))
+    assert list(choose_seeds(spec, pair_up_runs(runs_a[:5], runs_b[:5]), SilentProgress())) == [6]
+    assert compare_measured_runs(runs_a, runs_b).outcome == Outcome.VIOLATION
+
+
+def test_unrelated_failures_count_together_once_they_repeat() -> None:
+    for forms, outcome in ((3, Outcome.VIOLATION), (12, Outcome.INCONCLUSIVE)):
+        runs_b = [make_runs(12, STALE, f"rule-{seed % forms}")[seed] for seed in range(12)]
+        assert compare_measured_runs(make_runs(12, STALE), runs_b).outcome == outcome
