@@ -60,7 +60,13 @@ class WorkloadMix:
                 self._apply_settings(name, GeneratorSettings(disabled))
         active_names = [name for name in self._workloads if name not in resting_workloads]
         self._names = active_names or list(self._workloads)  # `shrink` may have removed all the others.
-        return len(active_names) / len(self._workloads)
+        return len(active_names) / max(1, len(self._workloads))
+
+    def retire_keys(self, last_updates: Sequence[Op]) -> None:
+        """Makes a few of these updates' keys cold, in the flexible workloads that would overwrite them."""
+        for name, generator in self._generators.items():
+            if name in self.flexible_workloads and hasattr(generator, "retire_keys"):
+                generator.retire_keys([op for op in last_updates if op.workload == name])
 
     def _apply_settings(self, name: str, settings: GeneratorSettings) -> None:
         generator = self._generators[name]

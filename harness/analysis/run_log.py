@@ -142,6 +142,7 @@ class RunLog(msgspec.Struct):
     failed_starts: dict[str, NodeExit] = {}  # each member's last excused exit, which counts if the node stays down
     down_nodes: list[str] = []  # at the end of the run
     restarts: int = 0
+    inspections: int = 0  # completed ones; see `harness/driver/inspection.py`
 
     # The following fields record how the run went.
     # `findings` holds only what was found while the run was in progress. The later analysis does not add to it.
@@ -286,6 +287,10 @@ class RunLog(msgspec.Struct):
 
     def append_fault(self, fault: Fault) -> None:
         self.schedule = (*self.schedule, fault)
+
+    def insert_fault(self, fault: Fault, before: str) -> None:
+        index = self.schedule.index(self.fault_by_id(before))
+        self.schedule = (*self.schedule[:index], fault, *self.schedule[index:])
 
     def extend_baseline(self, delay_ns: int) -> None:
         """Prolongs the baseline, and postpones the faults by as much."""

@@ -77,6 +77,7 @@ FIELDS_SET_BY_ADAPTER = (
     "unsupported_requests",
     "omitted_requests",
     "load_periods",
+    "inspects_nodes",
     "avoided",
     "kept_faults",
     "kept_requests",
@@ -182,6 +183,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     omitted_requests: tuple[str, ...] = ()
     # Empty if the load is steady.
     load_periods: tuple[LoadPeriod, ...] = ()
+    inspects_nodes: bool = False  # see `harness/driver/inspection.py`
     # (kind, name) of the conditions of earlier failures that chaos does without in this run (`search/avoidance.py`).
     avoided: tuple[tuple[str, str], ...] = ()
     kept_faults: tuple[str, ...] = ()  # Chaos includes these because of earlier failures.

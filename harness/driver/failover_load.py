@@ -13,7 +13,7 @@ from enum import Enum, auto
 
 from splitbrain.harness.analysis.run_log import RunLog, has_live_leader
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.user_workloads import workload_source_file
+from splitbrain.harness.driver.changed_keys import build_reads, can_read_at_any_time
 from splitbrain.harness.search.read_only_failovers import is_read_only_failover
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -41,7 +41,7 @@ class FailoverLoad:
         self.usual_load = usual_load
         self._log = log
         self._timeouts = timeouts
-        self._readable_workloads = set(filter(_can_read_at_any_time, log.plan.workloads))
+        self._readable_workloads = set(filter(can_read_at_any_time, log.plan.workloads))
         self._phase = _Phase.USUAL_LOAD
         self._deadline_ns = 0
         self._first_update_deadline_ns = 0
@@ -102,10 +102,7 @@ class FailoverLoad:
             self._first_update_deadline_ns = self._deadline_ns + wait_ns
 
     def _list_reads(self) -> list[Op]:
-        reads: list[Op] = []
-        for update in reversed(self._recent_updates):
-            workload = WORKLOADS[update.workload]
-            reads += [op for op in workload.final_ops([(update.key, update.value)]) if workload.is_read(op.f, op.value)]
+        reads = [op for update in reversed(self._recent_updates) for op in build_reads([update])]
         # A store may commit a transaction even if it only reads.
         return [op for op in reads if op.f != "txn"] or reads
 
@@ -151,11 +148,3 @@ class FailoverLoad:
 
     def final_ops(self) -> list[Op]:
         return self.usual_load.final_ops()
-
-
-def _can_read_at_any_time(name: str) -> bool:
-    """Returns whether the workload's final reads can be built, and sent in mid-run, without its generator."""
-    workload = WORKLOADS[name]
-    if workload_source_file(name) and hasattr(workload.generator(0), "final_ops"):
-        return False
-    return not workload.timer_seconds

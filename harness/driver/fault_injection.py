@@ -6,6 +6,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
 from splitbrain.harness.analysis.corrupted_nodes import describe_file_damage, is_file_damage_event
@@ -13,6 +15,7 @@ from splitbrain.harness.analysis.run_log import describe_fault_with_actual_targe
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.driver.failover_load import FailoverLoad
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
+from splitbrain.harness.driver.promotion import plan_promotion
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_fault_type
@@ -29,6 +32,7 @@ from splitbrain.workloads.load import Load
 from splitbrain.workloads.timed_load import TimedLoad
 from splitbrain.workloads.varied_load import VariedLoad
 
+INSPECTION_RETRY_NS = 20 * MILLISECOND
 FAILOVER_RETRY_NS = 5 * MILLISECOND  # well below a heartbeat, which tells the followers of the last commit
 
 
@@ -71,6 +75,20 @@ def _pace_faults(loop: LoopState, load: Load, now_ns: int) -> None:
         loop.log.faults_delayed = True
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
         _postpone_faults(loop, now_ns, RETRY_INTERVAL_NS)
+    elif loop.inspector and not loop.unrecovered_faults and (due := scheduler.timed_faults_due_by(now_ns)):
+        if loop.inspector.must_hold_faults(now_ns):
+            _postpone_faults(loop, now_ns, INSPECTION_RETRY_NS)
+        elif loop.may_add_faults and (promotion := plan_promotion(loop.log, loop.inspector, now_ns)):
+            _start_unplanned_fault(loop, promotion, due, now_ns)
+
+
+def _start_unplanned_fault(loop: LoopState, fault: Fault, due: Sequence[Fault], now_ns: int) -> None:
+    """Starts a fault ahead of the `due` ones. It becomes part of the schedule, so that replays have it too."""
+    assert isinstance(fault.until, int)
+    loop.log.insert_fault(fault, before=due[0].id)
+    loop.fault_scheduler.prolong_fault(fault, fault.until)
+    _start_fault(loop, StartFault(fault, None))
+    _postpone_faults(loop, now_ns, RETRY_INTERVAL_NS)
 
 
 def _postpone_faults(loop: LoopState, now_ns: int, delay_ns: int) -> None:
@@ -167,6 +185,8 @@ def record_fault_phase_change(loop: LoopState, step: FaultProgress) -> None:
     if is_file_damage_event(loop.log, step):
         loop.progress.print_message(describe_file_damage(step))
     loop.fault_scheduler.record_fault_progress(step)
+    if loop.inspector:
+        loop.inspector.record_fault_progress(step)
     if step.phase == FaultPhase.HEALED:
         loop.log.recovery.served.clear()
     if step.phase in FINAL_PHASES:

@@ -56,10 +56,13 @@ def run_load(loop: LoopState, until_ns: int, note: str = "") -> None:
             loop.progress.print_message("violation found: ending the faults, then checking the whole history")
             return
         run_due_fault_actions(loop, now_ns)
-        while invocation := load.next_invocation(now_ns, idle_workers):
+        # An inspection may send transactions, which a store might commit.
+        is_read_only = isinstance(load, FailoverLoad) and load.is_read_only
+        source = loop.inspector if loop.inspector and not is_read_only else load
+        while invocation := source.next_invocation(now_ns, idle_workers):
             invoke_operation(loop, invocation)
         update_progress_line(loop, now_ns, note)
-        wake_at_ns = min(until_ns, load.next_due_ns(idle_workers), loop.fault_scheduler.next_due_ns)
+        wake_at_ns = min(until_ns, source.next_due_ns(idle_workers), loop.fault_scheduler.next_due_ns)
         await_and_handle_cluster_events(loop, loop.start_ns + wake_at_ns)
 
 

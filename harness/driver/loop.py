@@ -19,6 +19,8 @@ are:
 | `fault_injection.py` | starting and ending faults, and recording their progress |
 | `fault_timing.py` | delaying and prolonging faults for a slow store |
 | `failover_load.py` | sending only reads during some failovers |
+| `inspection.py` | reading the changed keys (`changed_keys.py`) at nodes that have recovered |
+| `promotion.py` | letting such a node lead, if only leaders serve reads |
 | `node_events.py` | recording elections, exits and broken invariants |
 """
 
@@ -41,6 +43,7 @@ from splitbrain.harness.driver.final_phases import run_phases_after_final_reads,
 from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, run_final_reads
 from splitbrain.harness.driver.final_updates import await_final_updates
 from splitbrain.harness.driver.first_leader import await_first_leader
+from splitbrain.harness.driver.inspection import Inspector
 from splitbrain.harness.driver.load_phases import (
     extend_run_if_coverage_too_low,
     run_fault_free_baseline,
@@ -83,8 +86,12 @@ def create_run_loop_state(
     timeouts = _create_timeout_sampler(plan, cluster.timing)
     is_replay = operations is not None
     load: Load
+    mix = None
     if operations is None:
-        load = _create_generated_load(plan, cluster.timing, timeouts, generator_version, log.faults_end_ns)
+        mix = _create_mix(
+            plan, [name for name in plan.workloads if not WORKLOADS[name].timer_seconds], generator_version
+        )
+        load = _create_generated_load(plan, mix, cluster.timing, timeouts, generator_version, log.faults_end_ns)
         if any(map(is_read_only_failover, log.schedule)):
             load = FailoverLoad(load, log, timeouts)
     else:
@@ -113,6 +120,7 @@ def create_run_loop_state(
         latest_end_ns=latest_end_ns,
         error_tracker=ErrorTracker(log),
         fault_timing=FaultTiming(log, latest_end_ns, is_replay=is_replay, cluster_timing=cluster.timing),
+        inspector=Inspector(log, load, mix) if plan.inspects_nodes else None,
     )
 
 
@@ -123,18 +131,26 @@ def _create_timeout_sampler(plan: Plan, timing: ClusterTiming) -> TimeoutSampler
     return TimeoutSampler(plan.seed, plan.operation_timeout_ms, plan.attempt_timeout_ms, long_timeout_clients)
 
 
-def _create_generated_load(
-    plan: Plan, timing: ClusterTiming, timeouts: TimeoutSampler, generator_version: int, faults_end_ns: int
-) -> Load:
-    def create_mix(names: Sequence[str]) -> WorkloadMix:
-        disabled_requests = {name: list_disabled_requests_of_workload(plan, name) for name in names}
-        workloads = [WORKLOADS[name] for name in names]
-        flexible = [*list_flexible_workloads(plan), *(name for name in names if WORKLOADS[name].timer_seconds)]
-        return WorkloadMix(workloads, plan.seed, generator_version, disabled_requests, flexible)
+def _create_mix(plan: Plan, names: Sequence[str], generator_version: int) -> WorkloadMix:
+    disabled_requests = {name: list_disabled_requests_of_workload(plan, name) for name in names}
+    workloads = [WORKLOADS[name] for name in names]
+    flexible = [*list_flexible_workloads(plan), *(name for name in names if WORKLOADS[name].timer_seconds)]
+    return WorkloadMix(workloads, plan.seed, generator_version, disabled_requests, flexible)
 
-    timed_mixes = {name: create_mix([name]) for name in plan.workloads if WORKLOADS[name].timer_seconds}
+
+def _create_generated_load(
+    plan: Plan,
+    untimed_mix: WorkloadMix,
+    timing: ClusterTiming,
+    timeouts: TimeoutSampler,
+    generator_version: int,
+    faults_end_ns: int,
+) -> Load:
+    timed_mixes = {
+        name: _create_mix(plan, [name], generator_version) for name in plan.workloads if WORKLOADS[name].timer_seconds
+    }
     if not timed_mixes:
-        return _create_paced_load(plan, create_mix(plan.workloads), timing, timeouts, faults_end_ns)
+        return _create_paced_load(plan, untimed_mix, timing, timeouts, faults_end_ns)
     node_count = len(plan.topology.client_nodes)
     paced_load, reserved = None, range(0)
     others = [name for name in plan.workloads if name not in timed_mixes]
@@ -145,7 +161,7 @@ def _create_generated_load(
     if others:
         plan = replace(plan, rate=remaining_rate)
         reserved = choose_reserved_workers(max(0, plan.concurrency - node_count), node_count)
-        paced_load = _create_paced_load(plan, create_mix(others), timing, timeouts, faults_end_ns, len(reserved))
+        paced_load = _create_paced_load(plan, untimed_mix, timing, timeouts, faults_end_ns, len(reserved))
     short_timeouts = TimeoutSampler(plan.seed, plan.operation_timeout_ms, plan.attempt_timeout_ms)
     return TimedLoad(timed_mixes, paced_load, reserved, node_count, short_timeouts, plan.seed)
 

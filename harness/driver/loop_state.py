@@ -13,6 +13,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
 from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.frozen_reads import FrozenReadDetector
+from splitbrain.harness.driver.inspection import Inspector
 from splitbrain.harness.driver.recorder import Recording
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
@@ -66,6 +67,7 @@ class LoopState:
     latest_end_ns: int  # The run is never extended beyond this time.
     error_tracker: ErrorTracker
     fault_timing: FaultTiming
+    inspector: Inspector | None = None
 
     # The following fields are optional. The code that creates the loop may set them before the run starts.
 
@@ -74,6 +76,7 @@ class LoopState:
     before_load: Callable[[], object] = lambda: None
     frozen_reads: FrozenReadDetector = field(default_factory=FrozenReadDetector)
     has_found_violation: Callable[[], bool] = lambda: False  # The load stops early once this callback returns True.
+    may_add_faults: bool = False  # Only a search may: replays and experiments must keep to their faults.
     introspection: Introspection | None = None
     read_replica: ReadReplica | None = None
     list_down_nodes: Callable[[Collection[str]], list[str]] = lambda _responders: []

@@ -30,6 +30,8 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
     """Updates the run log with an event, and appends the event to the timeline in cluster.jsonl."""
     at_ns = event.at - loop.start_ns
     line = {"t": at_ns, "node": event.node, "kind": event.kind, **event.fields}
+    if loop.inspector and event.kind in {EventKind.LEADER_ELECTED, EventKind.SERVES_AGAIN}:
+        loop.inspector.request_inspection(event.node, at_ns)
     match event.kind:
         case EventKind.LEADER_ELECTED:
             loop.log.elections.append((at_ns, event.node, int(event.fields["term"])))

@@ -122,7 +122,10 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
         _append_history_event(loop, worker, completed, at_ns, details)
     if (responder := get_actual_responding_node(completion.attempts)) is not None:
         loop.recording.append_line(RESPONDERS_FILE, {"op": completion.op, "node": responder})
-    loop.load.observe(completed)
+    if loop.inspector:
+        loop.inspector.observe(invoked, completed, completion)
+    else:
+        loop.load.observe(completed)
     if binder := loop.binders.get(invoked.workload):
         binder.observe(invoked, completed)
     loop.final_phases[workload.final_phase].observe(workload, completed)

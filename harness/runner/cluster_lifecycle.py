@@ -130,6 +130,7 @@ def run_scenario_on_cluster(
                 plan, cluster, FolderRecording(folder), log, progress, scenario.operations, scenario.generator_version
             )
             loop.before_load = partial(_prepare_for_load, scenario, session, folder)
+            loop.may_add_faults = search_history is not None
             if plan.stop_at_violation:
                 streaming_checks = _start_streaming_checks(plan, folder)
                 loop.has_found_violation = streaming_checks.has_found_violation

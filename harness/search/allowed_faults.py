@@ -21,6 +21,7 @@ from splitbrain.harness.faults.catalog import (
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS, list_supported_compound_faults
+from splitbrain.harness.faults.compound.leader_election_scenarios import PROMOTION
 from splitbrain.harness.faults.crashes.crash import CRASH, MINORITY_VARIANT, list_weighted_crash_fault_names
 from splitbrain.harness.faults.crashes.records import CrashParameters, is_first_start_crash
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
@@ -175,7 +176,7 @@ def list_opt_in_faults_not_enabled(plan: Plan, unavailable_types: Collection[str
         if fault_type == COMPOUND.name:
             compound = COMPOUND_FAULTS[variant]
             is_possible = compound.is_possible(excluded, node_count=plan.nodes, has_leader=plan.has_leader)
-            if not compound.opt_in or not is_possible:
+            if not compound.opt_in or compound is PROMOTION or not is_possible:
                 continue
         kinds.append(kind)
     return kinds

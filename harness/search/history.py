@@ -27,6 +27,7 @@ class SearchTotals(msgspec.Struct, frozen=True):
     faults: int = 0  # Only faults that took effect count.
     elections: int = 0
     restarts: int = 0
+    inspections: int = 0
 
     def __add__(self, other: SearchTotals) -> SearchTotals:
         return SearchTotals(
@@ -35,6 +36,7 @@ class SearchTotals(msgspec.Struct, frozen=True):
             faults=self.faults + other.faults,
             elections=self.elections + other.elections,
             restarts=self.restarts + other.restarts,
+            inspections=self.inspections + other.inspections,
         )
 
 

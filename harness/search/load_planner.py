@@ -89,7 +89,7 @@ def plan_varied_load(plan: Plan, words: Collection[str]) -> Plan:
     periods = _plan_opening(plan, aspects) if OPENING in words else []
     if aspects:
         periods += _draw_cycle(plan, aspects)
-    return replace(plan, load_periods=tuple(periods))
+    return replace(plan, load_periods=tuple(periods), inspects_nodes=LoadAspect.KEYS in aspects)
 
 
 def _plan_opening(plan: Plan, aspects: Collection[LoadAspect]) -> list[LoadPeriod]:

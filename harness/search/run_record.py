@@ -15,6 +15,7 @@ from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import FINAL_PHASES, Fault
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, DamagedFile
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.compound.leader_election_scenarios import PROMOTION
 from splitbrain.harness.faults.crashes.records import Crash, parse_crashes_from_fault_parameters
 from splitbrain.harness.faults.storage.records import DamageParameters
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
@@ -52,6 +53,7 @@ def summarize_faults_tried_in_run(
         faults=len(effective_ids) if is_checked else 0,
         elections=sum(at_ns > 0 for at_ns, _, _ in log.elections),
         restarts=log.restarts,
+        inspections=log.inspections if is_checked else 0,
     )
     failed_point = None
     if suspect and suspect.crashes:
@@ -133,7 +135,8 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
         steps = [step for step in log.fault_steps if step.fault == fault.id]
         time_ns_by_phase = {step.phase: step.at for step in steps}
         start_ns = time_ns_by_phase.get(FaultPhase.REQUESTED)
-        if start_ns is None:
+        # An unplanned promotion must not use up the time of the compound faults.
+        if start_ns is None or fault.id.startswith(f"{PROMOTION.name}-"):
             continue
         if time_ns_by_phase.keys() & FINAL_PHASES:
             duration_ns = max(time_ns_by_phase.values()) - start_ns

@@ -124,7 +124,22 @@ async def stall_and_release_links_in_random_order(script: Script) -> None:
         await script.sleep(script.rng.uniform(0, 2 * interval_seconds))
 
 
+async def promote_follower(script: Script) -> None:
+    leader = await script.wait_for_leader()
+    await script.promote(script.other_nodes(leader)[0])
+    await script.wait_for_updates()
+
+
+# Chaos does not plan this move, but adds it where it is needed (`harness/driver/promotion.py`).
+PROMOTION = CompoundFault(
+    name="promotion",
+    summary="a follower is made the leader, so that clients read its data",
+    run=promote_follower,
+    fault_types=frozenset({"partition"}),
+    opt_in=True,
+)
 MOVES = (
+    PROMOTION,
     CompoundFault(
         name="handover",
         summary="each new leader is cut off at once, and its predecessor comes back",

@@ -38,6 +38,8 @@ def summarize_faults_tried_so_far(coverage: CoverageMap) -> list[str]:
         format_count(totals.elections, "election"),
         format_count(totals.restarts, "restart"),
     ]
+    if totals.inspections:
+        events.append(format_count(totals.inspections, "node inspection"))
     lines = [format_fault_coverage_headline(coverage), *describe_avoidance(coverage), ", ".join(events)]
     for role, role_coverage in coverage.points_by_role.items():
         label = f"crash points of {role}" if role else "crash points"

@@ -161,7 +161,7 @@ def test_compound_fault_is_excluded_with_the_fault_types_that_it_uses():
         names = list_supported_compound_faults(excluded_types, node_count=node_count, has_leader=has_leader)
         return {name.removeprefix("compound:") for name in names}
 
-    assert possible_kinds() == set(COMPOUND_FAULTS) - {"stopped-clock"}
+    assert possible_kinds() == set(COMPOUND_FAULTS) - {"stopped-clock", "promotion"}
     assert possible_kinds() - possible_kinds("clock") == {"clock-rollback"}
     assert "relapse" in possible_kinds("power") - possible_kinds("kill")
     assert "swizzle" in possible_kinds(has_leader=False)

@@ -1,0 +1,210 @@
+"""Inspects nodes: reads the keys that have changed at a node that has recovered, or has become the leader.
+
+Damage to one node's state is soon erased, by the next write, restart or snapshot. So an inspection starts as soon as
+the node serves any read itself, and writes and faults wait for it. A node that redirects reads keeps its unread keys
+until it leads (`promotion.py`). The node's own clients send the reads, so these are as valid under session guarantees
+as all others, and the history does not tell them apart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from splitbrain.harness.adapters.clients.responders import get_actual_responding_node, get_node_recorded_in_history
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.cluster import Completion, FaultProgress
+from splitbrain.harness.driver.changed_keys import ChangedKeys
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.compound.catalog import COMPOUND
+from splitbrain.harness.faults.fault_type import FaultType
+from splitbrain.harness.faults.step import Effect
+from splitbrain.harness.faults.targets import affected_nodes
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.generator import Op
+from splitbrain.workloads.load import Invocation, Load
+from splitbrain.workloads.mix import WorkloadMix
+
+# An inspection has no more reads than the load has operations in this time.
+MAX_LOAD_SECONDS = 0.5
+MIN_READS = 8
+MAX_READS = 128
+MAX_OPEN_READS = 4  # at each node
+MAX_TRIES = 3
+MAX_UPDATE_DELAY_NS = 50 * MILLISECOND
+MAX_FAULT_DELAY_NS = SECOND  # from the recovery, times `time_scale`
+MIN_MISSED_UPDATES_FOR_COLD_KEYS = 20
+# If only leaders serve, at most half of all reads are served by the client's own node.
+MIN_LOCAL_READ_SHARE = 0.6
+ACCUMULATING_UPDATES = frozenset({"append", "add"})  # These erase nothing.
+MILD_EFFECTS = frozenset({Effect.BAD_LINKS, Effect.BAD_REQUESTS, Effect.SLOWDOWN, Effect.CLOCK})
+
+
+class _Read(NamedTuple):
+    op: Op
+    tries: int = 0
+
+
+@dataclass
+class InspectedNode:
+    name: str
+    workers: range
+    is_serving: bool = False  # whether it has served its latest read itself
+    unsent: list[_Read] = field(default_factory=list)
+    open_reads: dict[int, _Read] = field(default_factory=dict)  # by worker
+    requested_ns: int = 0
+    requested_at_update: int = 0
+    # Since the last inspection:
+    missed_updates: int = 0
+    restarts: int = 0
+    has_shown_data: bool = False
+
+    def list_unread(self) -> list[Op]:
+        return [read.op for read in (*self.unsent, *self.open_reads.values())]
+
+
+class Inspector:
+    """Adds the reads of inspections to a load. `mix` has its generators, and is None in a replay."""
+
+    def __init__(self, log: RunLog, load: Load, mix: WorkloadMix | None) -> None:
+        plan, names = log.plan, log.plan.topology.client_nodes
+        self.nodes = {
+            name: InspectedNode(name, range(index, plan.concurrency, len(names)))
+            for index, name in enumerate(names[: plan.concurrency])
+        }
+        self._log = log
+        self._load = load
+        self._mix = mix
+        self._keys = ChangedKeys(plan.workloads, plan.seed)
+        self._max_reads = max(MIN_READS, round(MAX_LOAD_SECONDS * plan.rate)) if plan.rate else MAX_READS
+        # The update count at the start of each fault and its steps, by fault id and step number.
+        self._absent_since: dict[tuple[str, int | None], int] = {}
+        self._delayed: Invocation | None = None
+        self._delayed_until_ns = 0
+        self._served_reads = self._local_reads = 0
+
+    @property
+    def do_followers_serve(self) -> bool:
+        return self._local_reads >= MIN_LOCAL_READ_SHARE * self._served_reads
+
+    def record_fault_progress(self, progress: FaultProgress) -> None:
+        fault_id, evidence = progress.fault, progress.evidence
+        fault_type = FAULT_TYPES[self._log.fault_by_id(fault_id).family]
+        if progress.phase == FaultPhase.STEP and "step" in evidence and evidence["effect"] not in MILD_EFFECTS:
+            self._absent_since[fault_id, evidence["step"]] = self._keys.update_count
+            if fault_type.kills_nodes:  # Its steps say more precisely who was absent, and when.
+                self._absent_since.pop((fault_id, None), None)
+        elif progress.phase == FaultPhase.STEP and "undoes" in evidence:
+            self._record_recovery(progress, evidence["undoes"], evidence["nodes"])
+        elif progress.phase == FaultPhase.REQUESTED and fault_type is not COMPOUND and not _is_mild(fault_type):
+            self._absent_since[fault_id, None] = self._keys.update_count
+        elif progress.phase == FaultPhase.HEALED:
+            self._record_recovery(progress, None, affected_nodes(progress.resolved))
+
+    def _record_recovery(self, progress: FaultProgress, step: int | None, names: Sequence[str]) -> None:
+        if (since := self._absent_since.get((progress.fault, step))) is None:
+            return
+        missed_updates = self._keys.update_count - since
+        if self._mix and missed_updates >= MIN_MISSED_UPDATES_FOR_COLD_KEYS:
+            self._mix.retire_keys(self._keys.list_last_updates(since))
+        for name in names:
+            self.request_inspection(name, progress.at)
+            if node := self.nodes.get(name):
+                node.is_serving = False
+                node.missed_updates += missed_updates
+                node.restarts += progress.evidence.get("action") == "started"
+
+    def request_inspection(self, name: str, now_ns: int) -> None:
+        """A node without clients, such as a database behind an application, is read through another one."""
+        node = self.nodes.get(name) or next(iter(self.nodes.values()))
+        reads = self._keys.choose_reads(node.requested_at_update, self._max_reads)
+        node.unsent = [*map(_Read, reads), *(read for read in node.unsent if read.op not in reads)][:MAX_READS]
+        node.requested_ns, node.requested_at_update = now_ns, self._keys.update_count
+
+    def must_hold_faults(self, now_ns: int) -> bool:
+        if self._mix is None:
+            return False  # The times of the faults already include the delays.
+        earliest_ns = now_ns - MAX_FAULT_DELAY_NS * self._log.plan.time_scale
+        return any(
+            node.list_unread() and (node.is_serving or self.do_followers_serve) and node.requested_ns > earliest_ns
+            for node in self.nodes.values()
+        )
+
+    def next_invocation(self, now_ns: int, free: Sequence[int]) -> Invocation | None:
+        serving = [node for node in self.nodes.values() if node.is_serving]
+        if read := self._next_read(serving, free):
+            return read
+        if self._delayed is None or self._delayed.worker not in free:  # A read-only failover may have taken the worker.
+            self._delayed = self._load.next_invocation(now_ns, free)
+            self._delayed_until_ns = now_ns + MAX_UPDATE_DELAY_NS
+        if self._delayed and now_ns < self._delayed_until_ns and _would_erase_evidence(self._delayed.op, serving):
+            return None
+        invocation, self._delayed = self._delayed, None
+        return invocation
+
+    def _next_read(self, nodes: Sequence[InspectedNode], free: Sequence[int]) -> Invocation | None:
+        delayed, plan = self._delayed, self._log.plan
+        for node in nodes:
+            if not node.unsent or len(node.open_reads) >= MAX_OPEN_READS:
+                continue
+            for worker in free:
+                if worker in node.workers and not (delayed and delayed.worker == worker):
+                    urgent = (
+                        index for index, read in enumerate(node.unsent) if delayed and read.op.key == delayed.op.key
+                    )
+                    read = node.open_reads[worker] = node.unsent.pop(next(urgent, 0))
+                    return Invocation(read.op, worker, plan.operation_timeout_ms, plan.attempt_timeout_ms)
+        return None
+
+    def next_due_ns(self, free: Sequence[int]) -> int:
+        return self._delayed_until_ns if self._delayed else self._load.next_due_ns(free)
+
+    def observe(self, invoked: Op, completed: Op, completion: Completion) -> None:
+        """Passes the result on to the load, unless it is that of an inspection, which no generator expects."""
+        home = next(node for node in self.nodes.values() if completion.worker in node.workers)
+        if (read := home.open_reads.pop(completion.worker, None)) is None:
+            self._load.observe(completed)
+        if not WORKLOADS[invoked.workload].is_read(invoked.f, invoked.value):
+            if completed.type == "ok":
+                self._keys.record_update(invoked)
+            return
+        responder = _find_responder(completion) if completed.type == "ok" else None
+        server = None if responder is None else self.nodes.get(responder, home)
+        if server is None or invoked.f != "txn":  # A node may serve plain reads, and pass transactions on.
+            home.is_serving = False
+        if server:
+            server.is_serving = True
+        if read:
+            home.has_shown_data |= responder == home.name
+            self._finish_read(home, read)
+        elif server:
+            self._served_reads += 1
+            self._local_reads += server is home
+
+    def _finish_read(self, node: InspectedNode, read: _Read) -> None:
+        if not node.is_serving and read.tries + 1 < MAX_TRIES:
+            node.unsent.append(_Read(read.op, read.tries + 1))
+        elif not node.list_unread():
+            self._log.inspections += node.has_shown_data
+            node.missed_updates, node.restarts, node.has_shown_data = 0, 0, False
+
+
+def _is_mild(fault_type: FaultType) -> bool:
+    if fault_type.select_edges:
+        return not fault_type.stops_messages
+    return fault_type.hits_requests or fault_type.slows_nodes or fault_type.skews_clocks
+
+
+def _would_erase_evidence(op: Op, nodes: Sequence[InspectedNode]) -> bool:
+    if op.f in ACCUMULATING_UPDATES or WORKLOADS[op.workload].is_read(op.f, op.value):
+        return False
+    return any(read.key == op.key for node in nodes for read in node.list_unread())
+
+
+def _find_responder(completion: Completion) -> str:
+    """Returns "" if the node is unknown."""
+    responder = get_actual_responding_node(completion.attempts)
+    return get_node_recorded_in_history(completion.attempts[-1]) if responder is None else responder

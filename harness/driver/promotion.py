@@ -1,0 +1,62 @@
+"""Plans promotions: chaos lets a node lead if it redirects reads, and so cannot be inspected otherwise.
+
+A promotion is a compound fault between two episodes. It becomes part of the schedule, so replays repeat it. It costs
+an election, and chaos elects most nodes soon anyway. So it is only for nodes that have been through a lot.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.driver.inspection import InspectedNode, Inspector
+from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
+from splitbrain.harness.faults.compound.leader_election_scenarios import PROMOTION
+from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters
+from splitbrain.harness.util.units import SECOND
+
+MIN_MISSED_UPDATES = 100
+MISSED_UPDATES_PER_RESTART = 35  # what a restart counts as
+# These are multiplied by `time_scale`.
+MIN_INTERVAL_NS = 8 * SECOND
+DURATION_NS = 2 * SECOND
+
+
+def plan_promotion(log: RunLog, inspector: Inspector, now_ns: int) -> Fault | None:
+    """Returns a promotion that should start now, if there is one."""
+    if inspector.do_followers_serve or now_ns >= log.faults_end_ns:
+        return None
+    scale = log.plan.time_scale
+    starts_ns = [fault.at for fault in log.schedule if fault.kind == PROMOTION.name and isinstance(fault.at, int)]
+    if any(abs(now_ns - at_ns) < MIN_INTERVAL_NS * scale for at_ns in starts_ns):
+        return None
+    unread = [node for node in inspector.nodes.values() if node.unsent and not node.is_serving]
+    node = max(unread, key=_rate_risk, default=None)
+    if node is None or _rate_risk(node) < MIN_MISSED_UPDATES or not (model := _find_similar_fault(log, node.name)):
+        return None
+    model = copy_fault_without_parameters(model, VARIANT_PARAMETER)
+    order = tuple(dict.fromkeys((node.name, *model.parameters["order"])))
+    return replace(
+        model,
+        id=f"{PROMOTION.name}-{len(starts_ns) + 1}",
+        kind=PROMOTION.name,
+        parameters={**model.parameters, "order": order},
+        at=now_ns,
+        until=min(now_ns + round(DURATION_NS * scale), log.faults_end_ns),
+    )
+
+
+def _rate_risk(node: InspectedNode) -> int:
+    return node.missed_updates + MISSED_UPDATES_PER_RESTART * node.restarts
+
+
+def _find_similar_fault(log: RunLog, node: str) -> Fault | None:
+    """Returns a planned fault which shows that promoting the node is neither excluded, avoided nor impossible."""
+    for fault in log.schedule:
+        if FAULT_TYPES[fault.family] is COMPOUND and PROMOTION.fault_types <= COMPOUND_FAULTS[fault.kind].fault_types:
+            role = log.role_of_fault(fault)
+            if role.has_leader and node in role.nodes:
+                return fault
+    return None
