@@ -17,7 +17,7 @@ from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
     make_finding_for_corrupted_node,
 )
-from splitbrain.harness.analysis.logged_errors import find_error_of_unresponsive_node
+from splitbrain.harness.analysis.logged_errors import list_errors_of_unresponsive_nodes
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
 from splitbrain.harness.analysis.recovery import (
     ADVICE_RECOVERY_TIMEOUT,
@@ -30,6 +30,7 @@ from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
 from splitbrain.harness.diagnosis.error_signature import compute_error_signatures
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.nodes.error_lines import is_routine_warning
 from splitbrain.harness.nodes.log_scanner import ANSI_COLOUR_CODE
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
@@ -133,8 +134,8 @@ def _check_missing_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
         ]
     workloads = {workload for workload, _ in log.unresponsive_nodes} or log.plan.workloads
     is_proved = _had_fair_chance_to_recover(log) and has_read_succeeded(log, workloads)
-    if (culprit := find_error_of_unresponsive_node(log)) is not None:
-        return [_finding_with_logged_error(log, *culprit, is_proved=is_proved)]
+    if errors := list_errors_of_unresponsive_nodes(log):
+        return [_finding_with_logged_error(log, errors, is_proved=is_proved)]
     if is_proved:
         node = "" if log.unread_keys else min(unresponsive - exited_nodes - corrupted)
         return [Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", node=node, evidence=_describe_missing_reads(log))]
@@ -143,13 +144,17 @@ def _check_missing_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
     return []
 
 
-def _finding_with_logged_error(log: RunLog, node: str, error: str, *, is_proved: bool) -> Finding:
+def _finding_with_logged_error(log: RunLog, errors: list[tuple[str, str]], *, is_proved: bool) -> Finding:
     """Returns a finding for a node that is running but unresponsive, with the likely cause quoted from its log."""
-    evidence = f"{node} runs, but does not serve\nits first error: {ANSI_COLOUR_CODE.sub('', error)}"
+    node, error = min(errors, key=lambda each: is_routine_warning(each[1]))
+    label = "it has logged" if is_routine_warning(error) else "its first error"
+    evidence = f"{node} runs, but does not serve\n{label}: {ANSI_COLOUR_CODE.sub('', error)}"
     if not is_proved:
         return Finding(Outcome.INCONCLUSIVE, Check.UNRESPONSIVE_NODE, node=node, evidence=evidence)
     evidence += f"\n{_describe_missing_reads(log)}"
-    part, earlier = compute_error_signatures(error)
+    part = "" if is_routine_warning(error) else compute_error_signatures(error).current
+    first = compute_error_signatures(errors[0][1])  # Earlier releases named it after that, routine or not.
+    earlier = first.earlier if first.current == part else first.current
     return Finding(
         Outcome.VIOLATION, Check.LIVENESS, "reads", part, node=node, evidence=evidence, earlier_error=earlier
     )

@@ -59,20 +59,14 @@ def record_node_log_positions(
         )
 
 
-def find_error_of_unresponsive_node(log: RunLog) -> tuple[str, str] | None:
-    """Searches the logs of unresponsive nodes for an error that may explain why they do not respond.
-
-    Returns the first (node, error), or None. An error is skipped as harmless if a healthy node has logged it too.
-    """
+def list_errors_of_unresponsive_nodes(log: RunLog) -> list[tuple[str, str]]:
+    """Returns each (node, error) that may explain why a node does not respond: no healthy node has logged it too."""
     if log.node_logs is None:
-        return None
+        return []
     unresponsive, errors = {node for _, node in log.unresponsive_nodes}, log.node_logs.last_errors
     harmless = {error_signature(error) for node in errors.keys() - unresponsive for error in errors[node]}
-    for node in sorted(unresponsive & errors.keys()):
-        for error in errors[node]:
-            if error_signature(error) not in harmless:
-                return node, error
-    return None
+    nodes = sorted(unresponsive & errors.keys())
+    return [(node, error) for node in nodes for error in errors[node] if error_signature(error) not in harmless]
 
 
 def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> tuple[list[Finding], list[ExcusedCrash]]:

@@ -26,6 +26,8 @@ HANDLER_REPORT = re.compile(
 # example while a peer is down. So a match is taken as the reason for an exit only if it is near the end of the output.
 FATAL_LEVEL = re.compile(r"\b(fatal|panic|critical|assertion failed)\b", re.IGNORECASE)
 ERROR_LEVEL = re.compile(r"\berror\b|\[ERR\]|^[\w.]+(Error|Exception)\b", re.IGNORECASE)
+MILD_LEVEL = re.compile(r'\b(WARN|WARNING|WRN|INFO|INF|DEBUG|DBG)\b|\blevel"?[=:] ?"?(warn|info|debug)')
+ERROR_FIELD = re.compile(r'\berror=|"error":')
 JSON_STACK_TRACE = re.compile(r',\s*"stack(_?trace)?":\s*"(?:[^"\\]|\\.)*"')
 PYTHON_TRACEBACK_HEADING = "Traceback (most recent call last):"
 EXCEPTION_LINE = re.compile(r"(Caused by: )?[\w.$]+(Error|Exception)\b")
@@ -33,6 +35,12 @@ EXCEPTION_LINE = re.compile(r"(Caused by: )?[\w.$]+(Error|Exception)\b")
 
 def looks_like_error(line: str) -> bool:
     return any(pattern.search(line) for pattern in (CRASH_LINE, FATAL_LEVEL, ERROR_LEVEL))
+
+
+def is_routine_warning(line: str) -> bool:
+    """Returns whether a line below the error level speaks of an error only in a field, as structured logs often do."""
+    message = ERROR_FIELD.split(line)[0]
+    return bool(MILD_LEVEL.search(message)) and not looks_like_error(message)
 
 
 def find_first_error(lines: Sequence[str]) -> str | None:

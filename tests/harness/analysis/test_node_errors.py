@@ -347,3 +347,12 @@ def test_logged_io_errors_of_rust_do_not_hide_each_other(run):
 def test_error_signature_ignores_short_hexadecimal_number(epoch):
     signature = error_signature(f"The current epoch, {epoch}, cannot be older, a zxid says")
     assert signature == "The current epoch, #, cannot be older, a zxid says"
+
+
+@pytest.mark.parametrize("later, name", [("", ""), ("ERROR the log has a gap\n", "ERROR the log has a gap")])
+def test_routine_warning_does_not_name_a_node_that_does_not_serve(run, later, name):
+    run.log.unresponsive_nodes = [("register", "n2")]
+    run.write_output("n2", 2, f'[WARN] no previous entry: error="not found"\n{later}')
+    (finding,) = run.analyze_findings()
+    assert finding.part == name
+    assert "no previous entry" in finding.earlier_error
