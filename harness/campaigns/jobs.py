@@ -140,13 +140,16 @@ def run_test_for_campaign(
     argv: list[str] | None = None,
     known: Sequence[Failure] = (),
     expected: Sequence[str] = (),
+    *,
+    opens_night: bool = False,
 ) -> RunResult:
     """Executes one run of a campaign.
 
     The run records a command with which the user can repeat it. That command writes to the default results folder, so
     that a manual repeat does not mix with the campaign's own runs.
     """
-    return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan), known=known, expected=expected)
+    command = format_rerun_command_outside_campaign(plan)
+    return run_plan(plan, progress, argv, command, known=known, expected=expected, opens_night=opens_night)
 
 
 def run_test_for_build_comparison(
@@ -179,7 +182,8 @@ def run_job(job: Job, runner: PlanRunner | None = None) -> JobResult:
     if job.scenario:
         runner = partial(run_scenario_file, job.scenario)
     record = _run_plan_catching_errors(
-        job.plan, runner or partial(run_test_for_campaign, known=job.known, expected=job.expected)
+        job.plan,
+        runner or partial(run_test_for_campaign, known=job.known, expected=job.expected, opens_night=job.number == 0),
     )
     rows = [summarize_run_for_campaign(record)]
     variants = {}

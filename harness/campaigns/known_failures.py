@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterator, Sequence
 from enum import StrEnum
 from functools import cached_property
 from hashlib import blake2b
-from itertools import accumulate, chain, repeat
+from itertools import chain, repeat
 from pathlib import Path
 
 import msgspec
@@ -31,6 +31,7 @@ from splitbrain.harness.diagnosis.failure import (
     match_failure,
     needs_conditions,
 )
+from splitbrain.harness.diagnosis.signatures import is_cut_short, parse_signature
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.text import format_toml_value
@@ -141,12 +142,12 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
             return Match.DIFFERENT
         # Entries of earlier releases have no `evidence`, and no precautions in `also`.
         names = self.signatures if can_stem_from(self.signature, seen) or not self.evidence else self.own_signatures
-        names = self._omit_bare_signals(names, seen.signature)
+        names = {name for name in names if self._may_cover(name, seen.signature)}
         matches = {match_failure(Failure(signature, self.conditions), seen) for signature in names}
         return next((match for match in (Match.SAME, Match.OUTSIDE) if match in matches), Match.DIFFERENT)
 
     def is_about(self, signature: str) -> bool:
-        names = self._omit_bare_signals(self.own_signatures, signature)
+        names = (name for name in self.own_signatures if self._may_cover(name, signature))
         return any(match_failure(Failure(own), Failure(signature)) is Match.SAME for own in names)
 
     def allows_settings(self, fixed: tuple[str, ...]) -> bool:
@@ -154,11 +155,16 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
         unmet = {setting.partition("=")[0] for setting in self.conditions.find_unmet(ConditionSet(fixed)).settings}
         return unmet.isdisjoint(setting.partition("=")[0] for setting in fixed)
 
-    def _omit_bare_signals(self, names: set[str], seen: str) -> set[str]:
-        """`exit/signal 6` covers crashes with a message only in entries of earlier releases, which left it out."""
-        if not self.evidence or needs_conditions(seen):
-            return names
-        return {name for name in names if "/" not in name or not needs_conditions(name)}
+    def _may_cover(self, name: str, seen: str) -> bool:
+        """In an entry of an earlier release, a name covers all its further details, and nothing else.
+
+        In a new one, a detail that the marked runs lacked, such as a role or a crash's message, may mean another bug.
+        """
+        if not self.evidence:
+            return f"{seen}/".startswith(f"{name}/") or is_cut_short(name, seen)
+        if parse_signature(name).name == rules.STALE and self.status == TriageStatus.KNOWN:
+            return parse_signature(seen).plain.name == rules.STALE
+        return needs_conditions(seen) or "/" not in name or not needs_conditions(name)
 
     def _compute_checksum(self) -> str:
         return blake2b(msgspec.json.encode([self.signature, *self.conditions]), digest_size=4).hexdigest()
@@ -181,11 +187,10 @@ def find_deciding_entries(known: Sequence[KnownFailure], seen: Failure, build: s
     if planted := [entry for entry in known if entry.status == TriageStatus.KNOWN and build in entry.planted]:
         return planted
     covering = [entry for entry in known if entry.match(seen, build) is Match.SAME]
-    if any(entry.signature == seen.signature for entry in covering):
-        # Its own entry overrules one that does not spell it out, such as another role's, and the one for all losses.
-        is_loss = seen.signature.endswith(f"/{AFTER_CRASH}")
-        names = {seen.signature} if is_loss else set(accumulate(seen.signature.split("/"), "{}/{}".format))
-        covering = [entry for entry in covering if names & entry.signatures]
+    # Its own entry overrules wider ones. Among entries of earlier releases, that holds only for a loss after a crash.
+    can_overrule = seen.signature.endswith(f"/{AFTER_CRASH}") or any(entry.evidence for entry in covering)
+    if can_overrule and any(entry.signature == seen.signature for entry in covering):
+        covering = [entry for entry in covering if seen.signature in entry.signatures]
     return [entry for entry in covering if entry.status == TriageStatus.FIXED] or covering
 
 
@@ -240,7 +245,14 @@ def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:
     except OSError as error:
         raise UsageError(f"cannot read the list of known failures {path}: {error.strerror}") from error
     except (msgspec.DecodeError, RecursionError) as error:
-        raise UsageError(f"{path} is not a list of known failures: {error}") from error
+        problem = str(error).replace("Invalid enum value", 'the status must be "known" or "fixed", not')
+        problem = re.sub(r" - at `\$\.failure\[(\d+)\]\.?(.*)`", _describe_position, problem)
+        raise UsageError(f"{path} is not a list of known failures: {problem}") from error
+
+
+def _describe_position(match: re.Match[str]) -> str:
+    key = f"`{match[2]}` of " if match[2] else ""
+    return f" (in {key}entry {int(match[1]) + 1})"
 
 
 def write_known_failures(path: Path, failures: Sequence[KnownFailure | None]) -> None:

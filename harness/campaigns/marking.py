@@ -18,7 +18,7 @@ from splitbrain.harness.campaigns.known_failures import NO_EVIDENCE, KnownFailur
 from splitbrain.harness.campaigns.observations import TargetObservations, learn_from_nights
 from splitbrain.harness.campaigns.sightings import TargetSighting
 from splitbrain.harness.diagnosis.conditions import ConditionSet
-from splitbrain.harness.diagnosis.failure import Match, list_other_forms
+from splitbrain.harness.diagnosis.failure import Match, list_other_forms, needs_conditions
 
 
 class Marker:
@@ -131,6 +131,7 @@ def _make_entry(
         also=tuple(dict.fromkeys([*others, *forms])),
         planted=planted,
         status=status,
+        evidence=() if needs_conditions(signature) else ("needs no conditions: its message identifies it",),
         since=dt.datetime.now(dt.UTC).date(),
         note=next((old.note for old in withdrawn if old.note), ""),
         # The example command omits the path to `splitbrain`, which may differ on other users' machines.

@@ -248,8 +248,11 @@ def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary
             runs = f"{format_count(summary.runs_without_result, 'run')} of {summary.runs:,}"
             message += f", but {runs} gave no result: {summary.first_no_result_reason}"
         print_plain(message)
-    for group in groups:
-        console.print(f"{group.status:<6} [bold]{group.id}[/]  {escape(group.title)}")
+    for group, stored in zip(groups, summary.groups, strict=True):
+        # A failure is not back in runs from before its mark.
+        is_fixed_since = group.status == GroupStatus.BACK and stored.status != GroupStatus.BACK
+        status = TriageStatus.FIXED if is_fixed_since else group.status
+        console.print(f"{status:<6} [bold]{group.id}[/]  {escape(group.title)}")
         builds = ", ".join(f"{build} ({count})" for build, count in group.builds.items())
         frequency = f"{format_count(group.runs, 'run')}, {format_failure_rate(group.rate)}"
         print_plain(f"       {frequency}, of {builds}; there since {group.first_seen}")

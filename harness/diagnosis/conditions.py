@@ -6,13 +6,14 @@ a kill is one way to restart, and `put:if-value` is a `put`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
 from functools import lru_cache
 from typing import NamedTuple
 
 import msgspec
 
+from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
 from splitbrain.harness.util.text import join_with_and
 
 ANY_FAULT = "any"
@@ -57,7 +58,7 @@ class Condition(NamedTuple):
     def describe(self) -> str:
         if self.kind == ConditionKind.FAULT:
             return FAULT_PHRASES.get(self.name, f"{self.name} faults")
-        return f"{self.name} requests" if self.kind == ConditionKind.REQUEST else self.name
+        return describe_requests([self.name]) if self.kind == ConditionKind.REQUEST else self.name
 
 
 class ConditionSet(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -86,31 +87,32 @@ class ConditionSet(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def find_unmet(self, present: ConditionSet) -> ConditionSet:
         met = present.expand()
-        met_settings = _name_settings(set(self.settings) & set(present.settings))
+        met_settings = extract_option_names(set(self.settings) & set(present.settings))
         met |= ConditionSet(_select_settings(self.settings, met_settings)).expand()
         return ConditionSet.of(set(self) - met)
 
     def widen(self, other: ConditionSet) -> ConditionSet:
         """Returns the narrowest conditions that are met wherever these or the others are."""
-        shared_settings = _name_settings(self.settings) & _name_settings(other.settings)
+        shared_settings = extract_option_names(self.settings) & extract_option_names(other.settings)
         alternatives = ConditionSet(_select_settings((*self.settings, *other.settings), shared_settings))
         return ConditionSet.of((*alternatives, *sorted(self.expand() & other.expand())))
 
     def describe(self) -> str:
         """Returns a phrase such as "sync=no and a power cut"."""
-        names = sorted(_name_settings(self.settings))
+        names = sorted(extract_option_names(self.settings))
         settings = [" or ".join(_select_settings(self.settings, {name})) for name in names]
         others = [condition.describe() for condition in self if condition.kind != ConditionKind.SETTING]
         return join_with_and([*settings, *others]) if self else "no conditions"
 
 
+def describe_requests(kinds: Sequence[str]) -> str:
+    names = join_with_and(kinds)
+    return names if names.endswith("request") else f"{names} requests"
+
+
 @lru_cache(maxsize=4096)
 def _expand(conditions: ConditionSet) -> frozenset[Condition]:
     return frozenset(implied for condition in conditions for implied in condition.list_implied())
-
-
-def _name_settings(settings: Iterable[str]) -> set[str]:
-    return {setting.partition("=")[0] for setting in settings}
 
 
 def _select_settings(settings: Iterable[str], names: set[str]) -> tuple[str, ...]:

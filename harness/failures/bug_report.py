@@ -12,6 +12,7 @@ from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.config.load_variation import list_enabled_requests
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, Plan
+from splitbrain.harness.diagnosis.conditions import describe_requests
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.driver.scenario import Scenario
@@ -178,5 +179,5 @@ def _describe_setup(scenario: Scenario) -> str:
     if plan.varied_options:
         parts.append(f"with {join_with_and(plan.varied_options)}")
     if plan.omitted_requests:
-        parts.append(f"only {join_with_and(list_enabled_requests(plan))} requests")
+        parts.append(f"only {describe_requests(list_enabled_requests(plan))}")
     return ", ".join(parts)

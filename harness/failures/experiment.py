@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.declarations.varied_settings import format_setting_as_name_equals_value
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.conditions import ConditionSet, describe_requests
 from splitbrain.harness.diagnosis.evidence import has_failure
 from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.diagnosis.findings import find_primary_violation
@@ -288,7 +288,7 @@ class _Experimenter:
         if len(setup.omitted_requests) > MAX_NAMED_REQUESTS:
             parts.append(f"without {len(setup.omitted_requests)} kinds of request")
         elif setup.omitted_requests:
-            parts.append(f"without {join_with_and(setup.omitted_requests)} requests")
+            parts.append(f"without {describe_requests(setup.omitted_requests)}")
         return ", ".join(parts)
 
     def _count_trials(self) -> dict[str, Trial]:

@@ -76,6 +76,7 @@ def run_plan(
     earlier_results: Sequence[RunResult] = (),
     known: Sequence[Failure] = (),
     expected: Collection[str] = (),
+    opens_night: bool = False,
 ) -> RunResult:
     """Performs and analyzes one run, and stores everything in a new run folder.
 
@@ -84,7 +85,8 @@ def run_plan(
     If `use_search_memory` is true, `--faults chaos` on real nodes prefers the faults that earlier runs have tried
     least, mostly avoids the failures that are `known` or keep coming back, and records its own faults for later runs.
     If it is false, the faults depend only on the seed. `earlier_results` are those of the same series, and
-    `expected` has the signatures of the store's other earlier violations.
+    `expected` has the signatures of the store's other earlier violations. `opens_night` says that this is a campaign's
+    first run of its configuration.
 
     Raises:
         UsageError: The plan is invalid, or its build does not exist.
@@ -110,7 +112,9 @@ def run_plan(
     command = command or format_run_command(plan)
     if search_history and plan.varies_settings:
         drawn = plan.varied_options
-        plan, adapter = _avoid_earlier_failures(plan, adapter, search_history, known, requested)
+        plan = steer_plan(plan, search_history, known, adapter.capabilities.varied, opens_night=opens_night)
+        if plan.varied_options != drawn:
+            plan, adapter = _refit_to_steered_settings(requested, plan)
         command += "".join(f" --set {shlex.quote(option)}" for option in plan.varied_options if option not in drawn)
     if plan.vary_load:
         plan = plan_varied_load(plan, plan.vary_load)
@@ -129,13 +133,8 @@ def run_plan(
     )
 
 
-def _avoid_earlier_failures(
-    plan: Plan, adapter: PreparedAdapter, search_history: SearchHistory, known: Sequence[Failure], requested: Plan
-) -> tuple[Plan, PreparedAdapter]:
-    steered = steer_plan(plan, search_history, known, adapter.capabilities.varied)
-    if steered.varied_options == plan.varied_options:
-        return steered, adapter
-    # What the store supports may depend on its settings.
+def _refit_to_steered_settings(requested: Plan, steered: Plan) -> tuple[Plan, PreparedAdapter]:
+    """What the store supports may depend on its settings."""
     plan = msgspec.structs.replace(requested, varied_options=steered.varied_options)
     adapter = prepare_plan_adapter(plan, default_simulator_parameters(plan), SilentProgress())
     adapter = probe_server(plan, adapter, SilentProgress())

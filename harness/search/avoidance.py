@@ -55,16 +55,20 @@ class _Target(NamedTuple):
     cycle: str = ""
 
 
-def steer_plan(plan: Plan, history: SearchHistory, known: Sequence[Failure], varied: VariedSettings) -> Plan:
+def steer_plan(
+    plan: Plan, history: SearchHistory, known: Sequence[Failure], varied: VariedSettings, *, opens_night: bool = False
+) -> Plan:
     """Returns the plan with what this run avoids and keeps. Whatever the user has fixed by options stays."""
     targets: dict[Condition, str] = {}
     for target in _list_targets(history, known, partial(_can_avoid, plan, varied), plan.seed):
         targets[target.condition] = min(target.cycle, targets.get(target.condition, target.cycle))
+    # Otherwise a short night could pass, merely because all its runs avoid a failure that nobody has marked.
+    keeps_all = opens_night and _has_unmarked_failure(history, known)
     kept = []
     for condition, cycle in targets.items():
         block, position = divmod(plan.seed, CYCLE_RUNS)
         is_its_turn = position == Random(f"avoidance/{cycle}/{block}").randrange(CYCLE_RUNS)  # noqa: S311
-        if is_its_turn or _is_overdue(history, condition) or not _can_avoid(plan, varied, condition):
+        if keeps_all or is_its_turn or _is_overdue(history, condition) or not _can_avoid(plan, varied, condition):
             kept.append(condition)
         else:
             plan = replace(plan, avoided=(*plan.avoided, (condition.kind.value, condition.name)))
@@ -84,9 +88,18 @@ def list_avoided(plan: Plan) -> list[Condition]:
     return [Condition(ConditionKind(kind), name) for kind, name in plan.avoided]
 
 
+def _list_recent_runs(history: SearchHistory) -> list[Observation]:
+    return [each for each in history.observations if not each.experiment][-RECENT_RUNS:]
+
+
+def _has_unmarked_failure(history: SearchHistory, known: Sequence[Failure]) -> bool:
+    failures = (each.failure for run in _list_recent_runs(history) for each in run.sightings if not each.is_symptom)
+    return any(all(match_failure(mark, seen) is not Match.SAME for mark in known) for seen in failures)
+
+
 def _is_overdue(history: SearchHistory, condition: Condition) -> bool:
     """A campaign may run the same few seeds every night, and none of them may have the condition's turn."""
-    latest = [each.conditions for each in history.observations if not each.experiment][-MAX_GAP_RUNS:]
+    latest = [each.conditions for each in _list_recent_runs(history)[-MAX_GAP_RUNS:]]
     return len(latest) == MAX_GAP_RUNS and not any(condition in each.expand() for each in latest)
 
 
@@ -96,7 +109,7 @@ def _list_targets(
     """A mark comes first: if a second bug refutes its conditions, the following nights must go on showing that."""
     marks = {mark: _select_narrowest(filter(can_avoid, mark.conditions)) for mark in known}
     learned_targets = []
-    recent = [each for each in history.observations if not each.experiment][-RECENT_RUNS:]
+    recent = _list_recent_runs(history)
     for learned in learn_failures(history.observations):
         own_marks = [
             mark

@@ -65,7 +65,12 @@ def test_rewritten_entry_keeps_its_comments(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     "line, message",
-    [('settings = ["sync"]', "NAME=VALUE"), ('faults = "power"', "Expected `array`"), ("fault = []", "unknown field")],
+    [
+        ('settings = ["sync"]', "NAME=VALUE"),
+        ('faults = "power"', "Expected `array`"),
+        ("fault = []", "unknown field"),
+        ('status = "fixd"', "or .fixed., not 'fixd' .in `status` of entry 1"),
+    ],
 )
 def test_malformed_conditions_are_rejected(tmp_path: Path, line: str, message: str) -> None:
     (tmp_path / "known.toml").write_text(f'[[failure]]\nsignature = "a"\n{line}\n')

@@ -237,7 +237,7 @@ def test_runs_get_the_known_failures_of_their_store(tmp_path, monkeypatch):
     )
     received = []
 
-    def run_plan(plan, progress, argv, _command, known, expected):
+    def run_plan(plan, progress, argv, _command, known, expected, opens_night):
         received.extend(known)
         return FakeRunner()(plan, progress, argv)
 
@@ -258,11 +258,45 @@ def test_new_mark_of_a_bare_signal_does_not_cover_a_crash_with_a_message():
 def test_runs_expect_the_earlier_violations_of_their_campaign(tmp_path, monkeypatch):
     received = []
 
-    def run_plan(plan, progress, argv, _command, known, expected):
+    def run_plan(plan, progress, argv, _command, known, expected, opens_night):
         received.append(expected)
+        assert opens_night == (plan.seed == 1)
         observation = Observation(str(plan.seed), ConditionSet(), (Sighting(Failure(LOST)),))
         return replace(FakeRunner(lambda _: LOSS)(plan, progress, argv), observation=observation)
 
     monkeypatch.setattr(jobs, "run_plan", run_plan)
     run_fake_campaign(tmp_path, None, Campaign("x", (Matrix(seeds="1..3"),)))
     assert (received[0], received[-1]) == ((), (LOST,))
+
+
+@pytest.mark.parametrize(
+    "marked, seen, by_old_entry, by_new_mark",
+    [
+        ("stale-read/follower", "stale-read/deposed-leader", "new", "known"),
+        ("log/the log is torn", "exit/signal 6/the log is torn", "new", "known"),
+        ("stale-read", "stale-read/leader", "known", "new"),
+        ("stale-read", "stale-read/restarted", "known", "known"),
+    ],
+)
+def test_old_entry_covers_just_what_it_did(marked, seen, by_old_entry, by_new_mark):
+    for known, expected in (([KnownFailure(marked)], by_old_entry), (mark([], see(marked)), by_new_mark)):
+        assert see(seen).judge(known) == expected
+        mark(known, see(seen))
+
+
+def test_one_role_can_be_marked_as_known_beside_a_fixed_entry_for_all():
+    fixed, follower = KnownFailure("stale-read", status=FIXED), see("stale-read/follower")
+    assert see("stale-read/leader").judge(mark([fixed], follower)) == "back"
+    assert follower.judge([fixed, KnownFailure("stale-read/follower")]) == "back"
+
+
+def test_failure_is_back_only_in_a_night_after_its_mark(tmp_path, capsys):
+    for expected in ("fixed", "back"):
+        run_night(tmp_path, POWER_LOSS)
+        triage(tmp_path, fixed="all")
+        assert capsys.readouterr().out.startswith(expected)
+
+
+def test_kind_that_is_called_a_request_is_not_called_so_twice():
+    known = [KnownFailure(LOST, requests=("progress-request",))]
+    assert see().describe_difference(known).startswith("known only with progress-request;")

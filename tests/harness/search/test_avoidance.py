@@ -147,3 +147,11 @@ def test_a_failure_that_follows_faults_of_several_types_costs_no_requests():
     assert not list_avoided_after(
         [Sighting(Failure(LOSS, replace(each, requests=PLAN.adapter_requests)), each) for each in faults]
     )
+
+
+def test_the_first_run_of_a_night_avoids_a_failure_only_if_it_is_marked():
+    bugs = [Failure(LOSS, POWER)]
+    history = search(bugs, range(9))
+    for known, expected in (((), 0), (bugs, 2)):
+        plans = [steer_plan(replace(PLAN, seed=seed), history, known, {}, opens_night=True) for seed in range(3)]
+        assert sum(bool(plan.avoided) for plan in plans) == expected
