@@ -18,7 +18,7 @@ from splitbrain.harness.cluster import REAL_TIME, Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.clock_faults import measure_seconds_since_clock_fault
-from splitbrain.harness.driver.loop import _create_generated_load
+from splitbrain.harness.driver.loop import _create_generated_load, _create_mix
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
@@ -141,7 +141,8 @@ def test_stale_reads_cannot_test_timers() -> None:
 @pytest.mark.parametrize("others, rate", [((), 30), (("read-write",), 50), (("read-write",), 100)])
 def test_timers_count_towards_the_rate(workload: str, others: tuple[str, ...], rate: int) -> None:
     plan = Plan(workloads=(workload, *others), rate=rate)
-    load = _create_generated_load(plan, REAL_TIME, TimeoutSampler(1, 1000, 500), GENERATOR_VERSION, plan.faults_end_ns)
+    mix, timeouts = _create_mix(plan, others, GENERATOR_VERSION), TimeoutSampler(1, 1000, 500)
+    load = _create_generated_load(plan, mix, REAL_TIME, timeouts, GENERATOR_VERSION, plan.faults_end_ns)
     count = 0
     for now in range(0, 60 * SECOND, 10 * MILLISECOND):
         while invocation := load.next_invocation(now, range(plan.concurrency)):
