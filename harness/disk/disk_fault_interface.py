@@ -56,6 +56,7 @@ class PowerCutLosses(msgspec.Struct, frozen=True, omit_defaults=True):
     mixed_paths: list[str] = []
     outside_paths: list[str] = []  # files that the node synced outside its data folder
     safeguards: dict[str, Ext4Safeguard] = {}  # by damaged path
+    torn_paths: list[str] = []  # files that kept only a part of what was appended
 
 
 class DiskObservations(msgspec.Struct):
@@ -181,13 +182,14 @@ class Disks(Protocol):
         ...
 
     def cut_power(
-        self, node: str, seed: int, *, strict_names: bool = False, zero_tails: bool = False
+        self, node: str, seed: int, *, strict_names: bool = False, zero_tails: bool = False, torn_bytes: int = 0
     ) -> dict[str, Any]:
         """Simulates a power cut by discarding the unsynced data of a node that has exited.
 
         Returns a summary of the lost data: a `PowerCutLosses` as a dict. If `seed` is 0, all unsynced changes are lost.
         Any other seed keeps a random part of them. With `strict_names`, a file's creation, rename or removal is durable
         only after a sync of its directory. With `zero_tails`, a lost append may leave zeros at the end of its file.
+        With `torn_bytes`, an append to synced data keeps that many bytes, but never all.
         """
         ...
 

@@ -375,7 +375,9 @@ class DurableState:
             for inode in removed - self._strict_names.durable_inodes:
                 self._files.pop(inode).close()
 
-    def cut_power(self, rng: Random | None, *, strict_names: bool = False, zero_tails: bool = False) -> PowerCutLosses:
+    def cut_power(
+        self, rng: Random | None, *, strict_names: bool = False, zero_tails: bool = False, torn_bytes: int = 0
+    ) -> PowerCutLosses:
         """Rolls the data folder back as a power cut would. No process may use the folder in the meantime.
 
         `rng` chooses which unsynced changes survive. If it is None, all unsynced changes are lost.
@@ -387,7 +389,7 @@ class DurableState:
         tree = self._choose_strict_names(rng) if strict_names else self._journaled_tree()
         surviving_inodes = {entry.inode for entry in tree.values()}
         lost_blocks_by_inode = {
-            inode: file.apply_power_cut_to_copy(rng, zero_tails=zero_tails)
+            inode: file.apply_power_cut_to_copy(rng, zero_tails=zero_tails, torn_bytes=torn_bytes)
             for inode, file in self._files.items()
             if inode in surviving_inodes
         }
@@ -421,6 +423,7 @@ class DurableState:
             or any(os.fstat(file.fd).st_ctime_ns >= self._prepared_at_ns for file in synchronous_files.values()),
             mixed_paths=_format_first_paths(path for path, file in synchronous_files.items() if file.has_plain_writer),
             outside_paths=_format_first_paths(self._outside_paths.values()),
+            torn_paths=_format_first_paths(path for path, file in files.items() if file.is_torn),
             safeguards=dict(safeguards[:MAX_LOST_PATHS]),
         )
         attributes = self._read_surviving_attributes(tree, current_names)

@@ -71,6 +71,7 @@ class DurableFile:
         self.has_plain_writer = False  # Besides, it was opened for writing without O_DSYNC.
         self.is_preallocated = False
         self.is_being_linked = False
+        self.is_torn = False  # A power cut has kept only a part of what was appended.
         self.uses_direct_io = False
         self.replaces_old_content = False  # It was emptied and closed, or renamed over a file, since its last sync.
         # The byte range of each thread's synchronous write that may still be running.
@@ -240,7 +241,7 @@ class DurableFile:
             return Ext4Safeguard.SINGLE_BLOCK
         return None
 
-    def apply_power_cut_to_copy(self, rng: Random | None, *, zero_tails: bool) -> int:
+    def apply_power_cut_to_copy(self, rng: Random | None, *, zero_tails: bool, torn_bytes: int = 0) -> int:
         """Simulates a power cut on the file's backup, and returns the number of blocks that were lost.
 
         Afterwards, the backup holds the data that survives. That always includes synced data and synchronous writes. If
@@ -262,7 +263,7 @@ class DurableFile:
                 return max(1, lost_blocks) + self._copy_surviving_overwrites(copy_fd, common_size, rng)
             lost_blocks = self._copy_surviving_overwrites(copy_fd, min(synced_size, current_size), rng)
             if current_size > synced_size:
-                lost_blocks += self._copy_surviving_appends(copy_fd, synced_size, current_size, rng)
+                lost_blocks += self._copy_surviving_appends(copy_fd, synced_size, current_size, rng, torn_bytes)
                 if zero_tails and not _does_change_survive(rng):
                     # ext4 journals the new size ahead of the data, as far as the file's last block reaches.
                     size = os.fstat(copy_fd).st_size
@@ -291,12 +292,17 @@ class DurableFile:
                 lost_blocks += 1
         return lost_blocks
 
-    def _copy_surviving_appends(self, copy_fd: int, synced_size: int, current_size: int, rng: Random | None) -> int:
+    def _copy_surviving_appends(
+        self, copy_fd: int, synced_size: int, current_size: int, rng: Random | None, torn_bytes: int
+    ) -> int:
         """Simulates a power cut for the data appended since the last sync: only a random prefix of that data survives.
 
         Returns the number of lost blocks.
         """
         surviving_size = rng.randint(synced_size, current_size) if rng and _does_change_survive(rng) else synced_size
+        if torn_bytes and synced_size:
+            surviving_size = min(synced_size + torn_bytes, current_size - 1)
+        self.is_torn = synced_size < surviving_size < current_size
         os.ftruncate(copy_fd, surviving_size)
         copy_byte_range(self.fd, copy_fd, synced_size, surviving_size)
         return sum(1 for _ in iter_data_block_offsets(self.fd, surviving_size, current_size))

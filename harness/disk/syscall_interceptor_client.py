@@ -203,10 +203,10 @@ class DiskDaemonClient:
         self._call_daemon(node, "cancel_power_cut")
 
     def cut_power(
-        self, node: str, seed: int, *, strict_names: bool = False, zero_tails: bool = False
+        self, node: str, seed: int, *, strict_names: bool = False, zero_tails: bool = False, torn_bytes: int = 0
     ) -> dict[str, Any]:
         losses: dict[str, Any] = self._call_daemon(
-            node, "cut_power", seed, strict_names, zero_tails, extra_seconds=DATA_COPY_TIMEOUT_SECONDS
+            node, "cut_power", seed, strict_names, zero_tails, torn_bytes, extra_seconds=DATA_COPY_TIMEOUT_SECONDS
         )
         self._power_cuts.append((node, msgspec.convert(losses, PowerCutLosses)))
         return losses

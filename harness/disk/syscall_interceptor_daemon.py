@@ -274,7 +274,7 @@ class NodeDisk:
     def cancel_power_cut(self) -> None:
         self._durable_state.cancel_power_cut()
 
-    def cut_power(self, seed: int, strict_names: bool, zero_tails: bool) -> PowerCutLosses:  # noqa: FBT001 - RPC calls have no keywords.
+    def cut_power(self, seed: int, strict_names: bool, zero_tails: bool, torn_bytes: int = 0) -> PowerCutLosses:  # noqa: FBT001 - RPC calls have no keywords.
         """Discards the unsynced data. All data that survives counts as synced from now on."""
         if self._tracking_error is not None:
             raise ValueError(self._tracking_error)
@@ -282,7 +282,9 @@ class NodeDisk:
             raise ValueError("it is not known what was synced")
         rng = Random(seed) if seed else None  # noqa: S311 - The random numbers are not used for security.
         self._changes.record_created_files(self._durable_state)
-        losses = self._durable_state.cut_power(rng, strict_names=strict_names, zero_tails=zero_tails)
+        losses = self._durable_state.cut_power(
+            rng, strict_names=strict_names, zero_tails=zero_tails, torn_bytes=torn_bytes
+        )
         self._durable_state = DurableState(self._data_folder)
         self._durable_state.start_tracking()
         return losses

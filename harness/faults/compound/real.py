@@ -22,6 +22,7 @@ from splitbrain.harness.faults.process.kill import await_exit_of_killed_nodes, k
 from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.faults.storage.data_loss_limit import ONLY_ONE_DAMAGED_NODE
 from splitbrain.harness.faults.storage.power import mark_all_data_durable
+from splitbrain.harness.faults.storage.records import PowerCutParameters
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.faketime import CLOCK_MONOTONIC, CLOCK_REALTIME, ProcessClocks
@@ -136,10 +137,13 @@ class RealControls:
 
     def cut_power(self, nodes: Sequence[str]) -> Injection:
         killed = self._kill_and_await_exit(nodes, Effect.POWER_CUT)
+        torn_bytes = PowerCutParameters.from_fault(self.lifecycle.fault).torn_bytes
 
         def drop_unsynced_data_and_start(node: ClusterNode) -> None:
             try:
-                if losses := node.call_while_down(partial(self.ctx.disks.cut_power, node.name, 0)):
+                if losses := node.call_while_down(
+                    partial(self.ctx.disks.cut_power, node.name, 0, torn_bytes=torn_bytes)
+                ):
                     self.lifecycle.report_phase(FaultPhase.STEP, lost={node.name: losses})
             finally:
                 node.start()

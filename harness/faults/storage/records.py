@@ -26,10 +26,11 @@ def parse_losses(stored: Mapping[str, Any]) -> PowerCutLosses:
 
 @make_struct_decoding_thread_safe
 class PowerCutParameters(msgspec.Struct, frozen=True):
-    """The parameters of a `power` fault, or of a `crash` that cuts the power."""
+    """The parameters of a `power` fault, or of another fault that cuts the power."""
 
     # This seed decides which unsynced writes survive, whole or torn. With 0, none does.
     survival_seed: int = msgspec.field(default=0, name="survives")
+    torn_bytes: int = 0  # for compound faults: how much of a lost append is left
 
     @classmethod
     def from_fault(cls, fault: Fault) -> PowerCutParameters:
