@@ -38,6 +38,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "budget",
             "explain.text_formatting",
             "history",
+            "leases.requests",
             "leases.tolerances",
             "models.base",
             "models.work_queues",

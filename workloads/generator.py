@@ -11,10 +11,11 @@ from typing import Any, Protocol
 
 import msgspec
 
-GENERATOR_VERSION = 3
+GENERATOR_VERSION = 4
 """The version of the built-in generators. A scenario records it, so that its seed always gives the same requests.
 
-Version 2 added compare-and-sets on missing keys, and version 3 the folder rounds of `ordered`.
+Version 2 added compare-and-sets on missing keys, version 3 the folder rounds of `ordered`, and version 4 further
+requests on keys with a timer.
 """
 ASKED_BY_ANYBODY = -1
 """The `process` of an operation that any client may invoke."""

@@ -13,6 +13,7 @@ from ..history import FAIL, OK, Op, freeze
 from ..models.base import format_frozen_value
 from ..occurrence import Occurrence, add_loss_windows, measure_window, sample_evenly
 from ..verdict import INVALID, Verdict
+from .requests import ADD, CREATE, DELETE, EXISTS, QUERIES, REPLACE, SCAN, WRITES, get_found_value, is_read
 from .timers import get_ttl_seconds
 
 ALGORITHM = "timers"
@@ -27,20 +28,29 @@ _HEADLINES = {
     EXPIRED_EARLY: "Gone early: {node} did not find {key} before its time was up",
     PERMANENT_KEY_GONE: "Key gone: {node} did not find {key}, which had no lease and no time to live",
     SURVIVED_REVOCATION: "Revocation ignored: {node} returned {key} after its lease was revoked",
-    CAME_BACK: "Key came back: {node} returned a value of {key} that was already gone",
+    CAME_BACK: "Key came back: {node} found {key} again after it was gone",
     NEVER_EXPIRED: "Not expired: {node} still returned {key} long after its time was up",
-    rules.STALE_OR_LOST: "Old value: {node} returned a value of {key} that had been overwritten",
+    rules.STALE_OR_LOST: "Old value: {node} returned a value of {key} that had been overwritten or deleted",
     rules.REFUSED: "Failed update took effect: {node} returned a value of {key} whose write had failed",
     rules.INVENTED: "Value from nowhere: {node} returned a value of {key} that nobody had written",
     rules.NO_ORDER: "Contradiction: {node} gave a response for {key} that fits no order of the earlier operations",
 }
+_REQUEST_NAMES = {
+    EXISTS: "An existence check",
+    SCAN: "A listing",
+    ADD: "An addition of 1",
+    DELETE: "A delete",
+    "persist": "The removal of the time to live",
+}
+_CONDITIONS = {CREATE: ", if the key is missing,", REPLACE: ", if the key exists,"}
 
 
 class LeaseAnomaly(NamedTuple):
     rule: str
     read: Op
     evidence: Sequence[Op] = ()
-    loss_start_ns: int | None = None  # Losing updates between this time and the read would explain it.
+    start_ns: int | None = None  # It arose between this time and the read.
+    may_be_loss: bool = False  # Losing updates in that time would explain it.
 
     @property
     def core(self) -> list[Op]:
@@ -65,7 +75,7 @@ def add_anomalies(verdict: Verdict, anomalies: Sequence[LeaseAnomaly]) -> None:
 
 
 def _describe_occurrence(anomaly: LeaseAnomaly) -> Occurrence:
-    rule, read, _, loss_start_ns = anomaly
+    rule, read, _, start_ns, may_be_loss = anomaly
     key = "nil" if read.key is None else str(read.key)
     explanation = " ".join(map(_describe_operation, anomaly.core))
     if rule == NEVER_EXPIRED:
@@ -79,8 +89,8 @@ def _describe_occurrence(anomaly: LeaseAnomaly) -> Occurrence:
         node=read.node,
         time=read.return_time,
         proof=[op.invoke_index for op in anomaly.core],
-        window=measure_window(anomaly.core) if rule in rules.GENERAL else (loss_start_ns, read.return_time),
-        may_be_loss=loss_start_ns is not None,
+        window=measure_window(anomaly.core) if rule in rules.GENERAL else (start_ns, read.return_time),
+        may_be_loss=may_be_loss,
     )
 
 
@@ -89,6 +99,15 @@ def _describe_operation(op: Op) -> str:
     if op.f == "read":
         found = "nothing" if op.result is None else format_frozen_value(freeze(op.result))
         return f"A read that ended {format_completion_time(op)} found {found} at {node}."
+    if is_read(op):
+        found = "did not find the key" if get_found_value(op) is None else "found the key"
+        if op.f in QUERIES:
+            return f"{_describe_request(op)} that ended {format_completion_time(op)} {found} at {node}."
+        if op.f in WRITES:
+            found += ", so it wrote" if op.result else ", so it refused"
+        elif op.f == ADD:
+            found += f", and returned {op.result}"
+        return f"{_describe_request(op)} was sent {format_invocation_time(op)}, and {node} {found}."
     outcome = {OK: f"{node} acknowledged it", FAIL: "it failed"}.get(op.type, "its outcome is unknown")
     if op.f == "renew" and op.type == OK:
         outcome = f"{node} granted {op.result:g} s" if op.result else f"{node} did not find the lease"
@@ -105,9 +124,9 @@ def _describe_request(op: Op) -> str:
             return f"The revocation of {op.key}"
         case "expire":
             return f"A new time to live of {op.value:g} s"
-        case "persist":
-            return "The removal of the time to live"
-    write = f"The write of {format_frozen_value(freeze(op.value['value']))}"
+    if op.f not in WRITES:
+        return _REQUEST_NAMES[op.f]
+    timer = f"for {op.value['ttl']:g} s" if op.value.get("ttl") else "without a timer"
     if op.value.get("lease") is not None:
-        return f"{write} with the lease {op.value['lease']}"
-    return f"{write} for {op.value['ttl']:g} s" if op.value.get("ttl") else f"{write} without a timer"
+        timer = f"with the lease {op.value['lease']}"
+    return f"The write of {format_frozen_value(freeze(op.value['value']))} {timer}{_CONDITIONS.get(op.f, '')}"

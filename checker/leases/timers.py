@@ -13,6 +13,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from ..history import FAIL, OK, HistoryError, Op
+from .requests import ADD, TTL_CHANGES, WRITES
 from .tolerances import MAX_DRIFT, ROUNDING_SECONDS
 
 SECOND = 1_000_000_000
@@ -30,14 +31,14 @@ def get_answered_ns(op: Op) -> int:
 
 def get_ttl_seconds(op: Op) -> float:
     """Returns the time to live that a request sets, which is infinite if it sets none."""
-    if op.f == "write":
+    if op.f in WRITES:
         return op.value.get("ttl") or math.inf
-    if op.f in {"expire", "persist"}:
+    if op.f in TTL_CHANGES or op.f == ADD:
         return op.value or math.inf
     return float(op.result or op.value or 0)
 
 
-def compute_promise_end_ns(sent_ns: int, ttl_seconds: float) -> float:
+def compute_promise_end_ns(sent_ns: float, ttl_seconds: float) -> float:
     return sent_ns + (ttl_seconds * (1 - MAX_DRIFT) - ROUNDING_SECONDS) * SECOND
 
 
@@ -79,9 +80,12 @@ class LeaseLog:
         self._confirmed = RunningMaximum((op.returned or 0, op.invoked, op) for op in confirmed)
         self._shortest_ttl_seconds = min(map(get_ttl_seconds, confirmed), default=0.0)
 
+    def may_be_revoked(self, read: Op) -> bool:
+        return any(op.invoked < (read.returned or 0) for op in self._revocations)
+
     def find_promise(self, read: Op) -> Promise | None:
         source = self._confirmed.find_before(read.invoked)
-        if source is None or any(op.invoked < (read.returned or 0) for op in self._revocations):
+        if source is None or self.may_be_revoked(read):
             return None
         return Promise(compute_promise_end_ns(get_sent_ns(source), self._shortest_ttl_seconds), source)
 

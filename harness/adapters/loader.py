@@ -69,6 +69,15 @@ LOAD_TIMEOUT_SECONDS = 20.0
 # The timeout for an adapter's `prepare` method. It is long because that method may compile the store.
 PREPARE_TIMEOUT_SECONDS = 600.0
 EXIT_USAGE_ERROR = 2
+# The methods that shipped adapters got after the write whose keys they use.
+METHODS_BY_WRITE = {
+    "write": ("delete",),
+    "lease_put": ("lease_put_if_absent", "lease_key_exists", "lease_scan"),
+    "expiry_put": (
+        *("expiry_put_if_absent", "expiry_put_if_exists", "expiry_increment"),
+        *("expiry_delete", "expiry_key_exists", "expiry_scan"),
+    ),
+}
 # If an adapter lacks the set operations `add` and `members`, its list operations are used in their place.
 FALLBACK_METHODS = {"add": "append", "members": "elements"}
 
@@ -393,16 +402,14 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
         # automatically gets the alias `leads`, and is found under that name.
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
-    if _has_outdated_delete(adapter_class):
-        methods.remove("delete")
-    return methods
+    return methods.difference(_list_outdated_methods(adapter_class, methods))
 
 
-def _has_outdated_delete(adapter_class: type[System]) -> bool:
-    """Returns whether a user's adapter overrides `write`, but inherits `delete` from one of Splitbrain's own adapters.
+def _list_outdated_methods(adapter_class: type[System], methods: set[str]) -> list[str]:
+    """Returns the methods that a user's adapter inherits from a shipped one, although it overrides their write.
 
-    The harness must not use the inherited `delete` then. The new `write` may store keys in a different place, where the
-    inherited `delete` would not find them.
+    The harness must not use them. A new `write` may store keys in a different place, where the inherited `delete` would
+    not find them.
     """
 
     def is_shipped(method: str) -> bool:
@@ -410,8 +417,8 @@ def _has_outdated_delete(adapter_class: type[System]) -> bool:
         is_shared = owner.__module__.startswith(CLIENTS_PACKAGE)
         return is_shared or Path(inspect.getfile(owner)).resolve().parent in SHIPPED_FOLDERS
 
-    has_both_methods = hasattr(adapter_class, "delete") and hasattr(adapter_class, "write")
-    return has_both_methods and is_shipped("delete") and not is_shipped("write")
+    overridden = [write for write in METHODS_BY_WRITE if write in methods and not is_shipped(write)]
+    return [name for write in overridden for name in METHODS_BY_WRITE[write] if name in methods and is_shipped(name)]
 
 
 class _OptionalDeclarations(TypedDict):

@@ -13,7 +13,10 @@ OPERATIONS_WITHOUT_CERTAIN_CHANGE = frozenset(
     | {"ordered-delete", "ordered-delete-range", "ordered-transaction", "ordered-compact"}
 )
 # The updates that may find nothing to do, such as a dequeue from an empty queue. They then return None or False.
-CONDITIONAL_UPDATES = frozenset({"dequeue", "pop", "receive", "insert", "remove", "ordered-put"})
+CONDITIONAL_UPDATES = frozenset(
+    {"dequeue", "pop", "receive", "insert", "remove", "ordered-put"}
+    | {"lease-put-if-absent", "expiry-put-if-absent", "expiry-put-if-exists", "expiry-delete", "expiry-renew"}
+)
 
 
 def is_update(request: OperationRequest) -> bool:

@@ -45,6 +45,8 @@ from splitbrain.harness.adapters.protocols.administration import (
 from splitbrain.harness.adapters.protocols.leases import (
     SupportsExpiry,
     SupportsExpiryRenewal,
+    SupportsExpiryRequests,
+    SupportsLeaseRequests,
     SupportsLeaseRevocation,
     SupportsLeases,
 )
@@ -127,12 +129,14 @@ __all__ = [
     "SupportsEcho",
     "SupportsExpiry",
     "SupportsExpiryRenewal",
+    "SupportsExpiryRequests",
     "SupportsFailpoints",
     "SupportsFencedLock",
     "SupportsJoin",
     "SupportsKill",
     "SupportsLeader",
     "SupportsLeadershipTransfer",
+    "SupportsLeaseRequests",
     "SupportsLeaseRevocation",
     "SupportsLeases",
     "SupportsList",

@@ -27,7 +27,18 @@ def make_history(events: Events) -> History:
 LEASED = call("grant", 0, 10, 10) + call("write", 1, {"value": 7, "lease": "a"})
 TIMED = call("write", 0, {"value": 7, "ttl": 10})
 RACE = call("write", 0, {"value": 7}, end=2) + call("write", 1, {"value": 8, "ttl": 2}, end=2)
+LOCK = {"value": 8, "ttl": 10}
 CASES = {
+    "lock taken early": (TIMED + call("write:if-absent", 5, LOCK, result=True), "expired-early"),
+    "lock taken in a clock fault": (TIMED + call("write:if-absent", 5, LOCK, result=True, since_clock_fault=0), None),
+    "lock taken twice": (
+        call("write:if-absent", 0, LOCK, result=True, end=2) + call("write:if-absent", 1, LOCK, result=True, end=2),
+        rules.NO_ORDER,
+    ),
+    "refused lock": (TIMED + call("write:if-absent", 1, LOCK, result=False) + call("read", 2, None, 8), rules.REFUSED),
+    "maybe added": (TIMED + call("add:timed", 1, type="info") + call("read", 2, None, 8) + call("read", 11), None),
+    "maybe added late": (TIMED + call("add:timed", 1, type="info") + call("read", 100, {"quiet": 99}, 1), None),
+    "maybe deleted": (TIMED + call("delete:timed", 1, type="info") + call("scan:timed", 2, result=False), None),
     "both writes came last": (RACE + call("read", 3, None, 7) + call("read", 4, None, 8), rules.NO_ORDER),
     "timer of the overwritten value": (RACE + call("read", 3, None, 7) + call("read", 9), rules.NO_ORDER),
     "timer of the last value": (RACE + call("read", 3, None, 8) + call("read", 9), None),
@@ -67,13 +78,26 @@ def test_pass_mentions_the_clock_fault() -> None:
     assert any("clock fault" in warning for warning in verdict.warnings)
 
 
+@pytest.mark.parametrize("seconds, is_late", [(10.5, False), (16, True)])
+def test_pass_states_the_grace_that_it_needed(seconds: float, *, is_late: bool) -> None:
+    verdict = check(make_history(TIMED + call("read", seconds, None, 7) + call("read", 17)), make_model("lease"))
+    assert any("grace of at least 10 s" in warning for warning in verdict.warnings) == is_late
+
+
 def test_model_is_inferred() -> None:
     assert infer_model_name(make_history(LEASED + call("read", 2))) == "lease"
 
 
 @pytest.mark.parametrize(
     "events",
-    [call("write", 2, 7), call("grant", 2, 5, 5), call("renew", 2, result=True), call("read", 2, {"quiet": "x"})],
+    [
+        call("write", 2, 7),
+        call("grant", 2, 5, 5),
+        call("renew", 2, result=True),
+        call("read", 2, {"quiet": "x"}),
+        call("read:exists", 2, result=1),
+        call("write", 2, {"value": 0}) + call("add:timed", 3, result=1),
+    ],
 )
 def test_malformed_history_is_refused(events: Events) -> None:
     with pytest.raises(HistoryError):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections import defaultdict
 from itertools import pairwise
 
@@ -60,6 +61,35 @@ def test_bug_is_found(workload: str, bug: str, signature: str) -> None:
     findings = [finding for verdict in verdicts for finding in convert_verdict_to_findings(log, workload, verdict)]
     assert signature in compute_violation_signatures(findings)
     assert all(finding.node and finding.at_ns and finding.headline for finding in findings)
+
+
+@pytest.mark.parametrize(
+    "workload, bug, rule",
+    [
+        *(
+            ("expiry", f"{f} sees expired", "expired-key-came-back")
+            for f in ("write:if-absent", "write:if-exists", "add:timed", "delete:timed", "read:exists", "expire")
+        ),
+        ("expiry", "scan:timed sees unread expired", "never-expired"),
+        ("expiry", "addition-drops-timer", "never-expired"),
+        ("expiry", "loses-second-lock", "expired-early"),
+        ("lease", "read:exists sees expired", "expired-key-came-back"),
+        ("lease", "loses-second-lock", "expired-early"),
+    ],
+)
+def test_requests_meet_expired_keys(workload: str, bug: str, rule: str) -> None:
+    tries = 1 if workload == "expiry" else 5
+    assert any(rule in check_run(workload, TimerRun(workload, seed, bug)).anomalies for seed in range(tries))
+
+
+@pytest.mark.parametrize("workload, checksum", [("lease", 1199473969), ("expiry", 940556791)])
+def test_earlier_scenarios_get_the_same_requests(workload: str, checksum: int) -> None:
+    mix, sent = WorkloadMix([WORKLOADS[workload]], 1, generator_version=3), []
+    for now in range(0, 20 * SECOND, 100 * MILLISECOND):
+        while op := mix.next_op(now, 1):
+            mix.observe(replace(op, type="ok"))
+            sent.append((now, op.f, op.key, op.value))
+    assert zlib.crc32(repr(sent).encode()) == checksum
 
 
 @pytest.mark.parametrize("until_seconds, is_checked", [(50, True), (1000, False)])

@@ -10,6 +10,7 @@ import itertools
 
 from msgspec.structs import replace
 
+from splitbrain.checker.leases.requests import ADD, CREATE, QUERIES, REPLACE
 from splitbrain.checker.leases.tolerances import GRACE_SECONDS, MAX_DRIFT
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.healed_cluster import HealedCluster
@@ -21,9 +22,15 @@ MAX_WAITS = 3  # A cluster that keeps changing its leader is never quiet for lon
 MAX_TTL_SECONDS = 120
 
 
+def _has_found_key(query: Op) -> bool:
+    return query.value is not None and query.value is not False
+
+
 class ExpiryWait(FinalPhase):
     def __init__(self) -> None:
-        self._is_expiring: dict[Op, bool] = {}  # by the read of each key
+        # By the read of each key, the query to repeat until the key is gone, or None if it is. That is the last query
+        # to have found it, since a read might make the store remove a key that it would list forever.
+        self._polls: dict[Op, Op | None] = {}
         self._permanent: set[Op] = set()  # the keys whose timer may have been removed
         self._longest_ttl_seconds = 0.0
 
@@ -32,27 +39,27 @@ class ExpiryWait(FinalPhase):
             return
         read, ttl = Op(op.workload, "read", op.key), None
         if op.f == "write":
-            self._is_expiring[read], ttl = True, op.value.get("ttl")
+            self._polls[read], ttl = read, op.value.get("ttl")
             if op.value.keys() == {"value"}:
                 self._permanent.add(read)
-        elif op.f == "persist":
+        elif op.f in {CREATE, REPLACE, "expire"}:  # Their results do not repeat the time to live.
+            self._polls[read], ttl = read, workload.timer_seconds
+        elif op.f == "persist" or (op.f == ADD and op.value in {None, 1}):
             self._permanent.add(read)
-        elif op.f == "read" and read in self._is_expiring:
-            self._is_expiring[read] = op.value is not None
+        elif op.f in QUERIES and read in self._polls:
+            self._polls[read] = replace(read, f=op.f) if _has_found_key(op) else None
         elif op.f in {"grant", "renew"}:
             ttl = op.value
         self._longest_ttl_seconds = min(max(self._longest_ttl_seconds, ttl or 0), MAX_TTL_SECONDS)
 
     def after_final_reads(self, cluster: HealedCluster) -> None:
-        quiet_ns = None if cluster.has_had_clock_fault() else self._await_expiry(cluster)
-        argument = None if quiet_ns is None else {"quiet": round(quiet_ns / SECOND, 3)}
-        reads = [replace(read, value=argument) for read in self._is_expiring]
+        argument = None if cluster.has_had_clock_fault() else self._await_expiry(cluster)
+        reads = [replace(read, value=argument) for read in self._polls]
         cluster.send_to_every_node(reads, cluster.now() + cluster.recovery_timeout_ns)
 
-    def _await_expiry(self, cluster: HealedCluster) -> int | None:
-        """Returns the quiet time if keys have outlasted it, or else None."""
-        waiting = [read for read, is_expiring in self._is_expiring.items() if is_expiring]
-        waiting = [read for read in waiting if read not in self._permanent]
+    def _await_expiry(self, cluster: HealedCluster) -> dict[str, float] | None:
+        """Returns the argument that states the quiet time if keys have outlasted it, or else None."""
+        waiting = [poll for read, poll in self._polls.items() if poll and read not in self._permanent]
         if waiting:
             cluster.print_message("waiting until the keys with a lease or a time to live are gone")
         grace_ns = max((GRACE_SECONDS + 1) * SECOND, cluster.recovery_timeout_ns)
@@ -65,7 +72,7 @@ class ExpiryWait(FinalPhase):
                 break
             start_ns, disruptions = cluster.now(), cluster.count_disruptions()
             result = cluster.run_operation(waiting[-1], node, timeout_ns)
-            if result is not None and result.value is None:
+            if result is not None and not _has_found_key(result):
                 waiting.pop()
             else:
                 cluster.wait_before_retry(deadline_ns)
@@ -74,5 +81,8 @@ class ExpiryWait(FinalPhase):
             if result is None or cluster.count_disruptions() != disruptions:
                 quiet_ns = 0
             if quiet_ns > patience_ns:
-                return quiet_ns
+                argument = {"quiet": round(quiet_ns / SECOND, 3)}
+                for poll in waiting[-1:]:
+                    cluster.run_operation(replace(poll, value=argument), node, timeout_ns)
+                return argument
         return None

@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from splitbrain.checker.leases.requests import ADD, CREATE, DELETE, EXISTS, REPLACE, SCAN
 from splitbrain.workloads.adapter_checks import AdapterCheck
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.leases.adapter_check import check_expiry, check_leases, list_sample_updates
@@ -16,6 +17,20 @@ from splitbrain.workloads.workload import Workload
 
 TIMELY_EXPIRY = "timely expiry"
 PERMANENT_WRITE = {"write:permanent": "overwrites a key that has a timer, without one"}
+SHARED_OPERATIONS = {
+    CREATE: "writes a missing key with a timer, as a lock does",
+    EXISTS: "asks whether a key with a timer exists",
+    SCAN: "lists keys with a timer",
+}
+OPTIONAL_FOR_LEASE = {"revoke": "ends a lease before its time", **SHARED_OPERATIONS}
+OPTIONAL_FOR_EXPIRY = {
+    "expire": "gives a key a new time to live",
+    "persist": "removes a key's time to live",
+    REPLACE: "overwrites a key with a timer, unless it is gone",
+    ADD: "adds 1 to a key with a timer",
+    DELETE: "deletes a key with a timer",
+    **SHARED_OPERATIONS,
+}
 
 
 class TimerWorkload(Workload, frozen=True):
@@ -32,7 +47,7 @@ LEASE = TimerWorkload(
     name="lease",
     model="lease",
     description="grant, renew and revoke leases with keys; finds keys that go early, or never",
-    kinds=("grant", "renew", "revoke", "write", "read"),
+    kinds=("grant", "renew", "write", "read", *OPTIONAL_FOR_LEASE),
     generator=LeaseGenerator,
     update="write",
     value=lambda number: {"value": number},
@@ -42,18 +57,22 @@ LEASE = TimerWorkload(
         "revoke": "lease-revoke",
         "write": "lease-put",
         "read": "lease-get",
+        CREATE: "lease-put-if-absent",
+        EXISTS: "lease-key-exists",
+        SCAN: "lease-scan",
     },
     promise=TIMELY_EXPIRY,
     model_checks_promise=True,
-    returns_value=frozenset({"grant", "renew", "revoke", "read"}),
+    returns_value=frozenset({"grant", "renew", "read", *OPTIONAL_FOR_LEASE}),
+    reads=frozenset({EXISTS, SCAN}),
     final_phase=ExpiryWait,
     adapter_checks=(
         AdapterCheck("trying a lease", check_leases, ("lease-grant", "lease-renew", "lease-put", "lease-get")),
     ),
     sample_updates=list_sample_updates,
-    request_kinds={"revoke": "ends a lease before its time", **PERMANENT_WRITE},
+    request_kinds=OPTIONAL_FOR_LEASE | PERMANENT_WRITE,
     classify=classify_request,
-    optional_operations=frozenset({"revoke"}),
+    optional_operations=frozenset(OPTIONAL_FOR_LEASE),
     timer_seconds=max(TTLS_SECONDS),
     timer_rate=65,
 )
@@ -62,16 +81,23 @@ EXPIRY = replace(
     LEASE,
     name="expiry",
     description="write keys with a time to live, and renew or remove it; finds keys that go early, or never",
-    kinds=("write", "expire", "persist", "read"),
+    kinds=("write", "read", *OPTIONAL_FOR_EXPIRY),
     generator=ExpiryGenerator,
-    adapter_methods={"write": "expiry-put", "expire": "expiry-renew", "persist": "expiry-renew", "read": "expiry-get"},
-    returns_value=frozenset({"expire", "persist", "read"}),
-    adapter_checks=(AdapterCheck("trying a time to live", check_expiry, ("expiry-put", "expiry-get")),),
-    request_kinds={
-        "expire": "gives a key a new time to live",
-        "persist": "removes a key's time to live",
-        **PERMANENT_WRITE,
+    adapter_methods={
+        "write": "expiry-put",
+        "expire": "expiry-renew",
+        "persist": "expiry-renew",
+        "read": "expiry-get",
+        CREATE: "expiry-put-if-absent",
+        REPLACE: "expiry-put-if-exists",
+        ADD: "expiry-increment",
+        DELETE: "expiry-delete",
+        EXISTS: "expiry-key-exists",
+        SCAN: "expiry-scan",
     },
-    optional_operations=frozenset({"expire", "persist"}),
+    returns_value=frozenset({"read", *OPTIONAL_FOR_EXPIRY}),
+    adapter_checks=(AdapterCheck("trying a time to live", check_expiry, ("expiry-put", "expiry-get")),),
+    request_kinds=OPTIONAL_FOR_EXPIRY | PERMANENT_WRITE,
+    optional_operations=frozenset(OPTIONAL_FOR_EXPIRY),
     timer_rate=40,
 )

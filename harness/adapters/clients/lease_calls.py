@@ -9,7 +9,14 @@ import math
 from typing import Any
 
 from splitbrain.harness.adapters.clients.ordered_calls import ReplyError
-from splitbrain.harness.adapters.clients.results import SINGLE_VALUE_RULE, UPDATE_RULE, ResultRule, format_value
+from splitbrain.harness.adapters.clients.results import (
+    SET_RULE,
+    SINGLE_VALUE_RULE,
+    UPDATE_RULE,
+    ResultRule,
+    format_value,
+    stringify_bytes_and_big_ints,
+)
 from splitbrain.harness.cluster import OperationRequest
 
 
@@ -18,6 +25,7 @@ def _is_duration(value: Any) -> bool:
 
 
 EXISTENCE_RULE = ResultRule(lambda value: isinstance(value, bool), "it must return whether the lease or key existed")
+CONDITION_RULE = ResultRule(EXISTENCE_RULE.is_valid, "it must return whether it has written the key")
 RESULT_RULES = {
     "lease-grant": ResultRule(_is_duration, "it must return the seconds that the store has granted"),
     "lease-renew": ResultRule(
@@ -30,6 +38,10 @@ RESULT_RULES = {
     "expiry-put": UPDATE_RULE,
     "expiry-renew": EXISTENCE_RULE,
     "expiry-get": SINGLE_VALUE_RULE,
+    "expiry-increment": ResultRule(lambda value: type(value) is int, "it must return the sum, as an int"),
+    **dict.fromkeys(("lease-put-if-absent", "expiry-put-if-absent", "expiry-put-if-exists"), CONDITION_RULE),
+    **dict.fromkeys(("lease-key-exists", "expiry-key-exists", "expiry-delete"), EXISTENCE_RULE),
+    **dict.fromkeys(("lease-scan", "expiry-scan"), SET_RULE),
 }
 
 
@@ -42,11 +54,13 @@ def build_lease_arguments(request: OperationRequest, run_prefix: str) -> tuple[A
     match request.f:
         case "lease-grant" | "expiry-renew":
             return key, argument
-        case "lease-put":
+        case "lease-put" | "lease-put-if-absent":
             lease = run_prefix + argument["lease"] if "lease" in argument else None
             return key, str(argument["value"]), lease
-        case "expiry-put":
+        case "expiry-put" | "expiry-put-if-absent" | "expiry-put-if-exists":
             return key, str(argument["value"]), argument.get("ttl")
+        case "lease-scan" | "expiry-scan":
+            return (key[:-1],)  # Keys end in a number, so this lists some neighbors too.
     return (key,)
 
 
@@ -55,4 +69,6 @@ def validate_lease_result(request: OperationRequest, result: Any) -> Any:
     rule = RESULT_RULES[request.f]
     if not rule.is_valid(result):
         raise ReplyError(f"returned {format_value(result)}; {rule.advice}")
+    if rule is SET_RULE:
+        return request.key in map(stringify_bytes_and_big_ints, result or ())
     return None if rule is UPDATE_RULE else result

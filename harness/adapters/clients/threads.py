@@ -111,6 +111,7 @@ ADDRESS_CACHE_SIZE = 256
 READ_OPERATIONS = frozenset(
     {"read", "elements", "read_pair", "members", "total", "messages", "contains", "balances", WATCH_METHOD}
     | {"ordered_get", "ordered_scan", "lease_get", "expiry_get"}
+    | {"lease_key_exists", "lease_scan", "expiry_key_exists", "expiry_scan"}
 )
 RECEIVE = "receive"
 OPERATIONS_WITH_RESULT = READ_OPERATIONS | {RECEIVE}

@@ -242,6 +242,9 @@ def _list_undeclared_ordered_requests(adapter: System) -> dict[str, str]:
         inherited = [getattr(base, "ordered_requests", ()) for base in type(adapter).__mro__]
         offered = {kind for kinds in inherited if isinstance(kinds, Sequence) for kind in kinds}
         reasons |= dict.fromkeys(reasons.keys() - offered, NOT_IN_CLIENT)
+    has_timed_scans = hasattr(adapter, "lease_scan") or hasattr(adapter, "expiry_scan")
+    if has_timed_scans and not OrderedGuarantees.of_adapter(adapter).scans_are_fresh:
+        reasons["scan:timed"] = "listings may be stale"
     if not any(kind.endswith(":if-version") for kind in declared):
         reasons["key:missing"] = reasons["put:if-version"]
     return {kind: reason for kind, reason in reasons.items() if kind not in declared}

@@ -6,6 +6,7 @@ the store's identifier from the name.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any, Protocol
 
 from splitbrain.harness.adapters.protocols.declaration import MaybeAwaitable, declaration_only
@@ -54,3 +55,40 @@ class SupportsExpiryRenewal(Protocol):
 
     def expiry_renew(self, client: Any, key: str, ttl: int | None, /) -> MaybeAwaitable[bool]:
         """Replaces the key's time to live, or removes it for None. Returns False if there was nothing to change."""
+
+
+@declaration_only
+class SupportsLeaseRequests(Protocol):
+    """Lets other requests meet the keys of `lease`. An adapter may also have only some of these methods."""
+
+    def lease_put_if_absent(self, client: Any, key: str, value: str, lease: str | None, /) -> MaybeAwaitable[bool]:
+        """Like `lease_put`, but only if the key is missing. Returns whether it has written the key."""
+
+    def lease_key_exists(self, client: Any, key: str, /) -> MaybeAwaitable[bool]:
+        """Tests linearizably whether the key exists."""
+
+    def lease_scan(self, client: Any, prefix: str, /) -> MaybeAwaitable[Collection[str | bytes]]:
+        """Lists the keys with the prefix. The listing must be up to date, but need not be atomic."""
+
+
+@declaration_only
+class SupportsExpiryRequests(Protocol):
+    """Lets other requests meet the keys of `expiry`. An adapter may also have only some of these methods."""
+
+    def expiry_put_if_absent(self, client: Any, key: str, value: str, ttl: int, /) -> MaybeAwaitable[bool]:
+        """Like `expiry_put`, but only if the key is missing. Returns whether it has written the key."""
+
+    def expiry_put_if_exists(self, client: Any, key: str, value: str, ttl: int, /) -> MaybeAwaitable[bool]:
+        """Like `expiry_put`, but only if the key exists. Returns whether it has written the key."""
+
+    def expiry_increment(self, client: Any, key: str, /) -> MaybeAwaitable[int]:
+        """Adds 1, keeps the timer, and returns the sum. A missing key becomes 1, without a timer."""
+
+    def expiry_delete(self, client: Any, key: str, /) -> MaybeAwaitable[bool]:
+        """Deletes the key, and returns whether it existed."""
+
+    def expiry_key_exists(self, client: Any, key: str, /) -> MaybeAwaitable[bool]:
+        """Tests linearizably whether the key exists."""
+
+    def expiry_scan(self, client: Any, prefix: str, /) -> MaybeAwaitable[Collection[str | bytes]]:
+        """Lists the keys with the prefix. The listing must be up to date, but need not be atomic."""

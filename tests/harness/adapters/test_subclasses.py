@@ -34,6 +34,23 @@ def test_a_subclass_that_writes_elsewhere_does_not_inherit_delete():
     ]
 
 
+def test_requests_on_leased_keys_are_off_where_they_would_accuse_a_subclass():
+    class Prefixed(EtcdExtended):
+        def lease_put(self, node, key, value, lease):
+            super().lease_put(node, f"app/{key}", value, lease)
+
+    class StaleListings(EtcdExtended):
+        scans_are_fresh = False
+
+    def list_disabled(adapter):
+        plan = fit_plan_to_adapter(Plan(system="etcd", workloads=("lease",)), read_capabilities(adapter))
+        return plan.disabled_requests.keys() & plan.list_request_kinds()
+
+    assert not list_disabled(EtcdExtended())
+    assert list_disabled(Prefixed()) == {"write:if-absent", "read:exists", "scan:timed"}
+    assert list_disabled(StaleListings()) == {"scan:timed"}
+
+
 def test_settings_are_not_varied_if_a_subclass_keeps_them_from_etcd():
     class Debugging(Etcd):
         def environment(self, node):

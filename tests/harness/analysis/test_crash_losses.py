@@ -126,3 +126,11 @@ LEASED = call(0, "grant", 20, 20, "a") + call(1, "write", {"value": 7, "lease": 
 )
 def test_timer_is_not_blamed_for_a_crash(events, nodes, signature):
     assert list_signatures("lease", LEASED + events, [5], nodes) == {signature}
+
+
+@pytest.mark.parametrize(
+    "ending, signature", [([], "expired-key-came-back"), (call(2, "revoke", key="a"), "stale-or-lost")]
+)
+def test_key_that_returns_is_a_possible_loss_only_if_an_update_removed_it(ending, signature):
+    events = LEASED + ending + call(25, "read") + call(35, "read", None, 7)
+    assert list_signatures("lease", events, [30]) == {signature}

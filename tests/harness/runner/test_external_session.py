@@ -85,7 +85,11 @@ def test_large_values_dominate_the_estimate():
 def test_the_variants_of_other_workloads_are_known_to_be_harmless():
     """Only those of `ordered` and of clients can be withheld from an external cluster."""
     kinds = {kind for workload in BUILT_IN_WORKLOADS if workload.name != "ordered" for kind in workload.request_kinds}
-    assert kinds == {"cas", "cas:missing-key", "delete", "revoke", "expire", "persist", "write:permanent"}
+    assert kinds == {
+        *("cas", "cas:missing-key", "delete", "revoke", "expire", "persist", "write:permanent"),
+        *("write:if-absent", "write:if-exists", "add:timed", "delete:timed", "read:exists"),
+        "scan:timed",  # It is withheld together with `scan`.
+    }
 
 
 @pytest.mark.parametrize(

@@ -128,6 +128,8 @@ class AnomalousStore:
         match op.f:
             case "txn":
                 return [[f, key, self._read_key(state, key)] for f, key, _ in op.value]
+            case "read:exists" | "scan:timed":
+                return self._read_key(state, op.key) is not None
             case "contains":
                 return op.value in state.get(op.key, ()) or self._invents_key(state, op.key)
             case "poll" if self._invents_key(state, op.key):
@@ -259,10 +261,14 @@ class OrderedView(MemoryStore):
 
 def _update_without_expiry(state: State, op: Op) -> Any:
     """No timer runs out in so short a history; `timer_store.py` tests that."""
-    _require(op.f != "revoke")
-    if op.f == "write":
+    _require(op.f not in {"revoke", "delete:timed"})
+    if op.f == "add:timed":
+        state[op.key] = state.get(op.key, 0) + 1
+        return state[op.key]
+    is_applied = op.f == "write" or (op.key in state) != (op.f == "write:if-absent")
+    if is_applied and op.f.startswith("write"):
         state[op.key] = op.value["value"]
-    return op.key in state if op.f in {"expire", "persist"} else 60
+    return 60 if op.f in {"grant", "renew"} else is_applied
 
 
 def _require(condition: object) -> None:

@@ -2,6 +2,9 @@
 
 Without a bug it uses every freedom that a correct store has: it rounds, drifts, grants more than was asked, removes
 keys late and restarts its timers. Requests and responses are delayed and lost.
+
+With the bug `F sees expired`, the operation F ignores timers. With `F sees unread expired`, it does so until a read has
+removed the key.
 """
 
 from __future__ import annotations
@@ -30,18 +33,21 @@ class TimerStore:
         self._speed = rng.uniform(0.985, 1.015)
         self._timers: dict[str, tuple[float, float]] = {}  # the end and the ttl, by lease or key
         self._keys: dict[str, tuple[Any, str | None]] = {}  # the value and the timer
+        self._expired: dict[str, tuple[Any, str | None]] = {}
         self._seconds = 0.0
 
     def _start_timer(self, name: str, ttl: float) -> float:
         end = self._seconds + ttl
-        end = self._rng.choice((end, math.floor(end), math.floor(end), end + self._rng.uniform(0, 5)))
+        if not self._bug:
+            end = self._rng.choice((end, math.floor(end), math.floor(end), end + self._rng.uniform(0, 5)))
         self._timers[name] = math.inf if self._bug == "never-expires" else end, ttl
         return ttl
 
     def _advance(self, now_ns: int) -> None:
         self._seconds = now_ns / SECOND * self._speed
         self._timers = {name: timer for name, timer in self._timers.items() if timer[0] > self._seconds}
-        self._keys = {key: entry for key, entry in self._keys.items() if entry[1] is None or entry[1] in self._timers}
+        for key in [key for key, (_, timer) in self._keys.items() if timer and timer not in self._timers]:
+            self._expired[key] = self._keys.pop(key)
 
     def restart_timers(self, now_ns: int) -> None:
         self._advance(now_ns)
@@ -52,6 +58,10 @@ class TimerStore:
         self._advance(now_ns)
         key = op.key
         result: Any = None
+        if op.f == "read" and "unread" in str(self._bug):
+            self._expired.pop(key, None)
+        if key in self._expired and str(self._bug).startswith(f"{op.f} sees"):
+            self._keys[key] = self._expired[key]
         match op.f:
             case "grant":
                 result = self._start_timer(key, op.value + self._rng.choice((0, 0, 2)))
@@ -65,16 +75,29 @@ class TimerStore:
                 result = key in self._keys
                 if result and self._bug != "ignores-renewals":
                     self._write(key, self._keys[key][0], ttl=op.value)
-            case "write":
+            case "read:exists" | "scan:timed":
+                result = key in self._keys
+            case "delete:timed":
+                result = self._keys.pop(key, None) is not None
+            case "add:timed":
+                value, timer = self._keys.get(key, (0, None))
+                result = value + 1
+                self._keys[key] = result, None if self._bug == "addition-drops-timer" else timer
+            case "write:if-absent" | "write:if-exists" if (key in self._keys) == (op.f == "write:if-absent"):
+                result = False
+            case "write:if-absent" if key in self._expired and self._bug == "loses-second-lock":
+                result = True
+            case "write" | "write:if-absent" | "write:if-exists":
                 if "lease" in op.value and op.value["lease"] not in self._timers:
                     return replace(op, type="fail")
                 self._write(key, **op.value)
-                result = op.value
+                result = op.value if op.f == "write" else True
             case "read" if key in self._keys:
                 result = self._keys[key][0]
         return replace(op, type="ok", value=result)
 
     def _write(self, key: str, value: Any, lease: str | None = None, ttl: int | None = None) -> None:
+        self._expired.pop(key, None)
         if ttl:
             self._start_timer(key, ttl)
         elif lease is None and self._bug == "keeps-timer" and key in self._keys:
@@ -132,7 +155,7 @@ class TimerRun:
         if self._rng.random() >= self._trouble:
             self._delay(serve)
             return
-        self._delay(lambda: complete(replace(op, type="fail" if op.f == "read" else "info")))
+        self._delay(lambda: complete(replace(op, type="fail" if self._workload.is_read(op.f, op.value) else "info")))
         if self._rng.random() < 0.5:
             self._delay(lambda: self._store.execute(op, self._now_ns))
 

@@ -123,6 +123,8 @@ class Etcd(ExtendedOperations, ProtocolClient, SupportsWatch):
             "watch_changes": self._probe_watch,
             "lease_grant": self._probe_lease,
             "lease_revoke": self.lease_revoke,
+            "write:if-absent": lambda node, key: self.lease_put_if_absent(node, key, "1", None),
+            "read:exists": self.lease_key_exists,
             "is_leader": self._probe_leader,
             "local_state": lambda node, _key: self.local_state(node),
             "transfer_leadership": self._probe_transfer,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import zlib
+from base64 import b64decode
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
@@ -18,6 +19,7 @@ from splitbrain.harness.adapters.protocol_clients.etcd.messages import (
     COMPACTED,
     LEASE_NOT_FOUND,
     Message,
+    encode_prefix,
     read_value,
     to_base64,
 )
@@ -34,7 +36,7 @@ from splitbrain.harness.adapters.protocol_clients.etcd.ordered import (
 )
 from splitbrain.harness.adapters.protocol_clients.etcd.quota import fetch_quota_bytes
 from splitbrain.harness.adapters.protocols.administration import SupportsLeadershipTransfer
-from splitbrain.harness.adapters.protocols.leases import SupportsLeaseRevocation, SupportsLeases
+from splitbrain.harness.adapters.protocols.leases import SupportsLeaseRequests, SupportsLeaseRevocation, SupportsLeases
 from splitbrain.harness.adapters.protocols.ordered import (
     Delete,
     Put,
@@ -81,6 +83,7 @@ class ExtendedOperations(
     SupportsOrderedTransaction,
     SupportsOrderedCompact,
     SupportsLeases,
+    SupportsLeaseRequests,
     SupportsLeaseRevocation,
     SupportsLeadershipTransfer,
 ):
@@ -164,8 +167,22 @@ class ExtendedOperations(
         return True
 
     def lease_put(self, node: Node, key: str, value: str, lease: str | None) -> None:
+        self.call(node, "kv/put", self._encode_leased_put(key, value, lease))
+
+    def lease_put_if_absent(self, node: Node, key: str, value: str, lease: str | None) -> bool:
+        is_missing = {"key": to_base64(key), "target": "CREATE", "create_revision": 0}
+        put = {"request_put": self._encode_leased_put(key, value, lease)}
+        return bool(self.call(node, "kv/txn", {"compare": [is_missing], "success": [put]}).get("succeeded"))
+
+    def _encode_leased_put(self, key: str, value: str, lease: str | None) -> Message:
         lease_id = "0" if lease is None else self._derive_lease_id(lease)
-        self.call(node, "kv/put", {"key": to_base64(key), "value": to_base64(value), "lease": lease_id})
+        return {"key": to_base64(key), "value": to_base64(value), "lease": lease_id}
+
+    def lease_key_exists(self, node: Node, key: str) -> bool:
+        return int(self.call(node, "kv/range", {"key": to_base64(key), "count_only": True}).get("count", 0)) > 0
+
+    def lease_scan(self, node: Node, prefix: str) -> list[bytes]:
+        return [b64decode(entry["key"]) for entry in self.call(node, "kv/range", encode_prefix(prefix)).get("kvs", ())]
 
     def lease_get(self, node: Node, key: str) -> str | None:
         return read_value(self.call(node, "kv/range", {"key": to_base64(key)}))

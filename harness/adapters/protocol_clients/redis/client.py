@@ -95,7 +95,7 @@ class Redis(DataTypeOperations, OrderedOperations, ProtocolClient):
         if set(self.settings.get("workloads", ())) != {"ordered"}:
             caveats.append(
                 "not checked: the lengths, sums, counts and old values that updates return in passing, as RPUSH,"
-                " INCRBY, DEL and GETSET do, except in `ordered`"
+                " INCRBY, DEL and GETSET do, except in `ordered`, and in the additions and deletes of `expiry`"
             )
         hidden = ["AUTH on each new connection"] if self.password else []
         if self.settings.get("node_count", 1) > 1 and not self.reads_from_replicas:

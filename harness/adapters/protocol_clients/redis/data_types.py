@@ -9,6 +9,7 @@ from splitbrain.harness.adapters.api import CasMismatch, NotDone, System
 from splitbrain.harness.adapters.clients.results import ACCOUNTS, OPENING_BALANCE
 from splitbrain.harness.adapters.clients.statements import record_request_kind
 from splitbrain.harness.adapters.protocol_clients.redis import scripts
+from splitbrain.harness.adapters.protocol_clients.redis.ordered import list_keys
 from splitbrain.harness.adapters.protocol_clients.redis.session import LUA, Command, Session, is_missing_feature
 
 TRANSACTION_TAG = "{txn}"  # A hash tag keeps keys in one slot of a cluster.
@@ -39,6 +40,11 @@ def _update_if_equal(client: Session, key: str, expected: str, command: Command,
                 raise CasMismatch(found)
             return bool(found == expected)
     return bool(client.call("EVAL", script, 1, key, expected, *command[2:]))
+
+
+def _set_expiring_if(client: Session, key: str, value: str, ttl: int, condition: str) -> bool:
+    spellings = {"redis:milliseconds": ("SET", key, value, condition, "PX", ttl * 1000)}
+    return client.call_varied(("SET", key, value, condition, "EX", ttl), spellings) is not None
 
 
 class DataTypeOperations(System):
@@ -83,6 +89,25 @@ class DataTypeOperations(System):
         if ttl is None:
             return bool(client.call_varied(("PERSIST", key)))
         return bool(client.call_varied(("EXPIRE", key, ttl), {"redis:milliseconds": ("PEXPIRE", key, ttl * 1000)}))
+
+    def expiry_put_if_absent(self, client: Session, key: str, value: str, ttl: int) -> bool:
+        return _set_expiring_if(client, key, value, ttl, "NX")
+
+    def expiry_put_if_exists(self, client: Session, key: str, value: str, ttl: int) -> bool:
+        return _set_expiring_if(client, key, value, ttl, "XX")
+
+    def expiry_increment(self, client: Session, key: str) -> Any:
+        return client.call_varied(("INCRBY", key, 1), {"redis:decrby": ("DECRBY", key, -1)})
+
+    def expiry_delete(self, client: Session, key: str) -> bool:
+        spellings = {"redis:unlink": ("UNLINK", key), "redis:getdel": ("GETDEL", key)}
+        return bool(client.call_varied(("DEL", key), spellings))
+
+    def expiry_key_exists(self, client: Session, key: str) -> bool:
+        return bool(client.call_varied(("EXISTS", key)))
+
+    def expiry_scan(self, client: Session, prefix: str) -> list[str]:
+        return list_keys(client, prefix)
 
     def append(self, client: Session, key: str, element: str) -> None:
         client.call_varied(("RPUSH", key, element))

@@ -22,6 +22,9 @@ from splitbrain.harness.adapters.protocols.ordered import (
 )
 
 KEYS_PER_SCAN_CALL = 1000
+# Only the first pages are small: Redis counts the keys that it walks, so a large store would need too many calls.
+SMALL_PAGE_COUNTS = (1, 2, 1, 4, 20, 100)
+SMALL_PAGES_PROBABILITY = 0.5
 MAX_SCAN_SECONDS = 10.0
 
 
@@ -52,20 +55,26 @@ class OrderedOperations(System):
         return _run_step(client, request, request.condition)
 
     def ordered_scan(self, client: Session, request: Scan) -> Reply:
-        pattern = re.sub(r"[\\*?\[\]]", r"\\\g<0>", request.prefix) + "*"
-        if client.takes_spelling("redis:keys"):
-            return Reply([Entry(key) for key in client.call("KEYS", pattern)])
-        deadline = time.monotonic() + MAX_SCAN_SECONDS
-        cursor, entries = "0", []
-        while time.monotonic() < deadline:
-            cursor, keys = client.call("SCAN", cursor, "MATCH", pattern, "COUNT", KEYS_PER_SCAN_CALL)
-            entries += [Entry(key) for key in keys]
-            if str(cursor) == "0":
-                return Reply(entries)
-        raise TimeoutError
+        return Reply([Entry(key) for key in list_keys(client, request.prefix)])
 
     def ordered_transaction(self, client: Session, request: Transaction) -> Reply:
         return _run_transaction(client, request)
+
+
+def list_keys(client: Session, prefix: str) -> list[str]:
+    pattern = re.sub(r"[\\*?\[\]]", r"\\\g<0>", prefix) + "*"
+    if client.takes_spelling("redis:keys"):
+        return list(client.call("KEYS", pattern))
+    counts = iter(SMALL_PAGE_COUNTS if client.takes_spelling("redis:small-pages", SMALL_PAGES_PROBABILITY) else ())
+    deadline = time.monotonic() + MAX_SCAN_SECONDS
+    cursor = "0"
+    keys: list[str] = []
+    while time.monotonic() < deadline:
+        cursor, page = client.call("SCAN", cursor, "MATCH", pattern, "COUNT", next(counts, KEYS_PER_SCAN_CALL))
+        keys += page
+        if str(cursor) == "0":
+            return keys
+    raise TimeoutError
 
 
 def _run_step(client: Session, step: Step, condition: Condition | None) -> Reply:

@@ -54,6 +54,16 @@ def _try_set_if_absent(client: Session, key: str) -> None:
     _try_set_option("NX")(client, key)
 
 
+def _try_lock(client: Session, key: str) -> None:
+    _try_set_if_absent(client, key)
+    client.call("SET", key, 1, "NX", "EX", 9)
+
+
+def _try_expiring_overwrite(client: Session, key: str) -> None:
+    _try_set_option("XX")(client, key)
+    client.call("SET", key, 1, "XX", "EX", 9)
+
+
 def _require_single_keyspace(client: Session) -> None:
     with suppress(ErrorReply, NotDone):
         if "cluster_enabled:1" in str(client.call("INFO")):
@@ -95,6 +105,7 @@ SPELLINGS: dict[str, tuple[str, Probe]] = {
     "redis:set-ifeq": ("compare and set with SET IFEQ", _try_set_option("IFEQ", "2")),
     "redis:setex": ("write with SETEX", _sending("SETEX @ 9 1")),
     "redis:setnx": ("create with SETNX", _sending("SETNX @ 1")),
+    "redis:small-pages": ("begin a SCAN with a small COUNT", _try_scan),
     "redis:unlink": ("delete with UNLINK", _sending("UNLINK @")),
 }
 PROBES: dict[str, Probe] = {
@@ -110,7 +121,7 @@ PROBES: dict[str, Probe] = {
     "push": _sending("RPUSH @ 1", "RPOP @"),
     **dict.fromkeys(("add", "members"), _sending("SADD @ 1", "SMEMBERS @")),
     "insert": _sending("SADD @ 1", "SISMEMBER @ 1", "SREM @ 1"),
-    "increase": _sending("INCRBY @ 1"),
+    **dict.fromkeys(("increase", "add:timed"), _sending("INCRBY @ 1")),
     "generate": _sending("INCR @"),
     "echo": _sending("ECHO 1"),
     "write_pair": _sending("MSET @ 1", "MGET @"),
@@ -118,11 +129,13 @@ PROBES: dict[str, Probe] = {
     "expiry_put": _sending("SET @ 1 EX 9"),
     "expiry_renew": _sending("EXPIRE @ 9"),
     "persist": _sending("PERSIST @"),
-    "get:keys-only": _sending("EXISTS @"),
+    "write:if-absent": _try_lock,
+    "write:if-exists": _try_expiring_overwrite,
+    **dict.fromkeys(("get:keys-only", "read:exists"), _sending("EXISTS @")),
     "put:if-exists": _try_set_option("XX"),
     "put:previous": _try_set_option("GET"),
     "delete:previous": _sending("GETDEL @"),
-    "ordered_scan": _try_scan,
+    **dict.fromkeys(("ordered_scan", "scan:timed"), _try_scan),
     "ordered_transaction": _try_transaction_across_slots,
     "rewrite_log": _sending("BGREWRITEAOF"),
     "save_snapshot": lambda client, _key: start_snapshot(client),

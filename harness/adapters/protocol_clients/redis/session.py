@@ -106,8 +106,8 @@ class Session:
             raise NotDone("the node is a replica", leader=primary)
         self._is_known_primary = True
 
-    def takes_spelling(self, kind: str) -> bool:
-        if kind not in self._spellings or self._rng.random() >= SPELLING_PROBABILITY:
+    def takes_spelling(self, kind: str, probability: float = SPELLING_PROBABILITY) -> bool:
+        if kind not in self._spellings or self._rng.random() >= probability:
             return False
         record_request_kind(kind)
         return True

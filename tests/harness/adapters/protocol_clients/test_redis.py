@@ -23,6 +23,7 @@ from splitbrain.harness.adapters.api import CasMismatch, Node, NotDone, RolledBa
 from splitbrain.harness.adapters.bystanders import Capacity
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.clients.statements import find_sent_statements, start_statement_log
+from splitbrain.harness.adapters.declarations.optional_attributes import read_request_kinds
 from splitbrain.harness.adapters.preparation.dependencies import install_libraries
 from splitbrain.harness.adapters.protocol_clients.base import Unsupported
 from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
@@ -41,6 +42,7 @@ from splitbrain.harness.adapters.protocols.ordered import Get, Put, Scan
 from splitbrain.harness.cluster import OperationAttempt
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
+from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.harness.cli import RunCli
 
 EXAMPLE = Path(__file__).parents[4] / "examples" / "valkey" / "valkey.py"
@@ -139,6 +141,18 @@ def test_scan_escapes_its_prefix_and_follows_the_cursor() -> None:
     assert wire.sent[-1][:4] == ("SCAN", "7", "MATCH", r"a\*\?*")
 
 
+def test_small_pages_grow_so_that_a_large_store_is_listed_in_time() -> None:
+    wire = ScriptedWire(*[["7", ["a"]]] * 9, ["0", []], spellings=["redis:small-pages"])
+    assert len(OrderedOperations().ordered_scan(wire.session, Scan("a", "a", "b")).entries) == 9
+    assert (wire.sent[0][-1], wire.sent[-1][-1]) == (1, 1000)
+
+
+def test_a_lock_is_one_command() -> None:
+    wire = ScriptedWire("OK", None)
+    assert [DataTypeOperations().expiry_put_if_absent(wire.session, "k", "1", 3) for _ in range(2)] == [True, False]
+    assert wire.sent == [("SET", "k", "1", "NX", "EX", 3)] * 2
+
+
 def test_ignored_option_is_unsupported() -> None:
     with pytest.raises(Unsupported, match="IFEQ"):
         PROBES["redis:set-ifeq"](ScriptedWire("OK").session, "k")
@@ -216,6 +230,13 @@ def nodes(store: Any, tmp_path: Path) -> Any:
             store.begin([replace(node, client="")])
             nodes.append(node)
         yield nodes
+
+
+@pytest.mark.parametrize("cluster", ["local", "elsewhere"])
+def test_expiry_does_not_scan_an_external_store(store: Any, cluster: str) -> None:
+    store.settings = {"cluster": cluster}
+    skipped = WORKLOADS["expiry"].select_skipped_kinds(read_request_kinds(store, "skip_requests"))
+    assert skipped == (set() if cluster == "local" else {"scan:timed"})
 
 
 def test_a_store_without_replicas_gets_only_the_operations(store: Any, nodes: list[Node]) -> None:

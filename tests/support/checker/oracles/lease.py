@@ -1,7 +1,8 @@
 """The oracle of the model `lease` (docs/leases.md). It tries every order of the calls on keys.
 
 Like the manual, it lets the keys of one lease go at different times, takes the shortest time that a lease was granted
-as its promise, and concludes nothing from a request that found nothing to renew, revoke or change.
+as its promise, and concludes nothing from a request that found nothing to renew, revoke or change. It takes
+the condition of an unanswered write as met.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ from tests.support.checker.oracles.calls import (
 
 KEYS = ("j", "k")
 LEASES = ("a", "b")
+QUERIES = ("read", "read:exists", "scan:timed")
+VARIANTS = ("write:if-absent", "write:if-exists", "add:timed", "delete:timed", *QUERIES[1:])
 
 
 class Entry(NamedTuple):
@@ -47,32 +50,50 @@ def is_valid(events: Sequence[Event]) -> bool:
 
     def step(entries: tuple[Entry, ...], call: Call) -> Iterator[tuple[Entry, ...]]:
         place = KEYS.index(call.key)
-        entry = (_read if call.f == "read" else _update)(entries[place], call, calls)
-        if entry is not None:
-            yield *entries[:place], entry, *entries[place + 1 :]
+        for entry in _list_outcomes(entries[place], call, calls):
+            if entry is not None:
+                yield *entries[:place], entry, *entries[place + 1 :]
 
-    effective = [call for call in calls if call.key in KEYS and call.outcome != "fail" and call.result is not False]
-    answered = [call for call in effective if call.f != "read" or call.outcome == "ok"]
+    on_keys = [call for call in calls if call.key in KEYS and call.outcome != "fail"]
+    answered = [call for call in on_keys if call.f not in QUERIES or call.outcome == "ok"]
     return has_legal_order(answered, (Entry(),) * len(KEYS), step)
+
+
+def _list_outcomes(entry: Entry, call: Call, calls: Sequence[Call]) -> Iterator[Entry | None]:
+    if call.f in {"write", "expire", "persist"}:
+        yield entry if call.result is False else _update(entry, call, calls)
+        return
+    for found in {None, entry.value}:
+        exists = found is not None
+        result = {"read": found, "add:timed": (found or 0) + 1, "write:if-absent": not exists}.get(call.f, exists)
+        if call.outcome == "ok":
+            if result != call.result or (seen := _read(entry, call, found, calls)) is None:
+                continue
+            if call.f in QUERIES or result is False:
+                yield seen
+                continue
+        yield entry._replace(value=result) if call.f == "add:timed" and exists else _update(entry, call, calls)
 
 
 def _update(entry: Entry, call: Call, calls: Sequence[Call]) -> Entry | None:
     argument, start = call.request.get("value"), max(entry.earliest_start, _get_sent(call))
     starts = start, max(start, _get_ended(call))
-    if call.f == "write":
+    if call.f in {"add:timed", "delete:timed"}:
+        return Entry(1 if call.f == "add:timed" else None, False, None, math.inf, *starts)
+    if call.f.startswith("write"):
         return Entry(argument["value"], False, argument.get("lease"), argument.get("ttl", math.inf), *starts)
     if entry.value is None or (entry.is_gone and not _has_met_clock_fault(call, calls)):
         return None
     return Entry(entry.value, False, None, argument or math.inf, *starts)
 
 
-def _read(entry: Entry, read: Call, calls: Sequence[Call]) -> Entry | None:
+def _read(entry: Entry, read: Call, found: Any, calls: Sequence[Call]) -> Entry | None:
     on_lease = [call for call in calls if call.key == entry.lease and call.outcome != "fail"]
-    if read.result is None:
+    if found is None:
         if _has_met_clock_fault(read, calls):
             return entry
         return entry._replace(is_gone=True) if entry.value is None or _may_go(entry, read, on_lease) else None
-    if read.result != entry.value or (entry.is_gone and not _has_met_clock_fault(read, calls)):
+    if entry.is_gone and not _has_met_clock_fault(read, calls):
         return None
     return None if _must_be_gone(entry, read, on_lease) else entry
 
@@ -80,7 +101,8 @@ def _read(entry: Entry, read: Call, calls: Sequence[Call]) -> Entry | None:
 def _has_met_clock_fault(call: Call, calls: Sequence[Call]) -> bool:
     if "since_clock_fault" not in call.response:
         return False
-    writes = [other for other in calls if (other.f, other.key) == ("write", call.key) and other.outcome != "fail"]
+    writes = [other for other in calls if other.f.startswith("write") and other.key == call.key]
+    writes = [write for write in writes if write.outcome != "fail" and write.result is not False]
     names = {call.key, *(write.request["value"].get("lease") for write in writes)}
     fault_end = _get_ended(call) - call.response["since_clock_fault"]
     return any(other.key in names and _get_sent(other) <= fault_end for other in calls)
@@ -100,7 +122,7 @@ def _may_go(entry: Entry, read: Call, on_lease: Sequence[Call]) -> bool:
 def _must_be_gone(entry: Entry, read: Call, on_lease: Sequence[Call]) -> bool:
     if any(call.f == "revoke" and call.result and call.end < read.start for call in on_lease):
         return True
-    if not read.request.get("value") or "since_clock_fault" in read.response:
+    if "quiet" not in (read.request.get("value") or ()) or "since_clock_fault" in read.response:
         return False
     grants = [call for call in on_lease if call.f != "revoke"]
     ttl = max((call.result for call in grants if call.result), default=entry.ttl)
@@ -120,6 +142,7 @@ class TimerStore(Store):
         self._entries: dict[str, tuple[int, str]] = {}  # the value, and whose deadline applies
         self._values: list[int] = []
         self._value_count = rng.choice([2, 1000, 1000])
+        self._variant_rate = rng.choice([0, 0.3, 0.6])
         self._clock_fault = rng.uniform(0, 8) if rng.random() < 0.1 else math.inf
 
     def stamp(self, event: Event) -> Event:
@@ -135,28 +158,45 @@ class TimerStore(Store):
             return {"f": "grant", "key": self._ungranted.pop(), "value": ttl}
         others = ["renew", "revoke"] if self._leases else ["expire", "persist"]
         f = rng.choices(["write", "read", *others], [4, 9, 3, 1])[0] if self._values else "write"
-        if f == "write":
+        if rng.random() < self._variant_rate:
+            f = rng.choice(VARIANTS)
+        if f in {"add:timed", "delete:timed"}:
+            return {"f": f, "key": key, "value": None}
+        if f.startswith("write"):
             self._values.append(rng.randint(1, self._value_count))
             timer = {"lease": rng.choice(self._leases)} if self._leases else {"ttl": ttl}
             return {"f": f, "key": key, "value": {"value": self._values[-1], **rng.choice([timer, timer, {}])}}
-        if f == "read":
+        if f in QUERIES:
             return {"f": f, "key": key, "value": rng.choice([None, {"quiet": rng.uniform(10, 40)}])}
         return {"f": f, "key": rng.choice(self._leases or [key]), "value": ttl if f == "expire" else None}
 
     def execute(self, request: Event) -> Event:
         f, key, argument = request["f"], request["key"], request["value"]
         # No request is under way for longer than the grace period of `never-expired`.
-        if f != "read" and self._now - request["t"] / 1e9 > 8:
+        if f not in QUERIES and self._now - request["t"] / 1e9 > 8:
             return {"type": "fail"}
-        if f == "write":
+        value, owner = self._entries.get(key, (None, key))
+        exists = value is not None and self._is_alive(owner)
+        if f == ("write:if-absent" if exists else "write:if-exists"):
+            return {"value": False}
+        if f.startswith("write"):
             if "lease" in argument and not self._is_alive(argument["lease"]):
                 return {"type": "fail"}
             self._entries[key] = argument["value"], argument.get("lease", key)
             self._start_timer(key, argument.get("ttl", math.inf))
-            return {}
+            return {} if f == "write" else {"value": True}
+        if f == "add:timed":
+            self._entries[key] = (value + 1, owner) if exists else (1, key)
+            if not exists:
+                self._start_timer(key, math.inf)
+            return {"value": self._entries[key][0]}
+        if f == "delete:timed":
+            self._entries.pop(key, None)
+            self._deadlines.pop(key, None)
         if f == "read":
-            value, owner = self._entries.get(key, (None, key))
-            return {"value": value if self._is_alive(owner) else None}
+            return {"value": value if exists else None}
+        if f in VARIANTS:
+            return {"value": exists}
         if f == "grant":
             self._ttls[key] = argument + self._rng.choice([0, 0, 2])
         elif not self._is_alive(key):
@@ -173,10 +213,12 @@ class TimerStore(Store):
 
     def damage(self, call: Call) -> None:
         if call.f == "read":
-            others = [value for value in (None, None, *self._values) if value != call.result]
+            others = [value for value in (None, None, 1, *self._values) if value != call.result]
             call.response["value"] = self._rng.choice(others)
         elif call.f in {"grant", "renew"}:
             call.response["value"] = self._rng.choice([2, 30])
+        elif call.f == "add:timed":
+            call.response["value"] = 1 + self._rng.choice([0, call.result, *self._values])
         elif call.f == "write":
             report_as_failed(call.response)
         else:
