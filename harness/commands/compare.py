@@ -203,5 +203,5 @@ def _print_comparison(comparison: Comparison) -> None:
     make_stdout_console().print(table)
     print_verdict(comparison.outcome, comparison.lines[0], comparison.lines[1:])
     if not comparison.same_schedules:
-        print_plain("in some pairs the two builds did not get the same faults")
+        print_plain("in some pairs the faults differed in timing, target or number, since they adapt to each cluster")
     print_lines_with_label("report", f"{comparison.folder}/compare.html")
