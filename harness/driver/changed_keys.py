@@ -30,6 +30,7 @@ class ChangedKeys:
 
     def __init__(self, workloads: Iterable[str], seed: int) -> None:
         self.update_count = 0
+        self.last_update: Op | None = None  # of a workload that can be read
         self._rng = Random(f"{seed}/changed-keys")  # noqa: S311 - not used for security
         # By workload and key, the newest last.
         self._changes: dict[str, dict[str, _Change]] = {name: {} for name in workloads if can_read_at_any_time(name)}
@@ -38,6 +39,7 @@ class ChangedKeys:
         self.update_count += 1
         if (changes := self._changes.get(update.workload)) is None:
             return
+        self.last_update = update
         for key in update.list_keys():
             earlier = changes.pop(key).updates if key in changes else ()
             changes[key] = _Change(self.update_count, (*earlier, update)[-MAX_UPDATES_PER_KEY:])

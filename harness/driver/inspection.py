@@ -4,6 +4,9 @@ Damage to one node's state is soon erased, by the next write, restart or snapsho
 the node serves any read itself, and writes and faults wait for it. A node that redirects reads keeps its unread keys
 until it leads (`promotion.py`). The node's own clients send the reads, so these are as valid under session guarantees
 as all others, and the history does not tell them apart.
+
+A replaced leader gets *probes* instead: reads of its successor's first updates, each right after the acknowledgement.
+It may serve stale reads only for a moment, in which the usual load would rarely ask for one of those few keys.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from typing import NamedTuple
 from splitbrain.harness.adapters.clients.responders import get_actual_responding_node, get_node_recorded_in_history
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Completion, FaultProgress
-from splitbrain.harness.driver.changed_keys import ChangedKeys
+from splitbrain.harness.driver.changed_keys import ChangedKeys, build_reads
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND
@@ -34,6 +37,7 @@ MIN_READS = 8
 MAX_READS = 128
 MAX_OPEN_READS = 4  # at each node
 MAX_TRIES = 3
+PROBES_PER_FAILOVER = 6
 MAX_UPDATE_DELAY_NS = 50 * MILLISECOND
 MAX_FAULT_DELAY_NS = SECOND  # from the recovery, times `time_scale`
 MIN_MISSED_UPDATES_FOR_COLD_KEYS = 20
@@ -55,12 +59,17 @@ class InspectedNode:
     is_serving: bool = False  # whether it has served its latest read itself
     unsent: list[_Read] = field(default_factory=list)
     open_reads: dict[int, _Read] = field(default_factory=dict)  # by worker
+    remaining_probes: int = 0
+    probed_update: Op | None = None
     requested_ns: int = 0
     requested_at_update: int = 0
     # Since the last inspection:
-    missed_updates: int = 0
-    restarts: int = 0
+    missed_updates: int = 0  # in its longest absence
+    has_crashed_at_point: bool = False
     has_shown_data: bool = False
+
+    def find_worker(self, free: Sequence[int]) -> int | None:
+        return next((worker for worker in free if worker in self.workers), None)
 
     def list_unread(self) -> list[Op]:
         return [read.op for read in (*self.unsent, *self.open_reads.values())]
@@ -82,6 +91,7 @@ class Inspector:
         self._max_reads = max(MIN_READS, round(MAX_LOAD_SECONDS * plan.rate)) if plan.rate else MAX_READS
         # The update count at the start of each fault and its steps, by fault id and step number.
         self._absent_since: dict[tuple[str, int | None], int] = {}
+        self._probing_workers: set[int] = set()
         self._delayed: Invocation | None = None
         self._delayed_until_ns = 0
         self._served_reads = self._local_reads = 0
@@ -95,6 +105,8 @@ class Inspector:
         fault_type = FAULT_TYPES[self._log.fault_by_id(fault_id).family]
         if progress.phase == FaultPhase.STEP and "step" in evidence and evidence["effect"] not in MILD_EFFECTS:
             self._absent_since[fault_id, evidence["step"]] = self._keys.update_count
+            for name in self.nodes.keys() & evidence["nodes"]:
+                self.nodes[name].has_crashed_at_point |= "crash_point" in evidence
             if fault_type.kills_nodes:  # Its steps say more precisely who was absent, and when.
                 self._absent_since.pop((fault_id, None), None)
         elif progress.phase == FaultPhase.STEP and "undoes" in evidence:
@@ -114,8 +126,14 @@ class Inspector:
             self.request_inspection(name, progress.at)
             if node := self.nodes.get(name):
                 node.is_serving = False
-                node.missed_updates += missed_updates
-                node.restarts += progress.evidence.get("action") == "started"
+                node.missed_updates = max(node.missed_updates, missed_updates)
+
+    def record_election(self, leader: str, now_ns: int) -> None:
+        self.request_inspection(leader, now_ns)
+        for role in self._log.plan.topology.roles:
+            _, former = self._log.leader_before(now_ns, role)
+            if leader in role.nodes and former != leader and former in self.nodes:
+                self.nodes[former].remaining_probes = PROBES_PER_FAILOVER
 
     def request_inspection(self, name: str, now_ns: int) -> None:
         """A node without clients, such as a database behind an application, is read through another one."""
@@ -135,7 +153,8 @@ class Inspector:
 
     def next_invocation(self, now_ns: int, free: Sequence[int]) -> Invocation | None:
         serving = [node for node in self.nodes.values() if node.is_serving]
-        if read := self._next_read(serving, free):
+        readers = [worker for worker in free if worker != self._delayed.worker] if self._delayed else free
+        if read := self._next_probe(readers) or self._next_read(serving, readers):
             return read
         if self._delayed is None or self._delayed.worker not in free:  # A read-only failover may have taken the worker.
             self._delayed = self._load.next_invocation(now_ns, free)
@@ -145,18 +164,27 @@ class Inspector:
         invocation, self._delayed = self._delayed, None
         return invocation
 
+    def _next_probe(self, free: Sequence[int]) -> Invocation | None:
+        for node in self.nodes.values():
+            if node.remaining_probes and (update := self._keys.last_update) and update is not node.probed_update:
+                if (worker := node.find_worker(free)) is None:
+                    continue
+                node.probed_update = update
+                if reads := build_reads([update]):
+                    node.remaining_probes -= 1
+                    self._probing_workers.add(worker)
+                    # One long attempt, so that the read is still waiting when a paused leader resumes.
+                    timeout_ms = self._log.plan.operation_timeout_ms
+                    return Invocation(reads[0], worker, 2 * timeout_ms, timeout_ms)
+        return None
+
     def _next_read(self, nodes: Sequence[InspectedNode], free: Sequence[int]) -> Invocation | None:
-        delayed, plan = self._delayed, self._log.plan
+        plan, awaited_key = self._log.plan, self._delayed.op.key if self._delayed else None
         for node in nodes:
-            if not node.unsent or len(node.open_reads) >= MAX_OPEN_READS:
-                continue
-            for worker in free:
-                if worker in node.workers and not (delayed and delayed.worker == worker):
-                    urgent = (
-                        index for index, read in enumerate(node.unsent) if delayed and read.op.key == delayed.op.key
-                    )
-                    read = node.open_reads[worker] = node.unsent.pop(next(urgent, 0))
-                    return Invocation(read.op, worker, plan.operation_timeout_ms, plan.attempt_timeout_ms)
+            if node.unsent and len(node.open_reads) < MAX_OPEN_READS and (worker := node.find_worker(free)) is not None:
+                index = next((index for index, read in enumerate(node.unsent) if read.op.key == awaited_key), 0)
+                read = node.open_reads[worker] = node.unsent.pop(index)
+                return Invocation(read.op, worker, plan.operation_timeout_ms, plan.attempt_timeout_ms)
         return None
 
     def next_due_ns(self, free: Sequence[int]) -> int:
@@ -164,6 +192,9 @@ class Inspector:
 
     def observe(self, invoked: Op, completed: Op, completion: Completion) -> None:
         """Passes the result on to the load, unless it is that of an inspection, which no generator expects."""
+        if completion.worker in self._probing_workers:
+            self._probing_workers.remove(completion.worker)
+            return
         home = next(node for node in self.nodes.values() if completion.worker in node.workers)
         if (read := home.open_reads.pop(completion.worker, None)) is None:
             self._load.observe(completed)
@@ -189,7 +220,7 @@ class Inspector:
             node.unsent.append(_Read(read.op, read.tries + 1))
         elif not node.list_unread():
             self._log.inspections += node.has_shown_data
-            node.missed_updates, node.restarts, node.has_shown_data = 0, 0, False
+            node.missed_updates, node.has_crashed_at_point, node.has_shown_data = 0, False, False
 
 
 def _is_mild(fault_type: FaultType) -> bool:

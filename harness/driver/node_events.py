@@ -30,10 +30,12 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
     """Updates the run log with an event, and appends the event to the timeline in cluster.jsonl."""
     at_ns = event.at - loop.start_ns
     line = {"t": at_ns, "node": event.node, "kind": event.kind, **event.fields}
-    if loop.inspector and event.kind in {EventKind.LEADER_ELECTED, EventKind.SERVES_AGAIN}:
-        loop.inspector.request_inspection(event.node, at_ns)
     match event.kind:
+        case EventKind.SERVES_AGAIN if loop.inspector:
+            loop.inspector.request_inspection(event.node, at_ns)
         case EventKind.LEADER_ELECTED:
+            if loop.inspector:
+                loop.inspector.record_election(event.node, at_ns)
             loop.log.elections.append((at_ns, event.node, int(event.fields["term"])))
             if loop.cluster.timing.measures_time_scale:
                 _update_longest_failover(loop)

@@ -1,7 +1,8 @@
 """Plans promotions: chaos lets a node lead if it redirects reads, and so cannot be inspected otherwise.
 
 A promotion is a compound fault between two episodes. It becomes part of the schedule, so replays repeat it. It costs
-an election, and chaos elects most nodes soon anyway. So it is only for nodes that have been through a lot.
+an election, and chaos elects most nodes soon anyway. So it is only for a node that has crashed at a crash point, or has
+missed so many updates that it may have needed a snapshot.
 """
 
 from __future__ import annotations
@@ -18,9 +19,8 @@ from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_w
 from splitbrain.harness.util.units import SECOND
 
 MIN_MISSED_UPDATES = 100
-MISSED_UPDATES_PER_RESTART = 35  # what a restart counts as
 # These are multiplied by `time_scale`.
-MIN_INTERVAL_NS = 8 * SECOND
+MIN_INTERVAL_NS = 5 * SECOND
 DURATION_NS = 2 * SECOND
 
 
@@ -32,9 +32,9 @@ def plan_promotion(log: RunLog, inspector: Inspector, now_ns: int) -> Fault | No
     starts_ns = [fault.at for fault in log.schedule if fault.kind == PROMOTION.name and isinstance(fault.at, int)]
     if any(abs(now_ns - at_ns) < MIN_INTERVAL_NS * scale for at_ns in starts_ns):
         return None
-    unread = [node for node in inspector.nodes.values() if node.unsent and not node.is_serving]
-    node = max(unread, key=_rate_risk, default=None)
-    if node is None or _rate_risk(node) < MIN_MISSED_UPDATES or not (model := _find_similar_fault(log, node.name)):
+    candidates = filter(_needs_promotion, inspector.nodes.values())
+    node = max(candidates, key=lambda node: (node.has_crashed_at_point, node.missed_updates), default=None)
+    if node is None or not (model := _find_similar_fault(log, node.name)):
         return None
     model = copy_fault_without_parameters(model, VARIANT_PARAMETER)
     order = tuple(dict.fromkeys((node.name, *model.parameters["order"])))
@@ -48,8 +48,9 @@ def plan_promotion(log: RunLog, inspector: Inspector, now_ns: int) -> Fault | No
     )
 
 
-def _rate_risk(node: InspectedNode) -> int:
-    return node.missed_updates + MISSED_UPDATES_PER_RESTART * node.restarts
+def _needs_promotion(node: InspectedNode) -> bool:
+    is_at_risk = node.has_crashed_at_point or node.missed_updates >= MIN_MISSED_UPDATES
+    return is_at_risk and bool(node.unsent) and not node.is_serving
 
 
 def _find_similar_fault(log: RunLog, node: str) -> Fault | None:

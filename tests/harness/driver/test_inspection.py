@@ -11,6 +11,8 @@ from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_p
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import build_replay_scenario, generate_scenario
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.recording.recorder import StepRecorder
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.search.load_planner import plan_varied_load
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
@@ -142,3 +144,30 @@ def test_a_correct_store_survives_inspections_of_many_workloads():
     result = simulate(generate_scenario(plan))
     assert result.log.inspections >= 2
     assert not [finding for finding in result.analysis.findings if finding.is_store_failure]
+
+
+def test_the_clients_of_a_replaced_leader_read_each_of_the_first_updates_at_once():
+    kill = Fault("kill-1", "kill", "kill", ("leader",), {"order": NODES}, 3500 * MILLISECOND, 5 * SECOND)
+    log, _ = run(generate_scenario(replace(PLAN, rate=40, scheduled_faults=(kill,))))
+    (_, former, _), (elected_ns, _, _) = log.elections[:2]
+    invocations = [event for event in log.history if event["type"] == "invoke" and event["f"] == "read"]
+    reads = {(event["t"], event["key"]) for event in invocations if NODES[event["worker"] % 3] == former}
+    updates = [event for event in list_successes(log, elected_ns, PLAN.end_ns) if event["f"] != "read"]
+    assert [(event["t"], event["key"]) in reads for event in updates[:7]] == [True] * 5 + [False] * 2
+
+
+@pytest.mark.parametrize("crash_point, is_promoted", [("rename snapshot", True), (None, False)])
+def test_a_short_absence_needs_a_promotion_only_after_a_crash_point(monkeypatch, crash_point, is_promoted):
+    def heal(cluster, fault, original=PausedNodeCluster.heal):
+        def report(record):
+            cluster._schedule_report(0, FaultProgress(fault, FaultPhase.STEP, cluster.now(), {}, record))
+
+        steps = StepRecorder(cluster.now, report)
+        steps.begin(Effect.KILL, ["n3"], crash_point=crash_point)
+        steps.end_downtime(["n3"])
+        original(cluster, fault)
+
+    monkeypatch.setattr(PausedNodeCluster, "heal", heal)
+    scenario = make_scenario()
+    _, starts_ns = run(replace(scenario, plan=replace(scenario.plan, rate=30)), followers_serve=False)
+    assert ("promotion" in starts_ns) is is_promoted
