@@ -19,6 +19,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.reconfiguration import LEAVING
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
+from splitbrain.harness.faults.compound.records import CompoundParameters
 from splitbrain.harness.nodes.crash_kinds import CrashKind
 from splitbrain.harness.util.units import SECOND
 
@@ -87,6 +88,8 @@ def _is_in_force(steps: Sequence[FaultProgress], since_ns: int) -> bool:
 
 def is_clock_fault(fault: Fault) -> bool:
     is_compound = fault.family == COMPOUND.name and fault.kind in COMPOUND_FAULTS
+    if is_compound and COMPOUND_FAULTS[fault.kind].wants_stopped_clocks:
+        return CompoundParameters.from_fault(fault).may_stop_clocks
     names = COMPOUND_FAULTS[fault.kind].fault_types if is_compound else (fault.family,)
     return any(FAULT_TYPES[name].skews_clocks for name in names)
 

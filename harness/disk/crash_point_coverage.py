@@ -8,7 +8,7 @@ A crash is described by three things:
 
 There is time for only a few dozen crashes, so their order matters. Each possible crash has a score, called its cost,
 and the cheapest crash is tried first. A crash that is likely to expose a bug starts with a low cost. Its cost rises
-each time that it is tried.
+each time that it is tried, also in another phase.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import copy
 import enum
 import threading
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -72,6 +72,11 @@ SCRATCH_FILE_COST = 3
 # once a kill just before a rename has been tested, a kill just after that rename is less urgent than a crash at an
 # untested call.
 OTHER_METHOD_TRIED_COST = 5
+# For a crash that was tried in another phase only. It waits for the other calls, and for their other sides.
+OTHER_PHASE_TRIED_COST = 10
+# These phases share no tries with others. The first start has no data to lose, and only after `QUORUM` does the cluster
+# depend on what the node has recovered.
+SEPARATE_PHASES = frozenset({NodePhase.FIRST_START, NodePhase.QUORUM})
 # Lowers the priority of a crash each time that it is tried, so that untried crashes come first.
 REPEAT_COST = 12
 # The penalty for crashing a node at a system call where a crash has already exposed a bug. It is large because a
@@ -109,8 +114,7 @@ PHASE_WEIGHTS = {
     NodePhase.CATCH_UP: 0.7,
     # In this test, a node is crashed while it restarts and the cluster needs it for a majority. The test is chosen most
     # often because it yields only one crash each time. The catch-up test above yields several.
-    NodePhase.QUORUM: 0.45,
-    NodePhase.FOLLOWER: 3.0,
+    NodePhase.QUORUM: 0.6,
     # A plain restart is chosen rarely, because restarts get tested anyway: after most crashes, the harness crashes the
     # node a second time while it restarts.
     NodePhase.RESTART: 3.0,
@@ -380,7 +384,7 @@ class CrashChoice(msgspec.Struct, frozen=True):
 
 def choose_crash_at_next_syscall(phase: NodePhase, methods: Sequence[str]) -> CrashChoice:
     """Returns a plan to crash a node at its very next file system call, whichever call that is."""
-    return CrashChoice(phase, {call: _find_cheapest_method(call, None, methods).method for call in CALL_KINDS})
+    return CrashChoice(phase, {call: _find_cheapest_method(call, methods).method for call in CALL_KINDS})
 
 
 class PricedMethod(NamedTuple):
@@ -461,7 +465,8 @@ class CrashCoverage:
     def _choose_cheapest_points(self, phase: NodePhase, methods: Sequence[str], call_kinds: list[str]) -> CrashChoice:
         known_points = self._phase_record(phase).points
         inherited_points = self._find_inherited_points(phase)
-        all_points = (*known_points, *sorted(inherited_points))
+        tried_elsewhere = self._find_methods_tried_elsewhere(phase)
+        all_points = (*known_points, *sorted(inherited_points), *tried_elsewhere)
         candidates = [point for point in all_points if parse_syscall_from_crash_point(point) in call_kinds]
         extra_costs = self._record.violation_costs(phase)
         for point in inherited_points.intersection(candidates):
@@ -471,7 +476,9 @@ class CrashCoverage:
         # Find the best way to crash the node at each known call, such as `sync wal/*.wal`. Do the same for each bare
         # call name, such as "sync", so that the node can also be crashed at a file that no run has seen yet.
         cheapest = {
-            point: _find_cheapest_method(point, known_points.get(point), methods, extra_costs[point])
+            point: _find_cheapest_method(
+                point, methods, known_points.get(point), tried_elsewhere.get(point, ()), extra_costs[point]
+            )
             for point in (*candidates, *call_kinds)
         }
         reachable_costs = {
@@ -486,6 +493,15 @@ class CrashCoverage:
         chosen_methods = {point: method for point, (method, cost) in cheapest.items() if cost <= cost_limit}
         wanted_points = tuple(point for point in reachable_costs if point in chosen_methods)
         return CrashChoice(phase, chosen_methods, frozenset(candidates) - chosen_methods.keys(), wanted_points)
+
+    def _find_methods_tried_elsewhere(self, phase: NodePhase) -> dict[str, set[str]]:
+        """Returns, by point, the methods that other phases have tried."""
+        methods_by_point: dict[str, set[str]] = {}
+        for other_phase, phase_record in self._record.phases.items():
+            if other_phase != phase and SEPARATE_PHASES.isdisjoint((phase, other_phase)):
+                for point, record in phase_record.points.items():
+                    methods_by_point.setdefault(point, set()).update(record.tries)
+        return methods_by_point
 
     def _weighted_selection_count(self, phase: NodePhase, fault_kind: str) -> float:
         """Returns a score for a phase, such as restarting. The phase with the lowest score gets the next crash.
@@ -504,7 +520,11 @@ class CrashCoverage:
         violation_costs = self._record.violation_costs(phase)
         if record.points and all(violation_costs[point] for point in record.points):
             weight *= FAILING_PHASE_WEIGHT_FACTOR
-        return (record.selection_counts.get(fault_kind, 0) + 0.5) * weight
+        count = record.selection_counts.get(fault_kind, 0) + 0.5
+        if fault_kind in KILLING_FAULT_KINDS:
+            # Otherwise power cuts would go through the same phases as the kills just before them.
+            count += sum(record.selection_counts.get(kind, 0) for kind in KILLING_FAULT_KINDS - {fault_kind}) / 2
+        return count * weight
 
     def _should_explore_phase(self, phase: NodePhase, cheapest_known_cost: int) -> bool:
         """Returns whether to let the node run longer before its next crash, to discover more of its system calls.
@@ -552,7 +572,11 @@ class CrashCoverage:
 
 
 def _find_cheapest_method(
-    point: str, record: PointRecord | None, methods: Sequence[str], extra_cost: int = 0
+    point: str,
+    methods: Sequence[str],
+    record: PointRecord | None = None,
+    tried_elsewhere: Collection[str] = (),
+    extra_cost: int = 0,
 ) -> PricedMethod:
     """Chooses the best way to crash a node at a system call, such as a kill just before the call.
 
@@ -567,7 +591,10 @@ def _find_cheapest_method(
             + extra_cost
             + REPEAT_COST * tries.get(method, 0)
         )
-        if any(other != method and parse_fault_kind_from_crash_method(other) in KILLING_FAULT_KINDS for other in tries):
+        if method in tried_elsewhere and method not in tries:
+            cost += OTHER_PHASE_TRIED_COST
+        other_methods = {*tries, *tried_elsewhere} - {method}
+        if KILLING_FAULT_KINDS.intersection(map(parse_fault_kind_from_crash_method, other_methods)):
             cost += OTHER_METHOD_TRIED_COST
         return PricedMethod(method, cost)
 

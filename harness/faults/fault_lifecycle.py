@@ -25,6 +25,8 @@ RECOVERY_TIMEOUT_SECONDS = 18.0
 # A fault may not have taken effect by its planned end, for example because its target nodes were down. It then gets
 # this much extra time.
 EFFECT_GRACE_SECONDS = 10.0
+# Marks a fault that a pass does not depend on. It gets no extra time to wait for a sync, which may never come.
+OPTIONAL_PARAMETER = "optional"
 
 ALL_TARGETS_DOWN = "all of its nodes were down until its end"
 NO_FSYNC_CALLED = "the store called no fsync meanwhile; writes to files opened with O_DSYNC cannot be held back"
@@ -150,6 +152,11 @@ class FaultLifecycle:
         """Waits until the fault takes effect, and then until `request_heal` is called."""
         if self.await_effect(probe, grace_seconds, **evidence_if_none):
             self.wait_for_heal_request()
+
+    def await_sync_and_heal_request(self, probe: EvidenceProbe) -> None:
+        """Like `await_effect_and_heal_request`, for a fault that takes effect only when its nodes sync."""
+        grace_seconds = 0.0 if self.fault.parameters.get(OPTIONAL_PARAMETER) else None
+        self.await_effect_and_heal_request(probe, grace_seconds, reason=NO_FSYNC_CALLED)
 
     @staticmethod
     def now_seconds() -> float:

@@ -7,8 +7,8 @@ The schedule is a sequence of time slots, which the code calls episodes. A slot 
   restarts it, and a `compound` fault follows a scripted scenario.
 - A request fault, alone or together with a fault that can cause a failover.
 
-Each kind of slot gets a fixed share of the testing time, summed over all runs. For example, mixtures get 18 %. The
-shares are in `TIME_SHARES`.
+Each kind of slot gets a share of the testing time, summed over all runs (`TIME_SHARES`). Untried compound faults and
+untried crash points raise the share of their kind.
 
 The schedule depends only on the run's settings, its seed, and the record of what earlier runs have tried.
 """
@@ -28,13 +28,19 @@ from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     parse_fault_type_from_name,
 )
+from splitbrain.harness.faults.compound.catalog import COARSE_COMPOUND_FAULTS, COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.crashes.crash import CRASH
+from splitbrain.harness.faults.fault_lifecycle import OPTIONAL_PARAMETER
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
 from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.process.clock import CLOCK
+from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_chosen_nodes
 from splitbrain.harness.faults.scheduling.schedule import postpone_faults
+from splitbrain.harness.faults.storage.disk import DISK
+from splitbrain.harness.faults.storage.power import POWER
+from splitbrain.harness.faults.storage.stall import STALL
 from splitbrain.harness.search.allowed_faults import (
     allowed_variants_by_fault_type,
     excluded_fault_types,
@@ -42,7 +48,8 @@ from splitbrain.harness.search.allowed_faults import (
     list_avoided_fault_types,
     list_enabled_opt_in_faults,
 )
-from splitbrain.harness.search.history import SearchHistory
+from splitbrain.harness.search.fault_strengths import FaultStrengths
+from splitbrain.harness.search.history import FaultKindStats, SearchHistory
 from splitbrain.harness.search.read_only_failovers import ReadOnlyFailovers
 from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFaults, should_spare_clocks
 from splitbrain.harness.util.units import SECOND
@@ -50,7 +57,9 @@ from splitbrain.harness.util.units import SECOND
 MIXTURE = "mixture"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
-TIME_SHARES = {"compound": 0.37, "crash": 0.32, MIXTURE: 0.18, "request": 0.08, "maintenance": 0.05}
+TIME_SHARES = {"compound": 0.42, "crash": 0.32, MIXTURE: 0.15, "request": 0.06, "maintenance": 0.05}
+# Each compound fault reaches a state of its own, so a new search plays them all early. The others catch up afterwards.
+SHARES_WITH_UNTRIED_COMPOUNDS = {"compound": 0.62, "crash": 0.21, MIXTURE: 0.1, "request": 0.04, "maintenance": 0.03}
 # Crash faults need more testing time than scripted scenarios (`compound` faults). A node can be crashed at about a
 # hundred different file system calls, but there are only about a dozen scenarios. So once a store has been tested for
 # this many seconds in total, the planner gives crashes a larger share of the time. It keeps doing so until a crash has
@@ -61,7 +70,12 @@ SHARES_WITH_UNTRIED_POINTS = {"compound": 0.25, "crash": 0.56, MIXTURE: 0.09, "r
 # earlier runs excluded it. A run then spends at most this fraction of its duration on letting that type catch up.
 MAX_CATCH_UP_SHARE = 0.3
 
+# A kind of fault that has never reached its state gets so many attempts before the other kinds are repeated.
+ATTEMPTS_TO_REACH_STATE = 2
+SYNC_FAULT_TYPES = (STALL.name, DISK.name)
+
 FAULTS_PER_MIXTURE = 3
+MEAN_OVERLAP = 2  # of the faults in a mixture, which start and end at different times
 FAILOVER_WITH_REQUESTS_PROBABILITY = 0.4
 # The penalty factor for a fault type that has never had any effect. With a factor of 10, the planner picks that type
 # one tenth as often as the others. For example, stalling the disk has no effect on a store that never calls fsync.
@@ -69,13 +83,17 @@ NO_EFFECT_WEIGHT = 10
 # Faults that the user has explicitly enabled start only after this fraction of the run has passed. By then, the store
 # holds some data for them to affect.
 OPT_IN_KINDS_AFTER_SHARE = 0.2
+# File damage can excuse a node's later crashes, so mixtures have it only after this fraction of the run.
+FILE_DAMAGE_AFTER_SHARE = 0.5
 
 # The delay before the first fault, which gives the clients time to write some data.
 WARM_UP_SECONDS = 0.5
 GAP_AFTER_MIXTURE_SECONDS = 0.3
 # The assumed duration of a multi-step fault such as `crash`, whose real duration varies. This estimate is used until a
 # run has measured how long such faults take.
-ASSUMED_SCRIPT_SECONDS = 4.0
+ASSUMED_SCRIPT_SECONDS = 3.5
+# Later faults wait for a compound fault that overruns its slot, but do not move up if it ends early.
+COMPOUND_SLOT_SECONDS = 1.0
 # The length of the planned fault schedule, relative to the length of the run. For example, a run of 60 s gets 90 s of
 # faults. Some faults finish early, so without the surplus, the last part of the run would have no faults. Faults that
 # have not started when the run ends are skipped.
@@ -90,7 +108,10 @@ def plan_chaos_schedule(
     kinds_by_type = allowed_variants_by_fault_type(plan, unavailable_types)
     if should_spare_clocks(plan):
         kinds_by_type = allowed_variants_by_fault_type(plan, (*unavailable_types, CLOCK.name)) or kinds_by_type
-    planner = _EpisodePlanner(plan, search_history, kinds_by_type)
+    excluded_types = excluded_fault_types(plan, unavailable_types)
+    may_stop_clocks = CLOCK.name in kinds_by_type.keys() - excluded_types
+    strengths = FaultStrengths(plan, search_history, may_stop_clocks=may_stop_clocks)
+    planner = _EpisodePlanner(plan, search_history, kinds_by_type, strengths)
     # Every run must include the user-defined faults, and the faults that the user has aimed at a particular node or
     # group of nodes. If these had to compete with all other faults, they might never be chosen.
     added_kinds = [
@@ -100,7 +121,7 @@ def plan_chaos_schedule(
     required_kinds = [*added_kinds, *list_enabled_opt_in_faults(plan, unavailable_types), *custom_kinds]
     kept_kinds = [kind for kind in plan.kept_faults if kind in kinds_by_type.get(parse_fault_type_from_name(kind), ())]
     faults = planner.plan_all_episodes(list(dict.fromkeys((*required_kinds, *kept_kinds))))
-    if PAUSE.name in excluded_fault_types(plan, unavailable_types):
+    if PAUSE.name in excluded_types:
         # Pauses are excluded from this run, so remove the `promote` option from crash faults. That option would pause
         # other nodes to make the restarted node win the next election.
         faults = [
@@ -113,7 +134,19 @@ def _episode_type_of(fault_type: str) -> str:
     return fault_type if FAULT_TYPES[fault_type].exclusive or FAULT_TYPES[fault_type].hits_requests else MIXTURE
 
 
-def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
+def _is_coarse(kind: str) -> bool:
+    return kind.rpartition(":")[2] in COARSE_COMPOUND_FAULTS
+
+
+def _list_opening_power_cuts(search_history: SearchHistory, kinds: Sequence[str]) -> list[str]:
+    """Returns the power cuts of all nodes, if none has been tried yet or the store does not seem to sync."""
+    cuts = [kind for kind in kinds if kind.endswith(":all")] or list(kinds[:1])
+    sync_stats = [search_history.stats_of_fault_type(name) for name in SYNC_FAULT_TYPES]
+    never_syncs = any(stats.attempts for stats in sync_stats) and not any(stats.tries for stats in sync_stats)
+    return [kind for kind in cuts if never_syncs or kind not in search_history.kinds]
+
+
+def _select_time_shares(search_history: SearchHistory, *, has_untried_compounds: bool) -> Mapping[str, float]:
     # Crash faults may get extra testing time while there is a file system call at which no crash has been tried. Calls
     # during a node's very first start do not count. The fault schedule begins after that start, so extra time would not
     # help to reach them.
@@ -123,22 +156,17 @@ def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
     has_untried_points = any(record.has_untried_points for record in phases)
     if has_untried_points and search_history.totals.seconds >= FAVOR_CRASH_POINTS_AFTER_SECONDS:
         return SHARES_WITH_UNTRIED_POINTS
-    return TIME_SHARES
+    return SHARES_WITH_UNTRIED_COMPOUNDS if has_untried_compounds else TIME_SHARES
 
 
-def _compute_weighted_time_used(
-    search_history: SearchHistory, fault_types: Iterable[str], max_lag_seconds: float
+def _compute_seconds_used(
+    search_history: SearchHistory, fault_types: Iterable[str], shares: Mapping[str, float], max_lag_seconds: float
 ) -> dict[str, float]:
-    """Scores how much testing time each category of faults has had. The planner picks the lowest score next.
-
-    Each category should get a fixed share of the testing time (`TIME_SHARES`). Its score is the seconds that it has
-    used in all runs, divided by that share. For example, 64 s of `crash` faults at a share of 0.32 give a score of 200.
-    """
-    shares = _select_time_shares(search_history)
+    """Returns the testing time that each category of faults counts as having had in earlier runs."""
     weighted_seconds: dict[str, float] = defaultdict(float)
     for fault_type in fault_types:
         episode_type = _episode_type_of(fault_type)
-        overlap = FAULTS_PER_MIXTURE if episode_type == MIXTURE else 1
+        overlap = MEAN_OVERLAP if episode_type == MIXTURE else 1
         weighted_seconds[episode_type] += (
             search_history.stats_of_fault_type(fault_type).seconds / overlap / shares[episode_type]
         )
@@ -147,7 +175,7 @@ def _compute_weighted_time_used(
     # treat each category as being at most `max_lag_seconds` behind.
     highest = max(weighted_seconds.values(), default=0.0)
     return {
-        episode_type: max(seconds, highest - max_lag_seconds / shares[episode_type])
+        episode_type: max(seconds * shares[episode_type], highest * shares[episode_type] - max_lag_seconds)
         for episode_type, seconds in weighted_seconds.items()
     }
 
@@ -158,25 +186,40 @@ class _EpisodePlanner:
     A fault counts as tried as soon as it is planned, so that the next slot gets a different fault.
     """
 
-    def __init__(self, plan: Plan, search_history: SearchHistory, kinds_by_type: Mapping[str, Sequence[str]]) -> None:
+    def __init__(
+        self,
+        plan: Plan,
+        search_history: SearchHistory,
+        kinds_by_type: Mapping[str, Sequence[str]],
+        strengths: FaultStrengths,
+    ) -> None:
         self._plan, self._search_history, self._kinds_by_type = plan, search_history, kinds_by_type
         self._rng = Random(f"{plan.seed}/nemesis/search")  # noqa: S311 - not used for security
+        self._strengths = strengths
         self._timer_faults = TimerFaults(plan, kinds_by_type)
         self._read_only_failovers = ReadOnlyFailovers(plan, kinds_by_type)
         self._attempts_by_kind = search_history.attempts_by_kind()
         self._planned_count_by_type: Counter[str] = Counter()
-        self._weighted_time_used = _compute_weighted_time_used(
-            search_history, kinds_by_type, MAX_CATCH_UP_SHARE * plan.seconds
+        self._seconds_used = _compute_seconds_used(
+            search_history, kinds_by_type, self._select_shares(), MAX_CATCH_UP_SHARE * plan.seconds
         )
+
+    def _select_shares(self) -> Mapping[str, float]:
+        compounds = [kind for kind in self._kinds_by_type.get(COMPOUND.name, ()) if not _is_coarse(kind)]
+        has_untried_compounds = not all(self._attempts_by_kind[kind] for kind in compounds)
+        return _select_time_shares(self._search_history, has_untried_compounds=has_untried_compounds)
 
     def plan_all_episodes(self, opt_in_kinds: Sequence[str]) -> list[Fault]:
         """Returns the faults of the whole run, including the `opt_in_kinds` that the user has explicitly enabled."""
         pending_opt_in_kinds = list(opt_in_kinds)
+        power_cuts = _list_opening_power_cuts(self._search_history, self._kinds_by_type.get(POWER.name, ()))
         faults: list[Fault] = []
         start_ns = round(max(WARM_UP_SECONDS, self._plan.opening_seconds) * SECOND)
         planned_seconds = 0.0
-        while self._weighted_time_used and planned_seconds < OVERBOOKING_FACTOR * self._plan.seconds:
-            if pending_opt_in_kinds and planned_seconds >= OPT_IN_KINDS_AFTER_SHARE * self._plan.seconds:
+        while self._seconds_used and planned_seconds < OVERBOOKING_FACTOR * self._plan.seconds:
+            if power_cuts and not faults:
+                episode_type, episode = MIXTURE, [self._plan_fault_of_kind(self._rng.choice(power_cuts), start_ns)]
+            elif pending_opt_in_kinds and planned_seconds >= OPT_IN_KINDS_AFTER_SHARE * self._plan.seconds:
                 episode_type, episode = MIXTURE, [self._plan_fault_of_kind(pending_opt_in_kinds.pop(0), start_ns)]
             elif kind := self._timer_faults.take_due_kind(planned_seconds):
                 fault = self._timer_faults.prolong(self._plan_fault_of_kind(kind, start_ns), start_ns)
@@ -185,7 +228,7 @@ class _EpisodePlanner:
                 fault = self._read_only_failovers.mark(self._plan_fault_of_kind(kind, start_ns), start_ns)
                 episode_type, episode = READ_ONLY_FAILOVER, [fault]
             else:
-                episode_type, episode = self._plan_least_used_episode(start_ns)
+                episode_type, episode = self._plan_least_used_episode(start_ns, planned_seconds)
             end_ns = max((fault.until for fault in episode if isinstance(fault.until, int)), default=start_ns)
             if end_ns > self._plan.faults_end_ns:
                 return faults or self._truncate_episode(episode)
@@ -196,21 +239,23 @@ class _EpisodePlanner:
                 episode_seconds = (end_ns - start_ns) / SECOND
             else:
                 episode_seconds = max((end_ns - start_ns) / SECOND, self._estimate_script_seconds(episode_type))
-            if share := _select_time_shares(self._search_history).get(episode_type):
-                self._weighted_time_used[episode_type] += episode_seconds / share
+            if episode_type in self._seconds_used:
+                self._seconds_used[episode_type] += episode_seconds
             planned_seconds += episode_seconds
             start_ns = end_ns + 1
         return faults
 
-    def _plan_least_used_episode(self, start_ns: int) -> tuple[str, list[Fault]]:
+    def _plan_least_used_episode(self, start_ns: int, planned_seconds: float) -> tuple[str, list[Fault]]:
         """Plans the next faults, and takes them from the category that is most in need of testing.
 
         `TIME_SHARES` lists the categories, such as `crash`, and the share of the time that each should get. Returns the
         category's name and the planned faults.
         """
-        episode_type = self._pick_lowest_scoring(self._weighted_time_used, self._weighted_time_used)
+        shares = self._select_shares()
+        scores = {name: seconds / shares[name] for name, seconds in self._seconds_used.items()}
+        episode_type = self._pick_lowest_scoring(scores, scores)
         if episode_type == MIXTURE:
-            return episode_type, self._plan_overlapping_faults(start_ns)
+            return episode_type, self._plan_overlapping_faults(start_ns, planned_seconds)
         faults = [self._plan_least_tried_kind(episode_type, start_ns)]
         if episode_type == REQUEST.name and self._rng.random() < FAILOVER_WITH_REQUESTS_PROBABILITY:
             faults += self._plan_failover(start_ns + self._to_scaled_ns(self._rng.uniform(0.3, 1.0)))
@@ -223,9 +268,11 @@ class _EpisodePlanner:
         fault_type = self._pick_lowest_scoring(candidates, self._weighted_attempts_by_type())
         return [self._plan_least_tried_kind(fault_type, start_ns)]
 
-    def _plan_overlapping_faults(self, start_ns: int) -> list[Fault]:
+    def _plan_overlapping_faults(self, start_ns: int, planned_seconds: float) -> list[Fault]:
         """Plans a few overlapping faults of the least tried types, which start within a second of each other."""
         candidates = [fault_type for fault_type in self._kinds_by_type if self._can_join_mixture(fault_type)]
+        if planned_seconds < FILE_DAMAGE_AFTER_SHARE * self._plan.seconds:
+            candidates = [name for name in candidates if not FAULT_TYPES[name].damages_files] or candidates
         faults: list[Fault] = []
         while candidates and len(faults) < FAULTS_PER_MIXTURE:
             # Exactly one of the overlapping faults should be able to cause a leader change, as a kill can. So prefer
@@ -251,8 +298,25 @@ class _EpisodePlanner:
         weights = Counter(self._kinds_by_type[fault_type])
         # Choose the least tried variant of this fault type. A variant with weight 2 should be tried twice as often, so
         # each count is divided by the weight. Adding 0.5 makes the weights matter even when the counts are 0.
-        scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
-        return self._plan_fault_of_kind(self._pick_lowest_scoring(weights, scores), start_ns)
+        scores = {kind: (self._count_turns(kind) + 0.5) / weight for kind, weight in weights.items()}
+        fault = self._plan_fault_of_kind(self._pick_lowest_scoring(weights, scores), start_ns)
+        if fault_type in SYNC_FAULT_TYPES:
+            fault = msgspec.structs.replace(fault, parameters={**fault.parameters, OPTIONAL_PARAMETER: True})
+        return self._strengths.vary(fault)
+
+    def _count_turns(self, kind: str) -> float:
+        """Returns a kind's attempts, plus a fraction that orders the compound faults within a round.
+
+        First come those without restarts, which are quick, and last the retries and the coarse ones.
+        """
+        attempts, stats = self._attempts_by_kind[kind], self._search_history.kinds.get(kind, FaultKindStats())
+        if stats.attempts and not stats.tries and attempts < ATTEMPTS_TO_REACH_STATE:
+            return 0.5
+        if parse_fault_type_from_name(kind) != COMPOUND.name:
+            return attempts
+        if _is_coarse(kind):
+            return attempts + 0.75
+        return attempts + 0.25 * (KILL.name in COMPOUND_FAULTS[kind.rpartition(":")[2]].fault_types)
 
     def _plan_fault_of_kind(self, kind: str, start_ns: int) -> Fault:
         fault_type, _, variant = kind.partition(":")
@@ -260,6 +324,8 @@ class _EpisodePlanner:
         self._planned_count_by_type[fault_type] += 1
         policy = build_scheduling_rules_for_chosen_nodes(fault_type, self._plan.topology)
         end_ns = start_ns + self._to_scaled_ns(self._rng.uniform(*policy.timing.duration_seconds))
+        if fault_type == COMPOUND.name:
+            end_ns = start_ns + self._to_scaled_ns(COMPOUND_SLOT_SECONDS)
         order = shuffled_copy(self._rng, self._plan.node_ids)
         number = self._planned_count_by_type[fault_type]
         fault = policy.build_fault(fault_type, number, variant, order, self._rng, start_ns, end_ns)

@@ -16,6 +16,7 @@ from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, CrashAt
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 
 MAX_OBSERVATIONS = 120
+MAX_FAILOVERS = 15
 
 
 class SearchTotals(msgspec.Struct, frozen=True):
@@ -74,6 +75,7 @@ class SearchRunRecord(msgspec.Struct, frozen=True):
     suspect_requests: list[str] = []
     observation: Observation | None = None
     avoided: list[str] = []
+    failover_seconds: list[float] = []
 
 
 class RequestKindStats(msgspec.Struct, omit_defaults=True):
@@ -108,12 +110,14 @@ class SearchHistory(msgspec.Struct):
     requests: dict[str, RequestKindStats] = {}
     observations: list[Observation] = []  # of the latest runs, the oldest first
     avoided: dict[str, int] = {}  # the runs that did without each condition
+    failover_seconds: list[float] = []  # the latest failovers that compound faults have measured
 
     def add_run(self, run: SearchRunRecord) -> None:
         if run.fingerprint != self.fingerprint:
             self._reset_for_changed_store(run.fingerprint)
         self.totals += run.totals
         self.since_change += run.totals
+        self.failover_seconds = [*self.failover_seconds, *run.failover_seconds][-MAX_FAILOVERS:]
         for attempt in run.attempts:
             stats = self.kinds.setdefault(attempt.kind, FaultKindStats())
             stats.attempts += 1

@@ -16,6 +16,7 @@ from splitbrain.harness.cluster import FINAL_PHASES, Fault
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, DamagedFile
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.leader_election_scenarios import PROMOTION
+from splitbrain.harness.faults.compound.records import FAILOVERS_EVIDENCE
 from splitbrain.harness.faults.crashes.records import Crash, parse_crashes_from_fault_parameters
 from splitbrain.harness.faults.storage.records import DamageParameters
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
@@ -79,6 +80,7 @@ def summarize_faults_tried_in_run(
         fingerprint,
         _list_damaged_files(log),
         request_tries=count_request_tries(log.history) if is_checked else {},
+        failover_seconds=[each for step in log.fault_steps for each in step.evidence.get(FAILOVERS_EVIDENCE, ())],
         suspect_requests=list_suspect_requests(log.plan, log.history, wrong_operations),
     )
 

@@ -27,7 +27,7 @@ from splitbrain.harness.faults.compound.fault_injection_interface import Injecti
 from splitbrain.harness.faults.compound.leader_election_scenarios import UPDATES_TO_EXPOSE_LOSS, isolate_each_new_leader
 from splitbrain.harness.faults.compound.real import RealControls, get_real_node_controller
 from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_followers
-from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
+from splitbrain.harness.faults.compound.scenario_scripting_api import ActiveInjection, Script, ScriptAbortedError
 from splitbrain.harness.faults.step import Effect
 
 # How long a cut-off leader is left running, so that it appends entries that it can never commit. The value is a
@@ -46,6 +46,34 @@ def _split_voters(script: Script, *candidates: str) -> tuple[list[str], list[str
     return others[:voter_count], others[voter_count:]
 
 
+async def _hold_two_campaigns(script: Script, first: str, second: str) -> tuple[list[CampaignBlocker], ActiveInjection]:
+    """Makes both nodes campaign for the same term, and holds each before it has written its vote for itself.
+
+    Also returns the fault that keeps the two apart.
+    """
+    voters, bystanders = _split_voters(script, first, second)
+    # The voters' logs have to fall behind, so that they may vote for either candidate and cannot win themselves.
+    voter_outage = script.kill(*voters)
+    await script.wait_for_updates(2, script.failover_seconds)
+    # The restart also rids the candidates of dead connections, on which a request for a vote would be lost.
+    outages = [script.kill(first), script.kill(second)]
+    for node in bystanders:
+        script.kill(node)
+    campaigns = [CampaignBlocker(script, first), CampaignBlocker(script, second)]
+    separation = script.hold_messages([(first, second), (second, first)])
+    script.undo(*outages)
+    await wait_until_started(script, [first, second], campaigns)
+    needs_voters = not await wait_until_all_blocked(script, campaigns, script.failover_seconds)
+    for campaign in campaigns:
+        campaign.stops_clock = script.parameters.may_stop_clocks
+    script.undo(voter_outage)
+    await wait_until_started(script, voters, campaigns)
+    if needs_voters:
+        # With pre-vote, a campaign begins only now. A voter grants pre-votes to both, since they do not bind it.
+        await wait_until_all_blocked(script, campaigns, 3 * script.failover_seconds)
+    return campaigns, separation
+
+
 async def request_votes_twice_in_one_term(script: Script) -> None:
     """Tests whether nodes remember their votes after a power cut.
 
@@ -54,30 +82,13 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     """
     rival = await script.wait_for_stable_leader()
     favorite = script.other_nodes(rival)[0]
-    voters, bystanders = _split_voters(script, rival, favorite)
+    voters, _ = _split_voters(script, rival, favorite)
     script.controls.prepare_power_cut(voters)
     log_sync = await identify_log_fsync(script)
 
-    # The goal is to have two candidates ask the same voters for their votes in the same term. Raft lets a node vote
-    # only for a candidate whose log is at least as up to date as its own. So first kill the voters, which makes their
-    # logs fall behind those of both candidates.
-    outage = script.kill(*voters)
-    await script.wait_for_updates(2, script.failover_seconds)
-    rival_outage = script.kill(rival)
-    # Keep the two candidates, `rival` and `favorite`, from requesting votes for now. A candidate writes its vote for
-    # itself to disk before it sends any request, so blocking that write holds it back.
-    #
-    # In a store with pre-vote, the candidates do not even reach that write yet, because too many nodes are down for a
-    # pre-vote to succeed.
-    campaigns = [CampaignBlocker(script, rival), CampaignBlocker(script, favorite)]
-    for node in bystanders:
-        script.kill(node)
+    (rival_campaign, favorite_campaign), separation = await _hold_two_campaigns(script, rival, favorite)
+    is_rival_waiting = rival_campaign.is_node_blocked()
     rival_isolation = script.isolate(rival)
-    script.undo(rival_outage)
-    await wait_until_started(script, [rival], campaigns)
-    await wait_until_all_blocked(script, campaigns, script.failover_seconds)
-    script.undo(outage)
-    await wait_until_started(script, voters, campaigns)
 
     # The voters should elect `favorite`, and lose power right afterwards. To catch that moment, block the nodes' fsync
     # calls and release them one at a time. On `favorite` itself, block only the syncs of its log. Blocking all of its
@@ -95,11 +106,15 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     # its rival. Isolate the winner first. Voters that hear a leader's heartbeats would refuse the rival anyway, which
     # would hide the bug.
     favorite_isolation = script.isolate(favorite)
-    script.undo(*(blocker.active_injection for blocker in voter_blockers), rival_isolation, outage)
+    script.undo(*(blocker.active_injection for blocker in voter_blockers), rival_isolation, separation, outage)
+    await favorite_campaign.resume_clock()
     await script.wait_until_serving(voters)
-    script.undo(campaigns[0].active_injection)
+    await rival_campaign.resume_clock()
+    script.undo(rival_campaign.active_injection)
     leader = await script.wait_for_leader([rival, *voters])
     if script.controls.leader_term(leader) != term:
+        if not is_rival_waiting:
+            raise ScriptAbortedError
         return
 
     await script.wait_for_updates()
@@ -161,7 +176,7 @@ async def reenact_raft_figure_8(script: Script) -> None:
     if await script.wait_for_leader(script.other_nodes(first)) != second:
         # Figure 8 (d) of the Raft paper needs `second` to become the leader again and overwrite the other nodes'
         # entries. It has lost the election, because those nodes have a newer entry. So there is nothing left to test.
-        return
+        raise ScriptAbortedError
     await script.wait_for_updates()
     script.undo(pause, *bystander_outages)
     await script.wait_for_updates()
@@ -205,8 +220,10 @@ async def send_commit_index_before_log_repair(script: Script) -> None:
 
 async def _expose_state_as_leader(script: Script, node: str) -> None:
     """Makes the node the leader and lets it serve some updates, so that clients can observe its state."""
-    await script.promote(node)
+    is_promoted = await script.promote(node)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
+    if not is_promoted:
+        raise ScriptAbortedError
 
 
 async def cut_leader_power_during_sync(script: Script) -> None:
@@ -290,6 +307,7 @@ MOVES = (
         name="double-vote",
         summary="the voters of a new leader lose power, and another node asks for their votes in the same term",
         run=request_votes_twice_in_one_term,
+        wants_stopped_clocks=True,
         fault_types=ELECTION_FAULT_TYPES - {"pause"},
         simulated_run=cut_power_of_followers,
     ),

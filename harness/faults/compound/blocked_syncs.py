@@ -22,8 +22,11 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import (
     ActiveInjection,
     NoLeaderError,
     Script,
+    ScriptAbortedError,
 )
+from splitbrain.harness.faults.process.clock import call_on_each_process_clock
 from splitbrain.harness.faults.step import Effect
+from splitbrain.harness.process.faketime import CLOCK_MONOTONIC, ClockBusyError
 
 ANY_CALL = TrapSpec(TrapMode.BEFORE)
 ANY_SYNC = TrapSpec(TrapMode.BEFORE, pattern="sync *")
@@ -46,6 +49,9 @@ IDLE_SHARE = 1 / 5
 # A disk is stalled for this fraction of the time that the cluster needs to replace a leader. The stall then lasts
 # several heartbeats, but less than an election timeout.
 STALL_SHARE = 1 / 4
+LONG_STALL_SHARE = 1.5
+# After its clock has resumed, a candidate gets this fraction of a failover to reconnect to restarted nodes.
+RECONNECT_SHARE = 0.1
 
 
 class SyncBlocker:
@@ -92,12 +98,16 @@ class CampaignBlocker(SyncBlocker):
 
     This lets a fault choose the moment of the election. Once the node is unblocked, it requests votes at once, without
     waiting for an election timeout.
+
+    A node whose timers run during a sync would give the election up meanwhile. `stops_clock` prevents that.
     """
 
     def __init__(self, script: Script, node: str) -> None:
         super().__init__(script, node, ANY_CALL)
         self._last_call_seconds = script.elapsed_seconds
         self._is_campaigning = False
+        self.stops_clock = False
+        self._stopped_clock: ActiveInjection | None = None
 
     def is_node_blocked(self) -> bool:
         """Returns whether the restarted node has begun an election, and is now blocked in a file system call.
@@ -112,7 +122,22 @@ class CampaignBlocker(SyncBlocker):
             if not self._is_campaigning:
                 self.advance_to_next_call()
                 self._last_call_seconds = self._script.elapsed_seconds
+            elif self.stops_clock:
+                self._stopped_clock = self._script.stop_clock(self.node)
         return self._is_campaigning
+
+    async def resume_clock(self) -> None:
+        """Lets the clock go on from where it stopped. Correcting it would fire the election timer."""
+        if self._stopped_clock is None:
+            return
+        script = self._script
+        node = get_real_node_controller(script).ctx.nodes[self.node]
+        try:
+            call_on_each_process_clock(node, lambda clocks: clocks.skew_clock(CLOCK_MONOTONIC))
+        except ClockBusyError as error:
+            raise ScriptAbortedError from error
+        script.record_line(f"let the clock of {self.node} go on")
+        await script.sleep(RECONNECT_SHARE * script.failover_seconds)
 
 
 async def wait_until_started(script: Script, nodes: Sequence[str], blockers: Sequence[CampaignBlocker]) -> None:
@@ -185,6 +210,8 @@ async def cut_power_during_sync(script: Script, nodes: Sequence[str]) -> ActiveI
     await script.sleep(stall_seconds)
     for blocker in blockers:
         blocker.advance_to_next_call()
+    if script.parameters.outlasts_failover:
+        stall_seconds = LONG_STALL_SHARE * script.failover_seconds
     await script.sleep(stall_seconds)
     for blocker in blockers:
         if blocker.is_node_blocked():

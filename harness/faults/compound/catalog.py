@@ -13,6 +13,7 @@ from splitbrain.harness.faults.compound import (
     stale_leader_scenarios,
 )
 from splitbrain.harness.faults.compound.real import run_real_compound_fault, try_start_tracking_fsyncs
+from splitbrain.harness.faults.compound.records import find_invalid_compound_parameters
 from splitbrain.harness.faults.compound.simulated import (
     end_simulated_compound_fault,
     start_simulated_compound_fault,
@@ -44,6 +45,8 @@ OPERATOR_TYPES = frozenset({"members", "transfer"})
 BASIC_COMPOUND_FAULTS = tuple(
     name for name in DEFAULT_COMPOUND_FAULTS if COMPOUND_FAULTS[name].fault_types.isdisjoint(OPERATOR_TYPES)
 )
+# Random partitions reach the states of these too, so chaos plays the others first.
+COARSE_COMPOUND_FAULTS = frozenset({"handover", "swizzle", "lagging-follower"})
 
 MAX_SEED = 2**31
 
@@ -120,5 +123,6 @@ COMPOUND = FaultType(
     long_name_kinds=tuple(move.name for move in operator_scenarios.MOVES),
     valid_kinds=tuple(COMPOUND_FAULTS),
     parameters=(NumberParameter("seed", 0, MAX_SEED),),
+    find_invalid_parameters=find_invalid_compound_parameters,
     describe_start=lambda fault, _nodes, _resolved: COMPOUND_FAULTS[fault.kind].summary,
 )

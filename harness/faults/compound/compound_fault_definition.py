@@ -25,6 +25,8 @@ class CompoundFault:
     # fault is left out too.
     fault_types: frozenset[str]
     needs_leader: bool = True
+    # The fault works without stopped clocks too, so it gets them only if the run allows `clock` faults.
+    wants_stopped_clocks: bool = False
     # If `opt_in` is set, the fault runs only when the user names it, because even correct stores may fail under it.
     opt_in: bool = False
     # `caveat` warns that some correct stores do not survive this fault. Reports print it next to a violation.

@@ -12,6 +12,7 @@ from splitbrain.harness.faults.admin.reconfiguration import LEAVING, would_wipe_
 from splitbrain.harness.faults.compound.background_operator import BackgroundOperator
 from splitbrain.harness.faults.compound.compound_fault_definition import MIN_NODES, CompoundFault
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
+from splitbrain.harness.faults.compound.records import FAILOVERS_EVIDENCE
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, wait_until_nodes_serve_again
@@ -245,6 +246,7 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
         finally:
             controls.cancel_power_cuts()
 
+    earlier_failover_count = len(ctx.failover_seconds)
     with lifecycle.heal_on_exit(undo_remaining_faults):
         ran_to_end = _run_script_in_real_time(compound, script, lifecycle)
     has_changed_members = LEAVING in lifecycle.resolved
@@ -255,7 +257,10 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
     # At least one step of this multi-step fault was injected. Report whether the injected steps took effect, even if
     # the later steps never ran.
     phase = FaultPhase.TOOK_EFFECT if all(script.verified.values()) else FaultPhase.NO_EFFECT
-    lifecycle.report_phase(phase, effective=script.verified, completed=ran_to_end and bool(script.verified))
+    outcome: Evidence = {"effective": script.verified, "completed": ran_to_end and bool(script.verified)}
+    if failovers := ctx.failover_seconds[earlier_failover_count:]:
+        outcome[FAILOVERS_EVIDENCE] = [round(seconds, 3) for seconds in failovers]
+    lifecycle.report_phase(phase, **outcome)
     if has_changed_members:
         reconfiguration = controls.operator.reconfiguration
 

@@ -17,6 +17,7 @@ from random import Random
 
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.faults.compound.fault_injection_interface import ClusterControls, Injection
+from splitbrain.harness.faults.compound.records import CompoundParameters
 from splitbrain.harness.faults.recording.recorder import StepStart
 from splitbrain.harness.faults.step import Effect, find_most_affected_nodes, format_clause
 from splitbrain.harness.faults.targets import list_links_to_or_from_nodes
@@ -84,6 +85,7 @@ class Script:
         on_line: Callable[[str], None] = lambda _line: None,
     ) -> None:
         self.controls = controls
+        self.parameters = CompoundParameters.from_fault(fault)
         self._on_line = on_line
         self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - not used for security
         self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
@@ -108,6 +110,9 @@ class Script:
     @property
     def failover_seconds(self) -> float:
         """Returns how long the store usually takes to replace its leader. Scripts derive their durations from this."""
+        if expected_seconds := self.parameters.failover_seconds:
+            # One split vote must not stretch the delays beyond an election timeout, nor one instant election void them.
+            return max(expected_seconds / 2, statistics.median_low([expected_seconds, *self.controls.failover_seconds]))
         return statistics.median(
             self.controls.failover_seconds or [ASSUMED_FAILOVER_SECONDS * self.controls.time_scale]
         )
@@ -251,6 +256,8 @@ class Script:
         """
         # Leaders that were seen before are ignored, because a deposed leader may return and still claim to lead.
         self._obsolete_claims |= self._claims
+        if self._claims and self.parameters.is_adapted:  # The store has terms, so its first one is over too.
+            self._obsolete_claims.update((node, 1) for node in self.nodes)
         start_seconds = self.controls.now_seconds()
         successor = await self.wait_for_leader(self.other_nodes(*absent))
         if self.controls.has_leader:

@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
-from splitbrain.harness.faults.compound.scenario_scripting_api import FEW_UPDATES, ActiveInjection, Script
+from splitbrain.harness.faults.compound.scenario_scripting_api import (
+    FEW_UPDATES,
+    ActiveInjection,
+    Script,
+    ScriptAbortedError,
+)
 
 # The new leader commits this many updates, which changes most keys and so makes the old leader's data stale.
 OVERWRITING_UPDATES = 15
@@ -12,6 +17,7 @@ ROLLBACK_SECONDS = 60.0
 # failover, so the old leader still receives responses after it was replaced. Adding the whole delay at once would leave
 # the leader without responses for so long that it would step down.
 DELAY_STEP_COUNT = 14
+ADAPTED_DELAY_STEP_COUNT = 24  # also outlasts a split vote
 
 # The next two durations are fractions of a leader failover, which usually takes two or three election timeouts.
 HELD_RESPONSES_SHARE = 0.1
@@ -25,10 +31,14 @@ async def delay_responses_past_failover(script: Script) -> None:
     This finds leaders that start a lease when a response arrives, instead of when the request was sent.
     """
     leader = await script.wait_for_stable_leader()
-    await script.delay_responses(leader, DELAY_STEP_COUNT)
+    step_count = ADAPTED_DELAY_STEP_COUNT if script.parameters.is_adapted else DELAY_STEP_COUNT
+    await script.delay_responses(leader, step_count)
     script.block_outgoing(leader)
     await script.wait_for_successor(leader)
+    has_two_leaders = bool(script.controls.leader_term(leader))
     await _await_overwrites_and_stale_reads(script)
+    if not has_two_leaders:
+        raise ScriptAbortedError
 
 
 async def pause_leader_past_failover(script: Script) -> None:

@@ -23,7 +23,6 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.descriptions import format_nodes
 from splitbrain.harness.faults.fault_lifecycle import (
-    NO_FSYNC_CALLED,
     Evidence,
     FaultLifecycle,
     TargetsDownError,
@@ -89,7 +88,7 @@ def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
         lifecycle.report_phase(
             FaultPhase.INSTALLED, mechanism="syncs return an error", nodes=sorted(failed_syncs_before)
         )
-        lifecycle.await_effect_and_heal_request(probe_syncs_failed, reason=NO_FSYNC_CALLED)
+        lifecycle.await_sync_and_heal_request(probe_syncs_failed)
     wait_until_nodes_serve_again(lifecycle, [node for node in nodes if node.name in failed_syncs_before], lost=lost)
 
 

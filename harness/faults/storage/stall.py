@@ -11,7 +11,7 @@ from splitbrain.harness.disk.disk_fault_interface import SyncFault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.descriptions import format_as_ms, format_nodes
-from splitbrain.harness.faults.fault_lifecycle import NO_FSYNC_CALLED, Evidence, FaultLifecycle
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -55,7 +55,7 @@ def _run_real_slow_fsync(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
             delayed_syncs_before[node] = disks.sync_counts(node).delayed
             disks.add_sync_fault(node, sync_fault)
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=f"syncs return {format_as_ms(delay_ns)} late")
-        lifecycle.await_effect_and_heal_request(probe_syncs_delayed, reason=NO_FSYNC_CALLED)
+        lifecycle.await_sync_and_heal_request(probe_syncs_delayed)
     lifecycle.await_recovery(probe_no_sync_waiting, describe_waiting_syncs)
 
 

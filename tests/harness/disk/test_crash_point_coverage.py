@@ -159,3 +159,24 @@ def test_phase_in_which_every_crash_would_repeat_a_violation_is_rarely_selected(
     coverage = CrashCoverage()
     record_violation_at_point(coverage, NodePhase.MAINTENANCE, "truncate meta", points_by_phase[NodePhase.MAINTENANCE])
     assert {phase for phase, _, _ in simulate_crashes(coverage, 5, points_by_phase)} == {NodePhase.RESTART}
+
+
+def test_other_calls_and_sides_come_before_a_repeat_in_another_phase():
+    points = ("rename log", "rename vote")
+    coverage = CrashCoverage()
+    coverage.add_attempt(CrashAttempt(NodePhase.LEADER, "kill after", "rename log", points))
+    coverage.add_attempt(CrashAttempt(NodePhase.FOLLOWER, KILLS[0], None, points))
+    assert [(method, point) for _, point, method in simulate_crashes(coverage, 5, {NodePhase.FOLLOWER: points})][
+        :3
+    ] == [
+        ("kill after", "rename vote"),
+        ("kill before", "rename log"),
+        ("kill before", "rename vote"),
+    ]
+
+
+def test_first_kills_and_power_cuts_reach_followers_and_leaders():
+    phases = (NodePhase.LEADER, NodePhase.CATCH_UP, NodePhase.QUORUM, NodePhase.FOLLOWER)
+    points_by_phase, coverage = dict.fromkeys(phases, ("sync a", "rename a", "rename b", "rename c")), CrashCoverage()
+    turns = (KILLS, POWER_CUTS, KILLS, KILLS, KILLS)
+    assert {simulate_crash_attempt(coverage, points_by_phase, methods)[0] for methods in turns} == set(phases)

@@ -5,12 +5,13 @@ from collections import Counter
 
 import pytest
 
+from splitbrain.harness.analysis.excuses import is_clock_fault
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, NodePhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES
-from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
+from splitbrain.harness.faults.compound.catalog import COARSE_COMPOUND_FAULTS, COMPOUND_FAULTS
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, format_fault_type_and_variant
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import FaultAttempt, SearchHistory, SearchRunRecord, SearchTotals
@@ -169,3 +170,56 @@ def test_untried_crash_points_get_more_time_later_in_the_search():
         return sum(fault.family == "crash" for fault in plan_chaos_schedule(make_chaos_plan(seconds=120), memory))
 
     assert count_crashes(60, None) == count_crashes(600, "sync a") < count_crashes(600, None)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_new_search_plays_each_precise_compound_fault_early(seed):
+    plan = make_chaos_plan(seed, excluded=("members", "transfer"), seconds=120)
+    faults = [fault for fault in plan_chaos_schedule(plan, SearchHistory()) if FAULT_TYPES[fault.family].exclusive]
+    allowed = {kind.removeprefix("compound:") for kind in allowed_variants_by_fault_type(plan)["compound"]}
+    precise = allowed - COARSE_COMPOUND_FAULTS
+    first = [fault for fault in faults if fault.family == "compound"][: len(precise)]
+    assert {fault.kind for fault in first} == precise
+    assert 0 < sum(fault.family == "crash" and fault.at < first[-1].at for fault in faults) <= len(precise) / 2
+
+
+@pytest.mark.parametrize("misses, is_next", [(1, True), (2, False)])
+def test_compound_fault_that_missed_its_state_gets_one_early_retry(misses, is_next):
+    missed = "compound:figure-8"
+    kinds = allowed_variants_by_fault_type(make_chaos_plan())["compound"] + [missed] * (misses - 1)
+    memory = SearchHistory()
+    memory.add_run(SearchRunRecord(SearchTotals(1), [FaultAttempt(kind, 1.0, kind != missed) for kind in kinds]))
+    for seed in range(3):
+        faults = plan_chaos_schedule(make_chaos_plan(seed, seconds=60), memory)
+        assert (next(fault.kind for fault in faults if fault.family == "compound") == "figure-8") == is_next
+
+
+@pytest.mark.parametrize("nodes, cut", [(1, "power:one"), (3, "power:all")])
+def test_new_store_and_store_that_never_syncs_get_a_power_cut_first(nodes, cut):
+    def list_openings(*attempts):
+        memory = SearchHistory()
+        memory.add_run(SearchRunRecord(SearchTotals(1), list(attempts)))
+        schedules = (plan_chaos_schedule(make_chaos_plan(seed, nodes=nodes), memory) for seed in range(3))
+        return {format_fault_type_and_variant(faults[0]) for faults in schedules}
+
+    tried = FaultAttempt(cut, 1.0, took_effect=True)
+    assert list_openings() == list_openings(tried, FaultAttempt("stall:one", 1.0, took_effect=False)) == {cut}
+    assert cut not in list_openings(tried, FaultAttempt("stall:one", 1.0, took_effect=True))
+
+
+@pytest.mark.parametrize("failover_seconds", [0.5, 1.5])
+def test_stalls_and_pauses_lie_on_both_sides_of_the_measured_failover(failover_seconds):
+    memory = SearchHistory()
+    memory.add_run(SearchRunRecord(SearchTotals(1), [], failover_seconds=[failover_seconds, failover_seconds, 9.0]))
+    faults = plan_chaos_schedule(make_chaos_plan(excluded=("crash", "compound"), seconds=400), memory)
+    stalls = [fault for fault in faults if fault.family == "stall"]
+    assert all(fault.parameters["optional"] for fault in stalls)
+    pauses_ns = [fault.until - fault.at for fault in faults if fault.family == "pause"]
+    for durations_ns in ([fault.parameters["slow_ns"] for fault in stalls], pauses_ns):
+        assert 2 * min(durations_ns) < failover_seconds * SECOND < max(durations_ns)
+
+
+@pytest.mark.parametrize("excluded", [(), ("clock",)])
+def test_double_vote_stops_clocks_only_if_the_run_allows_it(excluded):
+    faults = plan_chaos_schedule(make_chaos_plan(excluded=excluded, seconds=120), SearchHistory())
+    assert {is_clock_fault(fault) for fault in faults if fault.kind == "double-vote"} == {not excluded}

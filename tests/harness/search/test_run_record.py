@@ -104,3 +104,7 @@ def test_aborted_script_counts_as_attempt_but_not_as_try():
     memory.add_run(record_sample_run(Outcome.PASS, evidence={"completed": False}))
     assert {(stats.attempts, stats.tries) for stats in memory.kinds.values()} == {(1, 0)}
     assert memory.totals.faults == 2
+
+
+def test_measured_failovers_are_recorded():
+    assert set(record_sample_run(Outcome.PASS, evidence={"failover_seconds": [0.7]}).failover_seconds) == {0.7}

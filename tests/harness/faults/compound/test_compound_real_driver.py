@@ -87,7 +87,7 @@ def script(monkeypatch):
     """Returns a script of three nodes that only records its calls. n1 leads, and then n2 wins each election."""
     nodes = ["n1", "n2", "n3"]
     mock = create_autospec(Script, instance=True)
-    mock.configure_mock(nodes=nodes, controls=Mock(time_scale=1.0), failover_seconds=1.0)
+    mock.configure_mock(nodes=nodes, controls=Mock(time_scale=1.0), failover_seconds=1.0, parameters=Mock())
     mock.other_nodes.side_effect = lambda *excluded: [node for node in nodes if node not in excluded]
     mock.wait_for_stable_leader.return_value = "n1"
     monkeypatch.setattr(blocked_fsync_scenarios, "SyncBlocker", Mock())

@@ -37,7 +37,7 @@ class FakeSyncCluster:
     has_leader = True
     time_scale = 1.0
 
-    def __init__(self, calls, leader_after=None):
+    def __init__(self, calls, leader_after=None, **parameters):
         """Takes the calls as (earliest time, node, point), and the election as (completed calls before it, winner)."""
         self.failover_seconds = [1.0]
         self.pending, self.completed = list(calls), []
@@ -45,7 +45,9 @@ class FakeSyncCluster:
         self._seconds = 0.0
         self._traps, self._fired_at, self._seen = {}, {}, {}
         self.steps = StepRecorder(lambda: 0, lambda _record: None)
-        self.script = Script(Fault("f", "compound", "test", ("all",), {"order": NODES}, 0, 1), self, NODES)
+        self.script = Script(
+            Fault("f", "compound", "test", ("all",), {"order": NODES, **parameters}, 0, 1), self, NODES
+        )
 
     def run_coroutine(self, coroutine):
         try:
@@ -131,6 +133,40 @@ def test_campaign_blocker_lets_node_start_and_blocks_its_campaign():
     cluster.script.undo_all()
     assert not cluster.pending
     assert cluster.script.took_effect
+
+
+def test_campaign_blocker_stops_the_clock_once_and_only_at_the_campaign():
+    cluster = FakeSyncCluster([(0.05, "n1", "sync state"), (0.6, "n1", "sync state")])
+    stopped_at = []
+
+    def stop_clock(_node):
+        stopped_at.append(cluster.now_seconds())
+        return Injection("clock", lambda: None, lambda: True)
+
+    cluster.stop_clock = stop_clock
+    blocker = CampaignBlocker(cluster.script, "n1")
+    blocker.stops_clock = True
+    cluster.run_coroutine(blocker.wait_until_blocked(5.0))
+    assert blocker.is_node_blocked()
+    assert stopped_at == [pytest.approx(0.6, abs=0.02)]
+
+
+@pytest.mark.parametrize("outlasts_failover", [False, True])
+def test_sync_is_held_on_either_side_of_the_failover_time(outlasts_failover):
+    cluster = FakeSyncCluster([], outlasts_failover=outlasts_failover)
+    cluster.run_coroutine(cut_power_during_sync(cluster.script, ["n1"]))
+    assert (cluster.now_seconds() > cluster.script.failover_seconds) == outlasts_failover
+
+
+def test_returning_leader_of_the_first_term_is_not_taken_for_a_successor():
+    cluster = FakeSyncCluster([], failover_seconds=1.0)
+    cluster.leader_term = lambda node: {"n1": 1, "n2": 2, "n3": 3 * (cluster.now_seconds() > 0.5)}[node]
+    assert cluster.script.current_leader() == "n2"
+    assert cluster.run_coroutine(cluster.script.wait_for_successor("n2")) == "n3"
+
+
+def test_one_slow_election_does_not_outweigh_the_failover_time_of_earlier_runs():
+    assert FakeSyncCluster([], failover_seconds=0.4).script.failover_seconds == 0.4
 
 
 def test_wait_until_started_does_not_block_the_start():

@@ -1,0 +1,60 @@
+"""Gives the faults of chaos strengths on both sides of the store's timeouts.
+
+The timeouts are unknown, but a failover takes two or three of them, and compound faults measure that. By default a
+pause outlasts a failover, and a stalled sync stays far below it. Chaos gives some of them the other strength.
+"""
+
+from __future__ import annotations
+
+import statistics
+from random import Random
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
+from splitbrain.harness.faults.compound.records import CompoundParameters
+from splitbrain.harness.faults.compound.scenario_scripting_api import ASSUMED_FAILOVER_SECONDS
+from splitbrain.harness.faults.network.clog import CLOG
+from splitbrain.harness.faults.process.pause import PAUSE
+from splitbrain.harness.faults.storage.stall import STALL
+from splitbrain.harness.search.history import SearchHistory
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+
+SHORT_FAILOVERS = (0.15, 0.5)
+LONG_FAILOVERS = (1.2, 2.5)
+SHORT_OUTAGE_PROBABILITY = 0.3
+LONG_STALL_PROBABILITY = 0.5
+
+
+class FaultStrengths:
+    def __init__(self, plan: Plan, search_history: SearchHistory, *, may_stop_clocks: bool) -> None:
+        self._rng = Random(f"{plan.seed}/nemesis/strengths")  # noqa: S311 - not used for security
+        self._may_stop_clocks = may_stop_clocks
+        assumed_seconds = ASSUMED_FAILOVER_SECONDS * max(1.0, plan.time_scale)
+        self._failover_seconds = statistics.median_low(search_history.failover_seconds or [assumed_seconds])
+
+    def vary(self, fault: Fault) -> Fault:
+        assert isinstance(fault.at, int)
+        assert isinstance(fault.until, int)
+        chance = self._rng.random()
+        if fault.family == COMPOUND.name:
+            parameters = CompoundParameters(
+                failover_seconds=self._failover_seconds,
+                outlasts_failover=chance < LONG_STALL_PROBABILITY,
+                may_stop_clocks=self._may_stop_clocks and COMPOUND_FAULTS[fault.kind].wants_stopped_clocks,
+            )
+            return replace(fault, parameters={**fault.parameters, **msgspec.to_builtins(parameters)})
+        if fault.family == STALL.name and chance < LONG_STALL_PROBABILITY:
+            slow_ns = self._draw_duration_ns(LONG_FAILOVERS)
+            until_ns = max(fault.until, fault.at + slow_ns)
+            return replace(fault, until=until_ns, parameters={**fault.parameters, "slow_ns": slow_ns})
+        if fault.family in {PAUSE.name, CLOG.name} and chance < SHORT_OUTAGE_PROBABILITY:
+            return replace(fault, until=fault.at + self._draw_duration_ns(SHORT_FAILOVERS))
+        return fault
+
+    def _draw_duration_ns(self, failovers: tuple[float, float]) -> int:
+        seconds = self._rng.uniform(*failovers) * self._failover_seconds
+        return max(1, round(seconds * SECOND / MILLISECOND)) * MILLISECOND
